@@ -132,17 +132,8 @@ pub(crate) struct CommitQueue {
 }
 
 impl CommitQueue {
-    /// Starts the Committer as a task, which ends when the queue is dropped and drained.
-    pub(crate) fn start(
-        proposer: Proposer,
-        limits: GateLimits,
-        length: usize,
-    ) -> (CommitQueue, tokio::task::JoinHandle<()>) {
-        let (queue, committer) = CommitQueue::new(proposer, limits, length);
-        (queue, tokio::spawn(committer))
-    }
-
-    /// Creates the queue and the Committer's future, which the caller has to run.
+    /// Creates the queue and the Committer's future, which the caller has to run. It ends when the queue is dropped
+    /// and drained.
     pub(crate) fn new<C: RaftTypes>(
         proposer: Proposer<C>,
         limits: GateLimits,

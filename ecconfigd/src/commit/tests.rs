@@ -262,7 +262,8 @@ async fn full_queues_and_oversized_commits_are_refused() {
     let large = commit_request(&[format!("default/x={}", "y".repeat(limit + 1))]);
     assert!(matches!(core.commit(large).await, Err(Error::TooLarge { .. })));
 
-    let (queue, _task) = CommitQueue::start(core.proposer(), Default::default(), 1);
+    let (queue, committer) = CommitQueue::new(core.proposer(), Default::default(), 1);
+    tokio::spawn(committer);
     // The Committer's task cannot run before this one yields, so the second job does not fit.
     let job = || {
         let (answer, answered) = oneshot::channel();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster::identity::ReloadingIdentity;
 use cluster::sync::{blocking, locked};
+use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -186,7 +187,7 @@ impl Core {
             leader_contact.clone(),
         );
         let proposer = Proposer { raft, state };
-        let (queue, committer) = CommitQueue::start(proposer.clone(), limits.gate, limits.commit_queue);
+        let (queue, committer) = CommitQueue::new(proposer.clone(), limits.gate, limits.commit_queue);
         let (reporter, queued_reports) = Reporter::new(limits.report_queue);
         let (readiness, _) = watch::channel(Readiness::Starting("reading the log".into()));
         let stopping = CancellationToken::new();
@@ -221,20 +222,21 @@ impl Core {
             core.leave_service(health::Component::Objects, why).await;
         }
         disk::check(&proposer, &options.data, &options.limits, &disk_full).await;
+        let spawn = |task| readiness::spawn_essential(&readiness, task);
         let tasks = Tasks {
-            committer,
-            reporter: tokio::spawn(reports::run(core.clone(), queued_reports)),
-            leadership: tokio::spawn(leadership::follow_pin(proposer.clone(), raft_id, client, stopping.clone())),
-            maintenance: tokio::spawn(maintenance::run(core.clone())),
-            disk: tokio::spawn(disk::run(proposer, options.data, options.limits, disk_full, stopping)),
-            readiness: tokio::spawn(readiness::run(core.clone(), readiness)),
-            reconciler: tokio::spawn(reconciler::run(core.clone())),
-            health: tokio::spawn(health::run(core.clone())),
-            objects: tokio::spawn(health::objects::run(core.clone())),
-            contacts: tokio::spawn(contacts::run(core.clone())),
-            version: tokio::spawn(version::run(core.clone())),
-            rollouts: tokio::spawn(rollouts::run(core.clone())),
-            audit: tokio::spawn(audit::run(core.clone())),
+            committer: spawn(committer.boxed()),
+            reporter: spawn(reports::run(core.clone(), queued_reports).boxed()),
+            leadership: spawn(leadership::follow_pin(proposer.clone(), raft_id, client, stopping.clone()).boxed()),
+            maintenance: spawn(maintenance::run(core.clone()).boxed()),
+            disk: spawn(disk::run(proposer, options.data, options.limits, disk_full, stopping).boxed()),
+            readiness: spawn(readiness::run(core.clone(), readiness.clone()).boxed()),
+            reconciler: spawn(reconciler::run(core.clone()).boxed()),
+            health: spawn(health::run(core.clone()).boxed()),
+            objects: spawn(health::objects::run(core.clone()).boxed()),
+            contacts: spawn(contacts::run(core.clone()).boxed()),
+            version: spawn(version::run(core.clone()).boxed()),
+            rollouts: spawn(rollouts::run(core.clone()).boxed()),
+            audit: spawn(audit::run(core.clone()).boxed()),
         };
         *core.inner.tasks.lock().await = Some(tasks);
         Ok(core)

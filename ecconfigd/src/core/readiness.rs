@@ -1,7 +1,12 @@
 //! Publishes whether this node serves requests: [`Readiness`].
 
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use super::maintenance::disk_full;
 use super::{Core, Readiness, catchup, disk, health, peers};
@@ -64,8 +69,10 @@ pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
             changed
         });
         tokio::select! {
-            // The channel closes together with Raft; the reason is in the full metrics.
-            changed = server.changed() => if changed.is_err() && metrics.borrow_watched().running_state.is_ok() { return },
+            // The channel closes together with Raft; the reason is in the full metrics, unless it was a panic.
+            changed = server.changed() => if changed.is_err() && metrics.borrow_watched().running_state.is_ok() {
+                return fail_by_panic(&readiness, "Raft");
+            },
             changed = full.changed() => if changed.is_err() { return },
             changed = outage.changed() => if changed.is_err() { return },
             // Polling retries a read-index that the leader did not answer, and notices that Raft has stopped:
@@ -73,6 +80,20 @@ pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
             () = stopping.cancelled() => return,
         }
+    }
+}
+
+/// Spawns a task that the node cannot do without: if it panics, the node fails, so that it is started again.
+pub(super) fn spawn_essential(readiness: &watch::Sender<Readiness>, task: BoxFuture<'static, ()>) -> JoinHandle<()> {
+    let readiness = readiness.clone();
+    tokio::spawn(AssertUnwindSafe(task).catch_unwind().map(move |ended| {
+        ended.unwrap_or_else(|_| fail_by_panic(&readiness, "a background task"));
+    }))
+}
+
+fn fail_by_panic(readiness: &watch::Sender<Readiness>, what: &str) {
+    if *readiness.borrow() != Readiness::Stopping {
+        readiness.send_replace(Readiness::Failed(format!("{what} has panicked")));
     }
 }
 

@@ -7,11 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use repos::{Content, RepoPath, TreeChange};
+use repos::{Content, Draft, NewCommit, PackLimits, RefName, RepoPath, Signature, TreeChange};
 
 use super::*;
-use crate::commit::RepoChange;
+use crate::commit::{PushCommand, RepoChange};
 use crate::entry::{ReportRecord, Role, TokenRecord, UserRecord};
+
+pub(crate) const BRANCH: &str = "refs/heads/topic";
 
 pub(crate) fn name(text: &str) -> RepoName {
     text.parse().unwrap()
@@ -81,6 +83,27 @@ pub(crate) async fn reopened(data: &Path) -> Core {
     let core = Core::open(options(data)).await.unwrap();
     core.wait_ready(Duration::from_secs(10)).await.unwrap();
     core
+}
+
+/// Pushes [`BRANCH`] with a pack of its own, and returns its commit.
+pub(crate) async fn push_branch(core: &Core) -> Oid {
+    let store = core.store(&name("default")).unwrap();
+    let tip = core.head(&name("default")).unwrap().commit;
+    let mut draft = Draft::new(&store).unwrap();
+    let tree = draft.tree_of(tip).unwrap();
+    let tree = draft.apply(tree, &[put("default/topic.txt", "on a branch\n")]).unwrap();
+    let who = Signature { name: "Dev".into(), email: "dev@test".into(), time_s: 5, offset_min: 60 };
+    let message = "On a branch\n".to_owned();
+    let new = NewCommit { tree, parents: vec![tip], author: who.clone(), committer: who, message };
+    let new = draft.commit(&new).unwrap();
+    let pack = draft.pack_of(&[new]).unwrap().unwrap();
+    let mut quarantine = store.quarantine().unwrap();
+    quarantine.receive(&mut pack.as_slice(), &PackLimits::default()).unwrap();
+    let commands = vec![PushCommand { name: RefName::try_from(BRANCH).unwrap(), old: Oid::NULL, new }];
+    let quarantine = Some(quarantine);
+    let push = PushRequest { repo: name("default"), author: author(), commands, atomic: false, quarantine };
+    assert!(core.push(push).await.unwrap().refs.iter().all(|(_, result)| result.is_ok()));
+    new
 }
 
 pub(crate) fn text_at(core: &Core, commit: Oid, path: &str) -> Option<String> {
@@ -398,6 +421,21 @@ async fn failed(core: &Core) -> String {
     match tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap().unwrap().clone() {
         Readiness::Failed(why) => why,
         other => panic!("{other:?}"),
+    }
+}
+
+/// Otherwise it would go on as a leader that commits nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_stops_the_node() {
+    for what in ["Raft", "a background task"] {
+        let dir = tempfile::tempdir().unwrap();
+        let core = started(dir.path()).await;
+        match what {
+            "Raft" => core.inner.proposer.raft.external_request(|_| panic!("a bug")).await.unwrap(),
+            _ => drop(readiness::spawn_essential(&core.inner.readiness, Box::pin(async { panic!("a bug") }))),
+        }
+        assert_eq!(failed(&core).await, format!("{what} has panicked"));
+        core.shutdown().await;
     }
 }
 

@@ -193,7 +193,13 @@ fn init_of(container: u32) -> Option<u32> {
 impl Drop for Machines {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for machine in self.booted.iter().filter(|machine| machine.leader != 0) {
+            let running = || self.booted.iter().filter(|machine| machine.leader != 0);
+            // First, because a panic on one machine explains the failure on another, and may be long ago.
+            for machine in running() {
+                let panics = self.shell(&machine.name, "journalctl --output cat | grep -A1 'panicked at'").stdout;
+                eprintln!("--- panics on {}\n{}", machine.name, String::from_utf8_lossy(&panics));
+            }
+            for machine in running() {
                 let journal = self.shell(&machine.name, "journalctl --no-pager --lines 80 --output cat");
                 let console = std::fs::read_to_string(self.dir.path().join(&machine.name).join("console"));
                 let journal = String::from_utf8_lossy(&journal.stdout).into_owned();

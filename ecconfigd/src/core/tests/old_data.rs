@@ -8,13 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use repos::{Draft, NewCommit, PackLimits, RefName, Signature};
 
 use super::*;
-use crate::commit::{Propose as _, PushCommand, PushRequest};
+use crate::commit::Propose as _;
 use crate::entry::{NodeTokenRecord, Op, TokenRecord, UploadId};
 
-const BRANCH: &str = "refs/heads/topic";
 const UPLOADED: &[u8] = b"the first chunk of a pack";
 
 fn fixture() -> PathBuf {
@@ -88,26 +86,6 @@ async fn fill(core: &Core) {
     propose(Op::Tick).await;
     let chunk = Op::UploadChunk { upload: UploadId([9; 16]), offset: 0, attachment: 0 };
     core.inner.proposer.propose(vec![chunk], vec![Bytes::from_static(UPLOADED)]).await.unwrap();
-}
-
-/// Pushes a branch with a pack of its own.
-async fn push_branch(core: &Core) {
-    let store = core.store(&name("default")).unwrap();
-    let tip = core.head(&name("default")).unwrap().commit;
-    let mut draft = Draft::new(&store).unwrap();
-    let tree = draft.tree_of(tip).unwrap();
-    let tree = draft.apply(tree, &[put("default/topic.txt", "on a branch\n")]).unwrap();
-    let who = Signature { name: "Dev".into(), email: "dev@test".into(), time_s: 5, offset_min: 60 };
-    let message = "On a branch\n".to_owned();
-    let new = NewCommit { tree, parents: vec![tip], author: who.clone(), committer: who, message };
-    let new = draft.commit(&new).unwrap();
-    let pack = draft.pack_of(&[new]).unwrap().unwrap();
-    let mut quarantine = store.quarantine().unwrap();
-    quarantine.receive(&mut pack.as_slice(), &PackLimits::default()).unwrap();
-    let commands = vec![PushCommand { name: RefName::try_from(BRANCH).unwrap(), old: Oid::NULL, new }];
-    let quarantine = Some(quarantine);
-    let push = PushRequest { repo: name("default"), author: author(), commands, atomic: false, quarantine };
-    assert!(core.push(push).await.unwrap().refs.iter().all(|(_, result)| result.is_ok()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
