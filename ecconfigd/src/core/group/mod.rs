@@ -4,6 +4,7 @@
 mod contacts;
 #[path = "../../../../tests/support/port.rs"]
 mod port;
+mod prune;
 mod repair;
 mod tests;
 
