@@ -170,7 +170,23 @@ struct Pipeline<'s, S> {
     pause_until: Option<Instant>,
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S> {
+impl<'s, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'s, S> {
+    fn new(member: &'s mut Member, input: S) -> Self {
+        Self {
+            member,
+            input,
+            input_ended: false,
+            failed: false,
+            connected: false,
+            responses: FuturesOrdered::new(),
+            ranges: VecDeque::new(),
+            bytes: 0,
+            throttled: None,
+            fell_behind: None,
+            pause_until: None,
+        }
+    }
+
     fn can_send(&self) -> bool {
         let window = if self.connected && self.throttled.is_none() { WINDOW } else { 1 };
         !self.input_ended
@@ -233,9 +249,16 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'_, S>
         };
         self.failed = !success;
         self.connected |= success;
-        // openraft needs the conflicting log id, and there is none before the first entry.
-        if matches!(response, AppendEntriesResponse::Conflict) && prev.is_none() {
-            return Err(unreachable("it reports a conflict before the first entry"));
+        if matches!(response, AppendEntriesResponse::Conflict) {
+            // The follower has what it missed: appends in flight take different connections when the lane or the
+            // member's address changes. openraft would believe that it has lost entries which it acknowledged.
+            if self.connected {
+                return Err(unreachable("an append has overtaken the one before it"));
+            }
+            // openraft needs the conflicting log id, and there is none before the first entry.
+            if prev.is_none() {
+                return Err(unreachable("it reports a conflict before the first entry"));
+            }
         }
         Ok(response.into_stream_result(prev, last))
     }
@@ -268,19 +291,7 @@ impl RaftNetworkV2<TypeConfig> for Member {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let pipeline = Pipeline {
-            member: self,
-            input,
-            input_ended: false,
-            failed: false,
-            connected: false,
-            responses: FuturesOrdered::new(),
-            ranges: VecDeque::new(),
-            bytes: 0,
-            throttled: None,
-            fell_behind: None,
-            pause_until: None,
-        };
+        let pipeline = Pipeline::new(self, input);
         let responses = futures::stream::unfold(pipeline, |mut pipeline| async move {
             let response = pipeline.next().await?;
             Some((response, pipeline))
@@ -364,6 +375,25 @@ async fn send_snapshot(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_append_that_has_overtaken_another_is_no_conflict() {
+        use AppendEntriesResponse::{Conflict, Success};
+        let target = Target { raft_id: 2, node: "n2".into(), address: "n2:1".into() };
+        let mut member = Member { client: None, target, lane: Lane::Log };
+        let mut last_result = |responses: Vec<AppendEntriesResponse<TypeConfig>>| {
+            let mut pipeline = Pipeline::new(&mut member, futures::stream::empty());
+            let id = |index| Some(crate::raft::log_id(1, 1, index));
+            let results = (7..).zip(responses).map(|(index, response)| {
+                pipeline.ranges.push_back((id(index), id(index + 1), 0));
+                pipeline.receive(Ok(response))
+            });
+            results.collect::<Vec<_>>().pop().expect("a response")
+        };
+        assert!(matches!(last_result(vec![Success, Success]), Ok(Ok(_))));
+        assert!(matches!(last_result(vec![Conflict]), Ok(Err(_))), "the follower lacks entries");
+        assert!(matches!(last_result(vec![Success, Conflict]), Err(RPCError::Unreachable(_))));
+    }
 
     #[test]
     fn pauses_end_when_a_follower_falls_further_behind() {
