@@ -124,6 +124,9 @@ pub(super) async fn linearize(proposer: &Proposer, raft_id: u64, client: Option<
     let leader = proposer.raft.metrics().borrow_watched().current_leader;
     let leader = leader.ok_or_else(|| unavailable("there is no leader at the moment".into()))?;
     if leader == raft_id {
+        if is_alone_and_idle(proposer) {
+            return Ok(());
+        }
         return confirmed(proposer, APPLIED_TIMEOUT).await;
     }
     let node = proposer.raft.metrics().borrow_watched().membership_config.membership().get_node(&leader).cloned();
@@ -133,6 +136,15 @@ pub(super) async fn linearize(proposer: &Proposer, raft_id: u64, client: Option<
     let answer = client.call(&target(leader, &node), Method::READ_INDEX, Bytes::new(), READ_INDEX_TIMEOUT).await;
     let read = wire::decode_log_id(answer.map_err(|error| unavailable(error.to_string()))?).map_err(Error::internal)?;
     wait_applied(proposer, read.index, APPLIED_TIMEOUT).await
+}
+
+/// True if a leader is the only member, and has applied its whole log: there is no one to ask and nothing to wait for.
+fn is_alone_and_idle(proposer: &Proposer) -> bool {
+    let metrics = proposer.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.running_state.is_ok()
+        && metrics.membership_config.nodes().count() == 1
+        && metrics.last_log_index.is_some_and(|last| last <= proposer.state.view().applied_index())
 }
 
 /// The leader's own ReadIndex: returns once a quorum has confirmed its leadership and everything committed

@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use super::activity::ConnectionInfo;
 use super::connection::{Acceptor, DeferredResponse, FinalResponse, Handler, PausingClient, Reply, Tls, limit_pauses};
 use super::last_answer::{FollowAnswers, has_vanished};
+use super::self_wake::in_place;
 use super::stream;
 use super::wire::WireStream;
 
@@ -66,7 +67,7 @@ impl<H: Handler> Acceptor<H> {
         loop {
             // Boxed: otherwise the connection's task would reserve memory for hyper while it waits without
             // it.
-            let Some((io, detached)) = Box::pin(self.run_hyper(wire, &info)).await else { return };
+            let Some((io, detached)) = in_place(Box::pin(self.run_hyper(wire, &info))).await else { return };
             wire = io;
             match detached {
                 Detached::Final(response) => return Box::pin(send_final(wire, response, stall)).await,

@@ -37,6 +37,7 @@ mod read;
 mod rendered;
 mod repositories;
 mod rollouts;
+mod self_wake;
 mod sessions;
 mod stream;
 mod subclusters;
