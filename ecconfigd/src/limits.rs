@@ -62,7 +62,7 @@ pub struct Limits {
     pub watchers: usize,
     /// Concurrent clones and fetches: each holds a thread.
     pub fetches: usize,
-    /// Concurrent pushes: each holds a thread and a quarantine on disk.
+    /// Concurrent pushes, and as many small ones: each holds a thread and a quarantine on disk.
     pub pushes: usize,
     /// Concurrent password verifications: each takes a core and 19 MiB for some 20 ms.
     pub password_checks: usize,
@@ -284,6 +284,8 @@ pub struct Permits {
     pub readers: PermitPool,
     pub fetches: PermitPool,
     pub pushes: PermitPool,
+    /// Pushes that have arrived whole. They do not wait for large ones, or for those of slow clients.
+    pub small_pushes: PermitPool,
 }
 
 impl Permits {
@@ -295,6 +297,7 @@ impl Permits {
             readers: PermitPool::new("readers", limits.in_flight.min(READERS), limits.queue, limits.queue_timeout),
             fetches: PermitPool::new("fetches", limits.fetches, limits.queue, transfer_timeout),
             pushes: PermitPool::new("pushes", limits.pushes, limits.queue, transfer_timeout),
+            small_pushes: PermitPool::new("pushes", limits.pushes, limits.queue, transfer_timeout),
         }
     }
 }

@@ -495,6 +495,8 @@ async fn malformed_git_requests_are_refused() {
             .body("0000")
             .send()
     };
+    let archive = server.request(reqwest::Method::POST, "/default.git/git-upload-archive").send().await.unwrap();
+    assert_eq!(archive.text().await.unwrap(), "003fNACK archives are not served here; use git clone --depth 1\n0000");
     assert_eq!(post("text/plain", "identity").await.unwrap().status(), 415);
     assert_eq!(post("application/x-git-upload-pack-request", "br").await.unwrap().status(), 415);
 }

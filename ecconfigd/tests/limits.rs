@@ -83,6 +83,14 @@ async fn malformed_header_sections_return_problem_documents() {
     }
 }
 
+/// The head of a push whose body has so many bytes.
+fn push_head(server: &TestServer, bytes: usize) -> String {
+    format!(
+        "POST /default.git/git-receive-pack HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-git-receive-pack-request\r\nContent-Length: {bytes}\r\nAuthorization: {}\r\n\r\n",
+        support::basic(server)
+    )
+}
+
 /// More than the sockets of an idle connection buffer.
 const LARGE_BYTES: usize = 1 << 20;
 
@@ -142,11 +150,7 @@ async fn stalled_clients_time_out() {
     let busy = async {
         // git pauses while it compresses a file. Here its request ends after the pause.
         let mut busy = raw(&server).await;
-        let head = format!(
-            "POST /default.git/git-receive-pack HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-git-receive-pack-request\r\nContent-Length: 4\r\nAuthorization: {}\r\n\r\n00",
-            support::basic(&server)
-        );
-        busy.write_all(head.as_bytes()).await.unwrap();
+        busy.write_all((push_head(&server, 4) + "00").as_bytes()).await.unwrap();
         tokio::time::sleep(std::time::Duration::from_secs(4)).await;
         busy.write_all(b"00").await.unwrap();
         assert!(read_all(&mut busy).await.starts_with("HTTP/1.1 200 "));
@@ -201,6 +205,17 @@ async fn connections_per_address_are_limited() {
     }
 }
 
+async fn wait_for_metric(server: &TestServer, line: &str) {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let metrics = server.anonymous(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
+        if metrics.contains(line) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "no {line} in {metrics}");
+    }
+}
+
 #[tokio::test]
 async fn concurrent_requests_are_limited() {
     let settings =
@@ -210,14 +225,7 @@ async fn concurrent_requests_are_limited() {
     let waiting: Vec<_> = (0..4)
         .map(|_| tokio::spawn(server.request(Method::GET, "/api/v1/repos/default/head?min_revision=2").send()))
         .collect();
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        let metrics = server.anonymous(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
-        if metrics.contains("ecconfigd_requests_in_flight 4") {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{metrics}");
-    }
+    wait_for_metric(&server, "ecconfigd_requests_in_flight 4").await;
     let refused = server.get("/api/v1/whoami").await;
     assert_eq!(refused.status(), 503);
     assert_eq!(refused.headers()["retry-after"], "1");
@@ -230,6 +238,19 @@ async fn concurrent_requests_are_limited() {
     for request in waiting {
         request.abort();
     }
+}
+
+#[tokio::test]
+async fn small_push_does_not_wait_for_a_slow_one() {
+    let server = TestServer::with(Settings { git_pushes: 1, ..Settings::default() }).await;
+    let mut slow = raw(&server).await;
+    slow.write_all((push_head(&server, 2 * LARGE_BYTES) + &"0".repeat(LARGE_BYTES)).as_bytes()).await.unwrap();
+    wait_for_metric(&server, "ecconfigd_git_pushes 1").await;
+    let mut small = raw(&server).await;
+    small.write_all((push_head(&server, 4) + "0000").as_bytes()).await.unwrap();
+    let response = support::read_head(&mut small).await;
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    wait_for_metric(&server, "ecconfigd_git_pushes 1").await;
 }
 
 #[tokio::test]

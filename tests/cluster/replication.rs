@@ -1,11 +1,22 @@
 //! Replication: a write through any server reaches all of them, and the loss of a minority changes nothing.
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse};
+use cluster::http_client::{Call, Payload};
 use nix::sys::signal::Signal;
+use repos::protocol::client::{FetchRequest, fetch_request};
 
 use crate::commits::{COMMITS, commit, wait_for_head};
 use crate::lab::{Lab, can_create_namespaces, retry};
 use crate::support::{eventually, ok};
+
+/// The response to a fetch of a commit, as agents send it.
+fn fetch(lab: &Lab, name: &str, commit: &str) -> Vec<u8> {
+    let request = fetch_request(&FetchRequest { wants: &[commit.parse().unwrap()], ..FetchRequest::default() });
+    let call = Call::post("/default.git/git-upload-pack")
+        .body("application/x-git-upload-pack-request", Payload::Bytes(request.into()))
+        .header("git-protocol", "version=2");
+    lab.with_client(&[name], |client| async move { client.send(call).await?.bytes(1 << 20).await }).unwrap().into()
+}
 
 #[test]
 fn writes_survive_the_loss_of_a_minority() {
@@ -46,6 +57,7 @@ fn writes_survive_the_loss_of_a_minority() {
     let rest: Vec<String> = lab.running().into_iter().map(str::to_owned).collect();
     let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
     let head = commit(&lab, &rest, "without the leader");
+    wait_for_head(&lab, rest[0], &head);
     eventually("another leader", || (lab.leader() != leader).then_some(()));
     // Without a quorum, the remaining server must not acknowledge a commit.
     lab.signal(rest[1], Signal::SIGSTOP);
@@ -58,6 +70,7 @@ fn writes_survive_the_loss_of_a_minority() {
         client.post_json_idempotent::<_, CommitResponse>(COMMITS, &request, "alone").await.is_err()
     });
     assert!(refused, "a minority acknowledged a commit");
+    assert!(fetch(&lab, rest[0], &head.commit).windows(4).any(|bytes| bytes == b"PACK"), "its head needs no quorum");
     lab.signal(rest[1], Signal::SIGCONT);
     lab.start(&leader);
     lab.wait_ready(&leader);

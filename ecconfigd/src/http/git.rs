@@ -44,8 +44,8 @@ const TRY: &str = "try";
 /// its disk is slow or its user has suspended it. So its pauses may be longer than those of other clients, by this
 /// factor.
 const BUSY_CLIENT: u32 = 20;
-/// The part of a fetch's request that is read before a thread works on it: all of it, unless there are hundreds of
-/// references.
+/// The part of a request that is read before a thread works on it: all of an ordinary push, and of a fetch unless
+/// there are hundreds of references.
 const READ_AHEAD_BYTES: usize = 64 << 10;
 /// Requests for references up to this size are answered without a thread. Larger ones have so many prefixes that
 /// comparing them takes longer than a change of threads.
@@ -57,6 +57,13 @@ pub(super) fn routes() -> Router<Arc<App>> {
         .route("/{repo}/info/refs", get(info_refs))
         .route("/{repo}/git-upload-pack", post(upload))
         .route("/{repo}/git-receive-pack", post(receive))
+        .route("/{repo}/git-upload-archive", post(refuse_archive))
+}
+
+/// git shows the reason only in a successful response.
+async fn refuse_archive(_: Caller) -> Response {
+    const REFUSAL: &str = "NACK archives are not served here; use git clone --depth 1\n";
+    git_response("application/x-git-upload-archive-result", format!("{:04x}{REFUSAL}0000", REFUSAL.len() + 4).into())
 }
 
 /// Whether a request is from git's own program.
@@ -97,6 +104,11 @@ impl View {
     async fn linearizable(app: &App, repo: &RepoName) -> Result<Self, ApiError> {
         let linearized = tokio::time::timeout(app.limits.current().request_timeout, app.core.linearize()).await;
         linearized.map_err(|_| ApiError::new(Code::Unavailable, "a majority of the servers does not respond"))??;
+        Self::local(app, repo)
+    }
+
+    /// What this server has applied.
+    fn local(app: &App, repo: &RepoName) -> Result<Self, ApiError> {
         let record = app.core.repo(repo)?;
         Ok(Self {
             store: app.core.store(repo)?,
@@ -212,14 +224,11 @@ impl Incoming {
         Ok(Self { reader: BodyReader::new(request.into_body(), limits), encoding, limit_bytes })
     }
 
-    /// Reads the beginning of the body, so that no thread waits for a slow client. Returns a small request for
-    /// references.
-    async fn read_ahead(&mut self, version: Version) -> io::Result<Option<Bytes>> {
+    /// Reads the beginning of the body, so that no thread waits for a slow client. Returns a small one that is not
+    /// compressed.
+    async fn read_ahead(&mut self) -> io::Result<Option<Bytes>> {
         let whole = self.reader.read_ahead(READ_AHEAD_BYTES).await?;
-        Ok(whole.filter(|body| {
-            let is_small = self.encoding.is_none() && body.len() <= SMALL_REQUEST_BYTES;
-            is_small && upload_pack::asks_for_refs(version, body)
-        }))
+        Ok(whole.filter(|body| self.encoding.is_none() && body.len() <= SMALL_REQUEST_BYTES))
     }
 
     /// The decompressed body, limited in size.
@@ -256,10 +265,18 @@ async fn upload(
     let service = Service::UploadPack;
     let (repo, mut incoming) = begin(&app, &caller, &segment, request, service, limits.max_request_bytes)?;
     let permit = app.permits.fetches.acquire().await?;
-    let refs_request = incoming.read_ahead(version).await.map_err(body_error)?;
-    let view = View::linearizable(&app, &repo).await?;
+    let small = incoming.read_ahead().await.map_err(body_error)?;
+    // The main branch only moves forward, so no other server has to be asked whether its head may be sent.
+    let wants_head = |body: &Bytes| {
+        app.core.repo(&repo).is_ok_and(|record| upload_pack::fetches_only(version, body, record.head.commit))
+    };
+    let view = match small.as_ref().is_some_and(wants_head) {
+        true => View::local(&app, &repo)?,
+        false => View::linearizable(&app, &repo).await?,
+    };
     let revision = view.revision;
-    if let Some(request) = refs_request
+    if let Some(request) = small
+        && upload_pack::asks_for_refs(version, &request)
         && upload_pack::lists_at_once(&view.store, view.advertised())
     {
         let (mut body, mut out) = (&*request, Vec::new());
@@ -331,10 +348,12 @@ async fn receive(
 ) -> Result<Response, ApiError> {
     let mut limits = app.receive_limits();
     let limit_bytes = limits.max_command_bytes + limits.pack.max_bytes;
-    let (repo, incoming) = begin(&app, &caller, &segment, request, Service::ReceivePack, limit_bytes)?;
+    let (repo, mut incoming) = begin(&app, &caller, &segment, request, Service::ReceivePack, limit_bytes)?;
     // A delta on a hidden file would copy it.
     limits.pack.is_self_contained = !caller.reads_all(&repo);
-    let permit = app.permits.pushes.acquire().await?;
+    let is_whole = incoming.reader.read_ahead(READ_AHEAD_BYTES).await.map_err(body_error)?.is_some();
+    let permits = if is_whole { &app.permits.small_pushes } else { &app.permits.pushes };
+    let permit = permits.acquire().await?;
     let (store, core) = (app.core.store(&repo)?, app.core.clone());
     // The permit moves to the blocking thread: a client that disconnects must not free it for another pack
     // while its own is still being read.

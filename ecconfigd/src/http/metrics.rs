@@ -109,7 +109,7 @@ impl Metrics {
         self.in_flight.set(used(limits.in_flight, permits.requests.available()));
         self.watchers.set(used(limits.watchers, permits.watchers.available()));
         self.fetches.set(used(limits.fetches, permits.fetches.available()));
-        self.pushes.set(used(limits.pushes, permits.pushes.available()));
+        self.pushes.set(used(2 * limits.pushes, permits.pushes.available() + permits.small_pushes.available()));
         self.ready.set(i64::from(app.core.readiness() == crate::core::Readiness::Ready));
         self.applied.set(app.core.group().applied as i64);
         let backup = app.backups.status(&app.core);

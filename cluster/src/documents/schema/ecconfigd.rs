@@ -164,7 +164,7 @@ limits! {
     queue_timeout: HumanDuration = HumanDuration::from_secs(5), at least HumanDuration::from_millis(10);
     /// Concurrent git fetches and pushes; each uses a thread.
     git_transfers: u32 = 64, at least 1;
-    /// Concurrent pushes; each uses a thread and has its pack on disk.
+    /// Concurrent pushes, and as many of up to 64 KiB; each uses a thread and has its pack on disk.
     git_pushes: u32 = 8, at least 1;
     /// Concurrent requests on one HTTP/2 connection.
     streams_per_connection: u32 = 100, at least 1;

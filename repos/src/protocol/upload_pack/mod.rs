@@ -12,7 +12,7 @@ mod v2;
 use std::io::{BufWriter, ErrorKind, Read, Write};
 
 use super::objects::Objects;
-use super::packet::{PacketReader, PacketWriter, SideBand, SideBandWriter};
+use super::packet::{Packet, PacketReader, PacketWriter, SideBand, SideBandWriter};
 use super::shallow::ShallowUpdate;
 use super::{AdvertisedRefs, Error, Result, Version};
 use crate::{Oid, RefName, Store};
@@ -112,6 +112,21 @@ pub fn asks_for_refs(version: Version, body: &[u8]) -> bool {
     version == Version::V2 && body.get(4..).is_some_and(|line| line.starts_with(b"command=ls-refs"))
 }
 
+/// Whether the body of a request for [`serve`] fetches this commit alone, and names no reference.
+pub fn fetches_only(version: Version, body: &[u8], commit: Oid) -> bool {
+    let (mut request, want) = (PacketReader::new(body, u64::MAX), format!("want {commit}"));
+    let (mut is_fetch, mut is_wanted) = (false, false);
+    while let Ok(Some(packet)) = request.next() {
+        match packet {
+            Packet::Line(b"command=fetch") => is_fetch = true,
+            Packet::Line(line) if line == want.as_bytes() => is_wanted = true,
+            Packet::Line(line) if line.starts_with(b"want") || line.starts_with(b"deepen-not") => return false,
+            _ => {}
+        }
+    }
+    version == Version::V2 && is_fetch && is_wanted
+}
+
 /// Answers `POST git-upload-pack`.
 ///
 /// `body` is the request without its content encoding (see [`decode_body`](super::decode_body)). Errors are
@@ -209,5 +224,26 @@ impl<'a> Response<'a> {
         if let Err(err) = sent {
             tracing::debug!(error = %err, "could not report an error to the client");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fetches_of_one_commit_are_recognized() {
+        let (head, other) = (Oid::EMPTY_TREE, Oid::NULL);
+        let is_only = |version, lines: &[&str]| {
+            let body: String = lines.iter().map(|line| format!("{:04x}{line}\n", line.len() + 5)).collect();
+            fetches_only(version, format!("{body}0000").as_bytes(), head)
+        };
+        let (fetch, want) = ("command=fetch", &*format!("want {head}"));
+        assert!(is_only(Version::V2, &[fetch, want, want, &format!("have {other}"), "deepen 1", "done"]));
+        assert!(!is_only(Version::V2, &[fetch, want, &format!("want {other}")]));
+        assert!(!is_only(Version::V2, &[fetch, want, "deepen-not v1"]));
+        assert!(!is_only(Version::V2, &[fetch, "wait-for-done"]));
+        assert!(!is_only(Version::V2, &["command=ls-refs", want]));
+        assert!(!is_only(Version::V0, &[fetch, want]));
     }
 }
