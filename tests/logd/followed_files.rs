@@ -9,6 +9,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
+
 use crate::lab::{Lab, Random, eventually, text};
 use crate::support::faketime;
 
@@ -191,15 +195,18 @@ fn edits_while_stopped_double_no_line() {
         ("copied", "cp app.log app.log.1; sed 200d app.log.1 > app.log"),
         ("trimmed", "tail -n 30 app.log > new; mv new app.log"),
         ("archived", "cp app.log app.log.1; tail -n 400 app.log.1 > app.log; gzip app.log.1"),
-        // Its lines are no longer the newest of the journal.
+        // Their lines are no longer the newest of the journal.
         ("quiet", "sed -i 200d app.log"),
+        ("quiet_copied", "cp app.log app.log.1; tail -n 400 app.log.1 > app.log"),
+        ("quiet_archived", "cp app.log app.log.1; tail -n 400 app.log.1 > app.log; gzip app.log.1"),
     ];
-    let pattern = |name: &str| if name == "quiet" { "*.log" } else { "app.log" };
+    let is_quiet = |name: &str| name.starts_with("quiet");
+    let pattern = |name: &str| if is_quiet(name) { "*.log" } else { "app.log" };
     let mut lab = Lab::new(&["n1"], &conf(&edits.map(|(name, _)| (name, pattern(name), ""))));
     let entries = |name: &str, numbers: RangeInclusive<u32>| -> String {
         numbers.map(|number| format!("21:25:06 {name} {number}\n")).collect()
     };
-    let others = |name: &str| "other\n".repeat(if name == "quiet" { 2_000 } else { 0 });
+    let others = |name: &str| "other\n".repeat(if is_quiet(name) { 2_000 } else { 0 });
     let expect_text = |lab: &Lab, name: &str, text: String| expect(lab, name, &text.lines().collect::<Vec<_>>());
     for (name, _) in edits {
         fs::create_dir(lab.path(name)).unwrap();
@@ -207,8 +214,10 @@ fn edits_while_stopped_double_no_line() {
     }
     lab.start("n1");
     edits.iter().for_each(|(name, _)| expect_text(&lab, name, entries(name, 1..=500)));
-    append(&lab.path("quiet/other.log"), &others("quiet"));
-    expect_text(&lab, "quiet", entries("quiet", 1..=500) + &others("quiet"));
+    for (name, _) in edits.into_iter().filter(|(name, _)| is_quiet(name)) {
+        append(&lab.path(name).join("other.log"), &others(name));
+        expect_text(&lab, name, entries(name, 1..=500) + &others(name));
+    }
     lab.stop("n1");
     for (name, script) in edits {
         append(&lab.path(name).join("app.log"), &entries(name, 501..=501));
@@ -321,6 +330,53 @@ fn changes_of_open_files_lose_no_line() {
     append(&lab.path("last/app.log"), "\nnext\n");
     expect(&lab, "last", &["first line", "last line, without a newline", "next"]);
     expect(&lab, "copies", &["1", "2"]);
+}
+
+/// A busy machine lets the daemon wait, and so does a full disk.
+#[test]
+fn texts_that_come_and_go_before_the_first_read_are_not_lost() {
+    let mut lab = Lab::new(&["n1"], &conf(&[("app", "*.log", "")]));
+    fs::create_dir(lab.path("app")).unwrap();
+    let file = |name: &str| lab.path("app").join(name);
+    let (quiet, busy, other) = (file("quiet.log"), file("busy.log"), file("other.log"));
+    for log in [&quiet, &busy] {
+        append(log, "before the first start\n");
+        copytruncate(log, &log.with_extension("log.2"));
+    }
+    append(&other, "other\n");
+    lab.start("n1");
+    expect(&lab, "app", &["other"]);
+    let pid = Pid::from_raw(lab.pid("n1").try_into().unwrap());
+    kill(pid, Signal::SIGSTOP).unwrap();
+    waitpid(pid, Some(WaitPidFlag::WUNTRACED)).unwrap();
+    for (log, line) in [(&quiet, "quiet 1\n"), (&busy, "busy 1\n")] {
+        append(log, line);
+        copytruncate(log, &log.with_extension("log.1"));
+    }
+    append(&busy, "busy 2\n");
+    kill(pid, Signal::SIGCONT).unwrap();
+    expect(&lab, "app", &["other", "quiet 1", "busy 1", "busy 2"]);
+}
+
+#[test]
+fn a_copy_that_is_being_made_is_no_missed_file() {
+    let mut lab = Lab::new(&["n1"], &conf(&[("app", "app.log", "")]));
+    fs::create_dir(lab.path("app")).unwrap();
+    let (log, copy) = (lab.path("app/app.log"), lab.path("app/app.log.1"));
+    append(&log, "1\n");
+    lab.start("n1");
+    expect(&lab, "app", &["1"]);
+    lab.stop("n1");
+    copytruncate(&log, &lab.path("app/app.log.2"));
+    append(&log, "2\n");
+    File::create(&copy).unwrap();
+    lab.start("n1");
+    expect(&lab, "app", &["1", "2"]);
+    append(&log, "3\n");
+    copytruncate(&log, &copy);
+    append(&log, "the last\n");
+    eventually("the last line", || lab.lines("app").contains(&"the last".into()).then_some(()));
+    expect(&lab, "app", &["1", "2", "3", "the last"]);
 }
 
 /// A service whose log is rotated in one way.
@@ -475,9 +531,10 @@ fn play(seed: u64) {
             let number = line.strip_prefix(service.name).and_then(|number| number.trim_start().parse().ok());
             *counts.entry(number.unwrap_or(0)).or_default() += 1;
         }
-        let wrong: Vec<_> = (1..=service.lines).filter(|number| counts.get(number) != Some(&1)).take(5).collect();
+        let counted = (1..=service.lines).map(|number| (number, counts.get(&number).copied().unwrap_or_default()));
+        let wrong: Vec<_> = counted.filter(|(_, count)| *count != 1).take(5).collect();
         let run = format!("EC_LOGD_SEED={seed} EC_LOGD_ROTATIONS={}: {}", steps(), service.name);
-        assert!(wrong.is_empty(), "{run}: the lines {wrong:?} are not there once");
+        assert!(wrong.is_empty(), "{run}: these lines are there so many times: {wrong:?}");
         assert_eq!(counts.len() as u64, service.lines, "{run}");
     }
 }

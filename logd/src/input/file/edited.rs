@@ -6,7 +6,7 @@
 //! only if both texts have them once, and if the new text begins like the old one or with its last lines.
 //!
 //! Of a text that was edited while the daemon was stopped, only a [`Mark`] is left. Its last lines are then those
-//! that have the mark's checksum, in the journal or in the new text.
+//! that have the mark's checksum, in its copy, in the journal or in the new text.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,15 +15,13 @@ use std::path::Path;
 use logd_journal::{Batch, Item};
 use memchr::{memchr_iter, memmem, memrchr, memrchr_iter};
 
-use super::position::{COPY_BYTES, Inode, MARK_BYTES, Mark, has_lines_with_times, has_time, read_up_to};
+use super::position::{COPY_BYTES, Inode, KNOWN_BYTES, MARK_BYTES, Mark, has_lines_with_times, has_time, read_up_to};
 use super::{TailedFile, Tailer};
 use crate::input::lines::Encoding;
 use crate::log::Closed;
 
 /// The part of the new text that is searched, from its end. Logs are trimmed to less.
 const SEARCHED_BYTES: u64 = 16 << 20;
-/// The part of the old text that is searched for. Lines may have been added to it after the new one was made.
-const KNOWN_BYTES: u64 = 16 << 10;
 /// The journal's newest records, in which the last lines of a text are searched. Other files may have added some.
 const RECENT_RECORDS: u64 = 1_000;
 
@@ -55,7 +53,7 @@ impl Tailer {
             let known_bytes = if is_gone { 0 } else { usize::MAX };
             // An entry that waits for more lines will be emitted from the old file.
             let position = former.offset;
-            let before = position.min(KNOWN_BYTES);
+            let before = position.min(KNOWN_BYTES as u64);
             let known = read_up_to(&former.file, position - before, before).unwrap_or_default();
             end = end.or_else(|| end_of_known(&new.file, &known, Evidence { same_start, known_bytes }));
         }
@@ -72,12 +70,13 @@ impl Tailer {
         self.continue_at(inode, end)
     }
 
-    /// Continues the file at `path` if it was made of a text that an earlier run had read up to `mark`. A text that
-    /// has a copy may as well have been rotated.
+    /// Continues the file at `path` if it was made of a text that an earlier run had read up to `mark`, whose last
+    /// lines may be among those that are `known`. A text that has a copy may as well have been rotated.
     pub(super) fn skip_edited_while_stopped(
         &mut self,
         path: &Path,
         mark: Mark,
+        known: &[u8],
         has_copy: bool,
     ) -> Result<bool, Closed> {
         let mut unread = self.files.iter().filter(|(_, file)| file.path == path && file.offset == 0);
@@ -88,7 +87,7 @@ impl Tailer {
         let same_start = mark.fits_head(&head) && has_time(&head);
         let evidence = Evidence { same_start, known_bytes: if has_copy { COPY_BYTES as usize } else { 0 } };
         let end_by = |text: &[u8]| end_of_known(&new.file, known_in(text, mark)?, evidence);
-        let end = end_by(&self.recent_lines()).or_else(|| {
+        let end = end_by(known).or_else(|| {
             // This checksum alone is not enough: a service may print the same last lines at each start.
             let (_, text) = same_start.then(|| searched_part(&new.file))??;
             end_by(&text)
@@ -97,7 +96,10 @@ impl Tailer {
     }
 
     /// The journal's newest lines as a text. Records that cannot be read are left out: the text is only searched.
-    fn recent_lines(&self) -> Vec<u8> {
+    ///
+    /// To be called before anything is stored: the first write after a start begins a segment, and the one before it
+    /// is removed as soon as it is consumed.
+    pub(super) fn recent_lines(&self) -> Vec<u8> {
         let journal = self.feed.log.journal();
         let (mut reader, mut text) = (journal.reader(journal.synced().saturating_sub(RECENT_RECORDS)), Vec::new());
         while let Ok(Some(item)) = reader.next_item() {
@@ -132,7 +134,7 @@ fn begins_like(file: &File, head: &[u8]) -> bool {
 fn known_in(text: &[u8], mark: Mark) -> Option<&[u8]> {
     let mut ends = memchr_iter(b'\n', text).map(|at| at + 1).filter(|end| *end >= MARK_BYTES);
     let end = ends.find(|end| mark.has_tail(&text[end - MARK_BYTES..*end]))?;
-    Some(&text[end.saturating_sub(KNOWN_BYTES as usize)..end])
+    Some(&text[end.saturating_sub(KNOWN_BYTES)..end])
 }
 
 /// The end of a file, and where that begins.

@@ -9,14 +9,17 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use logd_journal::Batch;
 
+use super::nearby::{Candidate, Nearby, without_links};
 use super::position::{COPY_BYTES, Inode, Mark, Position, State, inode_of, read_up_to};
-use super::rotated::{Candidate, Compression, Nearby, Text, is_numbered_like, is_rotated_name};
-use super::{TailedFile, Tailer};
+use super::rotated::{Text, is_numbered_like, is_rotated_name};
+use super::{QUIET_PERIOD, TailedFile, Tailer};
 use crate::log::{Closed, FILE_KEY, SOURCE_EXPIRY, SourcePosition};
 use crate::path::now_us;
 
@@ -40,8 +43,7 @@ impl Rotated {
 
     /// A text that is not found, so that later ones are expected beside the original.
     pub(super) fn not_found(path: &Path, modified_s: i64) -> Self {
-        let real = std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
-        let dir = real.parent().unwrap_or(Path::new("/")).into();
+        let dir = without_links(path).parent().unwrap_or(Path::new("/")).into();
         Self { path: path.into(), dir, name: None, changed: (modified_s, 0) }
     }
 
@@ -53,6 +55,45 @@ impl Rotated {
         let name = name.file_name().map(OsStr::to_owned);
         Self { path: file.original_path.clone(), dir, name, changed: file.modified }
     }
+}
+
+/// What was seen of a file before its first read. Until then, a truncation leaves no other trace in it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Unread {
+    /// Copies from this time on may have texts that were in the file.
+    since: (i64, i64),
+    /// Its first bytes and its time, when copies were searched last.
+    seen: Option<(Mark, (i64, i64))>,
+}
+
+impl Unread {
+    pub(super) fn opened(file: &File) -> io::Result<Self> {
+        let (start, (seconds, nanoseconds)) = start_of(file)?;
+        // A copy with the time of an empty file is from before its truncation.
+        let since = (seconds, nanoseconds + i64::from(start.is_empty()));
+        Ok(Self { since, seen: Some((start, (seconds, nanoseconds))) })
+    }
+
+    /// A file that was truncated at most so long ago.
+    pub(super) fn truncated(ago: Duration) -> Self {
+        let since = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(ago);
+        Self { since: (i64::try_from(since.as_secs()).unwrap_or_default(), since.subsec_nanos().into()), seen: None }
+    }
+
+    /// True if the file may have had another text since copies were searched.
+    pub(super) fn is_outdated(&self, file: &File) -> bool {
+        match self.seen {
+            None => true,
+            Some(seen) if seen.0.is_empty() => start_of(file).is_ok_and(|now| now != seen),
+            Some((start, _)) => !start.is_in(file),
+        }
+    }
+}
+
+/// The mark of a file's first bytes, and its time.
+fn start_of(file: &File) -> io::Result<(Mark, (i64, i64))> {
+    let found = file.metadata()?;
+    Ok((Mark::of(file, found.len().min(COPY_BYTES))?, (found.mtime(), found.mtime_nsec())))
 }
 
 impl Tailer {
@@ -95,15 +136,13 @@ impl Tailer {
         paths.filter_map(|path| newest.remove(path)).collect()
     }
 
-    /// Reads the copies of texts that came and went between the truncation of a file and now.
+    /// Reads the copies of texts that came and went before the first read of a file.
     pub(super) fn read_missed_copies(&mut self, inode: Inode) -> Result<(), Closed> {
-        let Some(file) = self.files.get_mut(&inode).filter(|file| file.truncated.is_some()) else { return Ok(()) };
-        if file.file.metadata().is_ok_and(|found| found.len() == 0) {
-            return Ok(());
-        }
-        let since = file.truncated.take().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-        let changed = (i64::try_from(since.as_secs()).unwrap_or_default(), since.subsec_nanos().into());
-        let rotated = Rotated { changed, ..Rotated::followed(file) };
+        let Some(file) = self.files.get_mut(&inode).filter(|file| file.may_have_missed_texts()) else { return Ok(()) };
+        let Some(Unread { since, .. }) = file.unread else { return Ok(()) };
+        // The error of a file that cannot be read is reported by its next look.
+        file.unread = start_of(&file.file).ok().map(|seen| Unread { since, seen: Some(seen) });
+        let rotated = Rotated { changed: since, ..Rotated::followed(file) };
         self.read_missed_behind(vec![rotated])
     }
 
@@ -111,44 +150,45 @@ impl Tailer {
     /// space: the rotated ones that are newer than the last text that was known.
     pub(super) fn read_missed(&mut self, rotated: &Rotated, stored: &[(Inode, Position)]) -> Result<(), Closed> {
         let path = rotated.path.as_path();
-        let real = std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
-        let names = [path.file_name().unwrap_or_default(), real.file_name().unwrap_or_default()];
+        let nearby = Nearby::in_dir(&rotated.dir, path);
+        let names = nearby.names();
         let is_known_text = |file: &Candidate| {
             let mut marks = stored.iter().map(|(_, position)| position.mark).filter(|mark| !mark.is_empty());
             // Services may begin several files with the same few words.
             let is_same = |mut text: Text| text.is_distinctive() || text.read(&mut [0]).is_ok_and(|read| read == 0);
-            marks.any(|mark| Text::behind(&file.path, &mark).is_some_and(is_same))
+            marks.any(|mark| Text::behind(file, &mark).is_some_and(is_same))
         };
-        let mut missed = Nearby::in_dir(&rotated.dir, path).by_name();
+        let mut missed = nearby.by_name(|file, found| {
+            let name = file.file_name().unwrap_or_default();
+            let is_next = |known: &OsString| is_numbered_like(path, known, name);
+            // A copy is empty at first. Its text is still in the original.
+            let is_fresh = || found.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age < QUIET_PERIOD));
+            (found.mtime(), found.mtime_nsec()) >= rotated.changed
+                && (found.len() > 0 || !is_fresh())
+                && (names.iter().any(|original| is_rotated_name(original, name))
+                    || rotated.name.as_ref().is_some_and(is_next))
+                && !self.files.contains_key(&(found.dev(), found.ino()))
+        });
         missed.retain(|file| {
-            let name = file.path.file_name().unwrap_or_default();
             // A file that is gone may have had the same inode.
             let is_finished = |(inode, position): &(Inode, Position)| {
                 *inode == file.inode
                     && position.state == State::Finished
                     && position.mark.is_empty() == (file.bytes == 0)
-                    && File::open(&file.path).is_ok_and(|found| position.mark.is_in(&found))
+                    && position.mark.is_in(&file.file)
             };
-            let is_next = |known: &OsString| is_numbered_like(path, known, name);
-            file.changed >= rotated.changed
-                && (names.iter().any(|original| is_rotated_name(original, name))
-                    || rotated.name.as_ref().is_some_and(is_next))
-                && !self.files.contains_key(&file.inode)
-                && !stored.iter().any(is_finished)
-                && !self.is_followed_text(path, file)
-                && !is_known_text(file)
+            !stored.iter().any(is_finished) && !self.is_followed_text(path, file) && !is_known_text(file)
         });
         missed.sort_by_key(|file| file.changed);
         for file in missed {
-            let Ok(opened) = File::open(&file.path) else { continue };
             tracing::info!(log = self.feed.log.name(), path = %file.path.display(), "reading a file that was rotated before it was noticed");
-            if Compression::of(&file.path, &opened).is_none() {
+            if file.compression.is_none() {
                 // A program may still write to it.
-                self.follow_renamed(path, &file, opened, Mark::default());
+                self.follow_renamed(path, &file, Mark::default());
                 let position = self.files.get_mut(&file.inode).map(|file| file.position(State::Open));
                 let positions: Vec<(Inode, Position)> = position.map(|at| (file.inode, at)).into_iter().collect();
                 self.store(Batch::new(), &positions)?;
-            } else if let Some(text) = Text::behind(&file.path, &Mark::default()) {
+            } else if let Some(text) = Text::behind(&file, &Mark::default()) {
                 self.drain(text, file.inode, path, file.changed.0)?;
                 self.finish_copy(&file, path)?;
             }
@@ -159,7 +199,7 @@ impl Tailer {
     /// True if a file is a copy or an archive of one that is followed under a name, of which nothing may be read
     /// yet.
     fn is_followed_text(&self, path: &Path, found: &Candidate) -> bool {
-        let Some(mut text) = Text::behind(&found.path, &Mark::default()) else { return false };
+        let Some(mut text) = Text::behind(found, &Mark::default()) else { return false };
         let mut start = vec![0; usize::try_from(COPY_BYTES).unwrap_or_default()];
         let read = text.read(&mut start).unwrap_or_default();
         let is_same = |file: &TailedFile| {
@@ -170,9 +210,10 @@ impl Tailer {
         self.files.values().filter(|file| file.original_path == path).any(is_same)
     }
 
-    pub(super) fn follow_renamed(&mut self, original: &Path, found: &Candidate, file: File, mark: Mark) {
+    pub(super) fn follow_renamed(&mut self, original: &Path, found: &Candidate, mark: Mark) {
+        let Ok(file) = found.file.try_clone() else { return };
         let Ok(mut file) = TailedFile::new(original.into(), file, mark, self.splitting.clone()) else { return };
-        (file.renamed, file.is_new) = (Some(Instant::now()), false);
+        (file.renamed, file.is_new, file.unread) = (Some(Instant::now()), false, None);
         file.real_path.clone_from(&found.path);
         file.path.clone_from(&found.path);
         self.files.insert(found.inode, file);

@@ -12,6 +12,7 @@ mod dates;
 mod edited;
 mod events;
 mod missed;
+mod nearby;
 mod pattern;
 mod position;
 mod recovery;
@@ -307,7 +308,12 @@ impl Tailer {
             }
         };
         tracing::debug!(log = self.feed.log.name(), path = %path.display(), offset = mark.position, "following");
-        self.files.insert(inode, TailedFile::new(path.into(), file, mark, self.splitting.clone())?);
+        let file = TailedFile::new(path.into(), file, mark, self.splitting.clone())?;
+        // After a truncation in between, it would take the new text for the known one.
+        if !mark.is_in(&file.file) {
+            return self.open(inode, path);
+        }
+        self.files.insert(inode, file);
         Ok(is_new)
     }
 
@@ -340,13 +346,13 @@ impl Tailer {
     }
 
     fn read(&mut self, inode: Inode) -> Result<bool, Closed> {
+        self.read_missed_copies(inode)?;
         if self.files.get(&inode).is_some_and(|file| file.is_new) && !self.may_read_new(inode) {
             return Ok(false);
         }
         if !self.skip_edited(inode)? {
             return Ok(false);
         }
-        self.read_missed_copies(inode)?;
         let Some(file) = self.files.get_mut(&inode) else { return Ok(false) };
         let look = match file.look(&mut self.buffer) {
             Ok(look) => look,
@@ -356,6 +362,10 @@ impl Tailer {
                 return Ok(false);
             }
         };
+        // Once a position in this text is stored, nothing before it is searched.
+        if file.may_have_missed_texts() {
+            return Ok(true);
+        }
         let (mut batch, now) = (Batch::new(), now_us());
         let counts = match look {
             Look::Nothing => {

@@ -5,7 +5,7 @@
 //! copy of it and in its decompressed archive, and in nothing else but a file with the same text.
 //!
 //! ```text
-//! key    file:<device>:<inode>, in hex
+//! key    file:<device>:<inode>, in hex; of an archive with the highest bit of the device inverted
 //! value  u64 position · u64 time of the last use in seconds · u64 length and u32 CRC32C of the first bytes
 //!        · path · 0 · as text: CRC32C of the bytes before the position (8 hex digits), `o` open or `f`
 //!        finished, time of the last change in seconds
@@ -25,8 +25,18 @@ pub(super) const MARK_BYTES: usize = 256;
 /// Two logs can begin with the same lines, but not with so many.
 pub(super) const COPY_BYTES: u64 = 4096;
 
+/// The part before a position that is searched for in an edited text. Lines may have been added to the old one after
+/// the new one was made.
+pub(super) const KNOWN_BYTES: usize = 16 << 10;
+
 /// Device and inode.
 pub(super) type Inode = (u64, u64);
+
+/// What the position in an archive is stored under. An archive often gets the inode of the file that was compressed
+/// before it, whose position may still be needed.
+pub(super) fn of_archive((device, number): Inode) -> Inode {
+    (device ^ (1 << 63), number)
+}
 
 /// A position in a text, and checksums that identify the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,11 +66,10 @@ impl Mark {
     /// as there are.
     pub(super) fn new(position: u64, head: &[u8], tail: &[u8]) -> Self {
         let head = &head[..head.len().min(MARK_BYTES).min(usize::try_from(position).unwrap_or(MARK_BYTES))];
-        let tail = &tail[tail.len().saturating_sub(MARK_BYTES)..];
         Self {
             position,
             head: Sum { bytes: head.len() as u64, crc: crc32c::crc32c(head) },
-            tail: Some(crc32c::crc32c(tail)),
+            tail: Some(crc32c::crc32c(last_bytes(tail))),
         }
     }
 
@@ -103,6 +112,11 @@ impl Mark {
     pub(super) fn is_empty(&self) -> bool {
         self.position == 0
     }
+}
+
+/// The part of the bytes before a position by which it is recognized.
+pub(super) fn last_bytes(before: &[u8]) -> &[u8] {
+    &before[before.len().saturating_sub(MARK_BYTES)..]
 }
 
 /// Reads so many bytes, or up to the end of the file.

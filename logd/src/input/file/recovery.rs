@@ -11,16 +11,17 @@
 //! it are read, so that a crash in between repeats the search and not the lines.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use logd_journal::Batch;
 
-use super::missed::Rotated;
-use super::position::{COPY_BYTES, MARK_BYTES, Mark, Position, State, inode_of, read_up_to};
-use super::rotated::{Candidate, Compression, Nearby, Range, Text, is_renamed, is_rotated_name};
+use super::missed::{Rotated, Unread};
+use super::nearby::{Candidate, Nearby, Range};
+use super::position::{COPY_BYTES, KNOWN_BYTES, MARK_BYTES, Mark, Position, State, inode_of, of_archive, read_up_to};
+use super::rotated::{Text, is_renamed, is_rotated_name};
 use super::{COPY_PERIOD, Inode, READ_BYTES, TailedFile, Tailer};
 use crate::input::lines::Encoding;
 use crate::log::Closed;
@@ -54,7 +55,6 @@ impl Tailer {
     /// positions that it left.
     pub(super) fn resume(&mut self, stored: &[(Inode, Position)]) -> Result<(), Closed> {
         let mut known: Vec<Rotated> = Vec::new();
-        let mut nearby: BTreeMap<&Path, Nearby> = BTreeMap::new();
         // Files with the name and the text that they had. Nothing can have come after them.
         let is_unchanged = |(inode, position): &&(Inode, Position)| {
             let file = self.files.get(inode).filter(|file| file.path == position.path && !file.is_new);
@@ -62,26 +62,31 @@ impl Tailer {
         };
         let unchanged = stored.iter().filter(is_unchanged).map(|(_, position)| position.path.as_path());
         let unchanged: BTreeSet<&Path> = unchanged.collect();
+        let mut gone: BTreeMap<&Path, Vec<(Inode, &Position)>> = BTreeMap::new();
         for (inode, position) in stored {
-            let is_finished = position.state == State::Finished;
-            if is_finished && unchanged.contains(position.path.as_path()) {
+            if position.state == State::Finished && unchanged.contains(position.path.as_path()) {
                 continue;
             }
-            let last = Rotated::not_found(&position.path, position.modified_s);
-            if self.files.contains_key(inode) {
-                known.push(last);
-                continue;
-            }
-            let files = nearby.entry(&position.path);
-            let files = files.or_insert_with(|| Nearby::list(&position.path, Range::Neighbours));
-            match self.find_renamed(*inode, position, files) {
-                Some(file) => known.push(Rotated::found(&position.path, &file)),
-                None if is_finished => known.push(last),
-                None => self.lost.push(Generation::stored(*inode, position.clone())),
+            match self.files.contains_key(inode) {
+                true => known.push(Rotated::not_found(&position.path, position.modified_s)),
+                false => gone.entry(&position.path).or_default().push((*inode, position)),
             }
         }
+        for (path, texts) in gone {
+            let numbers: Vec<u64> = texts.iter().map(|((_, number), _)| *number).collect();
+            let files = Nearby::around(path, Range::Neighbours).by_number(&numbers);
+            for (inode, position) in texts {
+                // The first release read compressed files that match the pattern as text.
+                match files.iter().find(|file| file.inode == inode || file.inode == of_archive(inode)) {
+                    Some(file) if self.resume_renamed(position, file) => known.push(Rotated::found(path, file)),
+                    _ if position.state == State::Finished => known.push(Rotated::not_found(path, position.modified_s)),
+                    _ => self.lost.push(Generation::stored(inode, position.clone())),
+                }
+            }
+        }
+        let recent = if self.lost.is_empty() { Vec::new() } else { self.recent_lines() };
         for lost in std::mem::take(&mut self.lost) {
-            known.push(match self.read_rest(&lost)? {
+            known.push(match self.read_rest(&lost, &recent)? {
                 Some(copy) => Rotated::found(&lost.path, &copy),
                 None => Rotated::not_found(&lost.path, lost.modified_s),
             });
@@ -105,8 +110,9 @@ impl Tailer {
         if self.lost.is_empty() {
             return Ok(());
         }
+        let recent = self.recent_lines();
         for lost in std::mem::take(&mut self.lost) {
-            self.read_rest(&lost)?;
+            self.read_rest(&lost, &recent)?;
             self.lost.push(lost);
         }
         self.forget_lost()
@@ -123,7 +129,7 @@ impl Tailer {
         let Position { path, modified_s, .. } = file.position(State::Open);
         let (marks, was_behind) = (file.marks.iter().copied().collect(), file.was_behind);
         let lost = Generation { inode, path, marks, modified_s, stored: None };
-        let copy = self.read_rest(&lost)?;
+        let copy = self.read_rest(&lost, &[])?;
         let Some(mut file) = self.files.remove(&inode) else { return Ok(()) };
         let (path, log, mut batch) = (file.path.clone(), &self.feed.log, Batch::new());
         if copy.is_none() {
@@ -139,11 +145,11 @@ impl Tailer {
                 }
             }
         }
-        let truncated = SystemTime::now().checked_sub(file.rewritten_for());
+        let unread = Unread::truncated(file.rewritten_for());
         // If this fails, the file is opened again by its name.
         if let Ok(mut again) = TailedFile::new(path, file.file, Mark::default(), self.splitting.clone()) {
             (again.renamed, again.is_new, again.original_path) = (file.renamed, false, file.original_path);
-            again.truncated = truncated;
+            again.unread = Some(unread);
             self.files.insert(inode, again);
         }
         let position = Position::new(Mark::default(), State::Open, lost.path.clone(), modified_s);
@@ -201,47 +207,44 @@ impl Tailer {
         Some(position)
     }
 
-    /// Follows a file that was renamed while the daemon was stopped, and finds it if it was read to its end.
-    fn find_renamed(&mut self, inode: Inode, stored: &Position, files: &Nearby) -> Option<Candidate> {
-        let candidate = files.by_inode(inode)?;
-        let file = File::open(&candidate.path).ok()?;
-        let is_text = Compression::of(&candidate.path, &file).is_none();
+    /// Follows a file that was renamed while the daemon was stopped, unless it was read to its end. False if its inode
+    /// has another text.
+    fn resume_renamed(&mut self, stored: &Position, found: &Candidate) -> bool {
+        let is_text = found.compression.is_none();
         // Without any text, the inode may have become that of any other file, also of another service.
         let is_same = match stored.mark.is_empty() {
             true => {
-                is_rotated_name(stored.path.file_name()?, candidate.path.file_name()?)
-                    && is_below(&candidate.path, &stored.path)
-                    && is_text
+                let [name, rotated] = [&stored.path, &found.path].map(|path| path.file_name().unwrap_or_default());
+                is_rotated_name(name, rotated) && is_below(&found.path, &stored.path) && is_text
             }
-            false => stored.mark.is_in(&file),
+            false => stored.mark.is_in(&found.file),
         };
-        if !is_same || !file.metadata().is_ok_and(|found| (found.dev(), found.ino()) == inode) {
-            return None;
+        if is_same && is_text && (stored.state != State::Finished || found.bytes > stored.mark.position) {
+            self.follow_renamed(&stored.path, found, stored.mark);
         }
-        // The first release read compressed files that match the pattern as text.
-        if is_text && (stored.state != State::Finished || candidate.bytes > stored.mark.position) {
-            self.follow_renamed(&stored.path, &candidate, file, stored.mark);
-        }
-        Some(candidate)
+        is_same
     }
 
-    /// Reads the rest of a text from a copy of it, which is returned.
-    fn read_rest(&mut self, lost: &Generation) -> Result<Option<Candidate>, Closed> {
+    /// Reads the rest of a text from a copy of it, which is returned. Without one, the `recent` lines of the journal
+    /// show whether a text of an earlier run was edited.
+    fn read_rest(&mut self, lost: &Generation, recent: &[u8]) -> Result<Option<Candidate>, Closed> {
         if lost.newest().is_empty() {
             return Ok(None);
         }
         // The second search finds what was being compressed during the first.
-        let mut copy = self.search_rest(lost)?;
-        if copy.is_none() {
-            copy = self.search_rest(lost)?;
+        let mut found = self.search_rest(lost)?;
+        if found.is_none() {
+            found = self.search_rest(lost)?;
         }
+        let (copy, last_lines) = found.unzip();
         if lost.stored != Some(State::Open) {
             return Ok(copy);
         }
         // The position has moved if the copy had more lines.
         self.wait_for_acks(0)?;
         let mark = self.stored_position(lost.inode).map_or(lost.newest(), |position| position.mark);
-        let was_edited = self.skip_edited_while_stopped(&lost.path, mark, copy.is_some())?;
+        let known = last_lines.as_deref().unwrap_or(recent);
+        let was_edited = self.skip_edited_while_stopped(&lost.path, mark, known, copy.is_some())?;
         if copy.is_none() && !was_edited && !self.dates.is_complete(lost.modified_s) {
             let since = rfc3339_local(u64::try_from(lost.modified_s).unwrap_or_default() * 1_000_000);
             self.feed.log.problems.may_be_missing(format!(
@@ -254,41 +257,36 @@ impl Tailer {
         Ok(copy)
     }
 
-    fn search_rest(&mut self, lost: &Generation) -> Result<Option<Candidate>, Closed> {
+    /// Returns the copy, and the last bytes of it that were read.
+    fn search_rest(&mut self, lost: &Generation) -> Result<Option<(Candidate, Vec<u8>)>, Closed> {
         let range = if lost.stored.is_some() { Range::Neighbours } else { Range::Directory };
-        // Copies that match the pattern may have any name. They precede their archives, which have the same time.
-        let mut candidates = Vec::new();
-        for file in self.files.values().filter(|file| file.is_new) {
-            if let Ok(found) = file.file.metadata() {
-                candidates.push(Candidate::new(file.path.clone(), &found));
-            }
-        }
-        candidates.extend(Nearby::list(&lost.path, range).by_name());
-        let real = std::fs::canonicalize(&lost.path).unwrap_or_else(|_| lost.path.clone());
-        let names = [lost.path.as_path(), &real].map(|path| path.file_name().unwrap_or_default().to_owned());
-        // Older texts may begin with the same lines, and so may the one that replaced this one. Only an archive that
-        // was read in part has its position under its own inode.
-        let is_archive = |path: &Path| File::open(path).is_ok_and(|file| Compression::of(path, &file).is_some());
-        let is_own_text = |candidate: &Candidate| candidate.inode == lost.inode && !is_archive(&candidate.path);
+        let nearby = Nearby::around(&lost.path, range);
+        let names = nearby.names();
         // logrotate gives the archive of a copy the time of the original's last line, which is older than the copy.
-        let is_its_archive = |path: &Path| names.iter().any(|name| path.with_extension("").file_name() == Some(name));
-        candidates.retain(|candidate| {
-            (candidate.changed.0 >= lost.modified_s || is_its_archive(&candidate.path)) && !is_own_text(candidate)
-        });
+        let is_its_archive =
+            |path: &Path| path.with_extension("").file_name().is_some_and(|name| names.contains(&name));
+        // Older texts may begin with the same lines.
+        let is_recent = |path: &Path, found: &Metadata| found.mtime() >= lost.modified_s || is_its_archive(path);
+        // Copies that match the pattern may have any name. They precede their archives, which have the same time.
+        let new = self.files.values().filter(|file| file.is_new);
+        let new = new.filter(|file| file.file.metadata().is_ok_and(|found| is_recent(&file.path, &found)));
+        let mut candidates: Vec<Candidate> =
+            new.filter_map(|file| Candidate::new(file.path.clone(), file.file.try_clone().ok()?)).collect();
+        let is_open = |found: &Metadata| self.files.contains_key(&(found.dev(), found.ino()));
+        candidates.extend(nearby.by_name(|path, found| is_recent(path, found) && !is_open(found)));
+        // The text that replaced this one may begin with the same lines. Only an archive that was read in part has its
+        // position under its own inode.
+        candidates.retain(|candidate| candidate.inode != lost.inode || candidate.compression.is_some());
         candidates.sort_by_key(|candidate| std::cmp::Reverse(candidate.changed));
         for candidate in candidates {
-            let open = self.files.get(&candidate.inode);
-            let is_followed = open.is_some_and(|file| !file.is_new);
-            // A copy that was compressed at once is open, but has no name.
-            let path = open.map_or_else(|| candidate.path.clone(), TailedFile::open_path);
-            let mut marks = lost.marks.iter().rev().filter(|mark| !mark.is_empty() && !is_followed);
-            let Some(text) = marks.find_map(|mark| Text::behind(&path, mark)) else { continue };
+            let mut marks = lost.marks.iter().rev().filter(|mark| !mark.is_empty());
+            let Some(text) = marks.find_map(|mark| Text::behind(&candidate, mark)) else { continue };
             // Without the bytes before the position, any file with the same header has this text.
             if !lost.newest().is_exact() && !text.begins_with_time() {
                 continue;
             }
             // Another service may have begun its log with the same few words.
-            let is_near = || is_below(&candidate.path, &lost.path) || is_below(&candidate.path, &real);
+            let is_near = || nearby.originals.iter().any(|original| is_below(&candidate.path, original));
             let is_named = || names.iter().any(|name| is_renamed(name, &candidate.path));
             let is_same = text.is_distinctive() || (is_near() && is_named());
             if !is_same {
@@ -296,11 +294,12 @@ impl Tailer {
             }
             tracing::info!(log = self.feed.log.name(), path = %lost.path.display(), copy = %candidate.path.display(), "the rest of a rotated file is in its copy");
             // A copy that was made before the last read has nothing more.
-            if text.position == lost.newest().position {
-                self.drain(text, lost.inode, &lost.path, candidate.changed.0)?;
-            }
+            let last_lines = match text.position == lost.newest().position {
+                true => self.drain(text, lost.inode, &lost.path, candidate.changed.0)?,
+                false => text.tail,
+            };
             self.finish_copy(&candidate, &lost.path)?;
-            return Ok(Some(candidate));
+            return Ok(Some((candidate, last_lines)));
         }
         Ok(None)
     }
@@ -309,8 +308,7 @@ impl Tailer {
     pub(super) fn finish_copy(&mut self, copy: &Candidate, path: &Path) -> Result<(), Closed> {
         let position = match self.files.contains_key(&copy.inode) {
             true => self.skip_copy(copy.inode, copy.bytes),
-            false => File::open(&copy.path)
-                .and_then(|file| Mark::of(&file, copy.bytes))
+            false => Mark::of(&copy.file, copy.bytes)
                 .ok()
                 .map(|mark| Position::new(mark, State::Finished, path.into(), copy.changed.0)),
         };
@@ -340,12 +338,18 @@ impl Tailer {
         self.store(Batch::new(), &positions)
     }
 
-    /// Reads a text to its end, and stores the position under the inode of the original.
-    pub(super) fn drain(&mut self, mut text: Text, inode: Inode, path: &Path, modified_s: i64) -> Result<(), Closed> {
+    /// Reads a text to its end, and stores the position under the inode of the original. Returns its last bytes.
+    pub(super) fn drain(
+        &mut self,
+        mut text: Text,
+        inode: Inode,
+        path: &Path,
+        modified_s: i64,
+    ) -> Result<Vec<u8>, Closed> {
         let (encoding, mark_bytes) = Encoding::of_mark(&text.head);
         let mut entries = self.splitting.from(encoding, &text.tail);
         let mut base = text.position;
-        // The bytes that the next mark may need: those before the position, and those of incomplete entries.
+        // The bytes before the position, and those of incomplete entries.
         let (mut window, mut start) = (std::mem::take(&mut text.tail), text.position);
         start -= window.len() as u64;
         let mut buffer = vec![0; READ_BYTES];
@@ -371,11 +375,11 @@ impl Tailer {
                 let mark = Mark::new(position, &text.head, &window[..before]);
                 self.store(batch, &[(inode, Position::new(mark, State::Open, path.into(), modified_s))])?;
             }
-            let unused = before.saturating_sub(MARK_BYTES);
+            let unused = before.saturating_sub(KNOWN_BYTES);
             window.drain(..unused);
             start += unused as u64;
             if read == 0 {
-                return Ok(());
+                return Ok(window);
             }
         }
     }

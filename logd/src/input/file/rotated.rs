@@ -1,20 +1,18 @@
-//! Finds what became of a file that was rotated: renamed, copied or compressed, in its directory or another.
+//! Recognizes what became of a file that was rotated: renamed, copied or compressed.
 //!
 //! Only content decides whether a file continues another one ([`Mark`]). Names decide only about files that
 //! came and went completely while the daemon was stopped: these have no known content, so they need a name that
 //! logrotate and its relatives make of the original one, and a time after the last read.
 
 use std::ffi::OsStr;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, SeekFrom};
-use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use super::position::{COPY_BYTES, Inode, MARK_BYTES, Mark, has_time, read_up_to};
+use super::nearby::Candidate;
+use super::position::{COPY_BYTES, KNOWN_BYTES, MARK_BYTES, Mark, has_time, last_bytes, read_up_to};
 
-/// Directory entries that one search reads: a few ten milliseconds of work.
-const MAX_ENTRIES: usize = 20_000;
 /// A number in a file's name with fewer digits is no date.
 const DATE_DIGITS: usize = 6;
 
@@ -48,28 +46,33 @@ impl Compression {
     }
 }
 
+pub(super) fn has_archive_name(path: &Path) -> bool {
+    FORMATS.iter().any(|(_, name, _)| path.extension() == Some(OsStr::new(name)))
+}
+
 /// The text of a file from a position on, decompressed.
 pub(super) struct Text {
     pub(super) position: u64,
-    /// The first bytes of the text, and those before the position.
+    /// The first bytes of the text, and up to [`KNOWN_BYTES`] before the position.
     pub(super) head: Vec<u8>,
     pub(super) tail: Vec<u8>,
     reader: Box<dyn Read>,
 }
 
 impl Text {
-    /// `None` if the file has another text before the mark, or cannot be read.
-    pub(super) fn behind(path: &Path, mark: &Mark) -> Option<Self> {
-        let mut file = File::open(path).ok()?;
+    /// `None` if the file has another text before the mark, or cannot be read. The texts of a candidate share their
+    /// offset in it: only the newest can be read.
+    pub(super) fn behind(found: &Candidate, mark: &Mark) -> Option<Self> {
+        let mut file = found.file.try_clone().ok()?;
         let position = mark.position;
-        let compression = Compression::of(path, &file);
-        let Some(compression) = compression else {
-            let before = position.min(MARK_BYTES as u64);
+        let Some(compression) = found.compression else {
+            let before = position.min(KNOWN_BYTES as u64);
             let tail = read_up_to(&file, position - before, before).ok()?;
             let head = read_up_to(&file, 0, MARK_BYTES as u64).ok()?;
             file.seek(SeekFrom::Start(position)).ok()?;
-            return mark.fits(&head, &tail).then(|| Self { position, head, tail, reader: Box::new(file) });
+            return mark.fits(&head, last_bytes(&tail)).then(|| Self { position, head, tail, reader: Box::new(file) });
         };
+        file.rewind().ok()?;
         let mut reader = decompress(file, compression).ok()?;
         let mut head = Vec::new();
         reader.by_ref().take(MARK_BYTES as u64).read_to_end(&mut head).ok()?;
@@ -86,14 +89,14 @@ impl Text {
             let read = reader.read(&mut buffer[..wanted]).ok().filter(|read| *read > 0)?;
             left -= read as u64;
             tail.extend_from_slice(&buffer[..read]);
-            tail.drain(..tail.len().saturating_sub(MARK_BYTES));
+            tail.drain(..tail.len().saturating_sub(KNOWN_BYTES));
         }
-        mark.fits(&head, &tail).then_some(Self { position, head, tail, reader })
+        mark.fits(&head, last_bytes(&tail)).then_some(Self { position, head, tail, reader })
     }
 
     /// True if no other text has the same bytes up to the position.
     pub(super) fn is_distinctive(&self) -> bool {
-        self.position >= COPY_BYTES || self.begins_with_time() || has_time(&self.tail)
+        self.position >= COPY_BYTES || self.begins_with_time() || has_time(last_bytes(&self.tail))
     }
 
     /// True if there is a time in the first bytes before the position.
@@ -150,116 +153,8 @@ impl Drop for Output {
     }
 }
 
-/// A file that may be a rotated one.
-#[derive(Debug, Clone)]
-pub(super) struct Candidate {
-    pub(super) path: PathBuf,
-    pub(super) inode: Inode,
-    pub(super) bytes: u64,
-    /// The time of the last change, in seconds and nanoseconds.
-    pub(super) changed: (i64, i64),
-}
-
-/// How far a search goes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Range {
-    /// The file's directory and those in it.
-    Directory,
-    /// Also the directories beside it.
-    Neighbours,
-}
-
-/// The files around a path, each with its inode number.
-#[derive(Debug)]
-pub(super) struct Nearby {
-    /// The path, and the file that it links to.
-    originals: [PathBuf; 2],
-    files: Vec<(PathBuf, u64)>,
-}
-
-impl Nearby {
-    /// Lists one directory, for files with the name of a path.
-    pub(super) fn in_dir(dir: &Path, path: &Path) -> Self {
-        let real = std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
-        Self::walk(vec![(dir.into(), 0)], path, &real)
-    }
-
-    /// Lists the directories of a path and of the file that it links to.
-    pub(super) fn list(path: &Path, range: Range) -> Self {
-        let real = std::fs::canonicalize(path).unwrap_or_else(|_| path.into());
-        let mut dirs: Vec<(PathBuf, u32)> = Vec::new();
-        for dir in [path.parent(), real.parent()].into_iter().flatten() {
-            dirs.push((dir.into(), 1));
-            let above = dir.parent().filter(|above| range == Range::Neighbours && above.parent().is_some());
-            dirs.extend(above.map(|above| (above.into(), 2)));
-        }
-        // The nearest directories first, in case there are too many entries.
-        dirs.sort_by_key(|(_, depth)| *depth);
-        Self::walk(dirs, path, &real)
-    }
-
-    /// Lists directories, each with the depth to which it is searched.
-    fn walk(mut dirs: Vec<(PathBuf, u32)>, path: &Path, real: &Path) -> Self {
-        let mut nearby = Self { originals: [path.into(), real.into()], files: Vec::new() };
-        let (mut seen, mut next, mut entries) = (Vec::new(), 0, 0);
-        while let Some((dir, depth)) = dirs.get(next).cloned() {
-            next += 1;
-            if seen.contains(&dir) {
-                continue;
-            }
-            let Ok(listing) = std::fs::read_dir(&dir) else { continue };
-            seen.push(dir);
-            for entry in listing.flatten() {
-                entries += 1;
-                match entry.file_type() {
-                    _ if entries > MAX_ENTRIES => return nearby,
-                    Ok(kind) if kind.is_dir() && depth > 0 => dirs.push((entry.path(), depth - 1)),
-                    Ok(kind) if kind.is_file() => nearby.files.push((entry.path(), entry.ino())),
-                    _ => {}
-                }
-            }
-        }
-        nearby
-    }
-
-    /// The files whose names begin like that of the path, perhaps behind a number; without those that are being
-    /// compressed, whose original is still there. Beside `app.log.gz`, `app.log` is its successor.
-    pub(super) fn by_name(&self) -> Vec<Candidate> {
-        let is_unfinished = |path: &Path| {
-            let extension = path.extension().and_then(OsStr::to_str).unwrap_or_default();
-            let original = path.with_extension("");
-            let is_archive = FORMATS.iter().any(|(_, name, _)| *name == extension);
-            is_archive && !self.originals.contains(&original) && original.exists()
-        };
-        let stems = self.originals.each_ref().map(|path| stem(path));
-        let same_stem = |path: &Path| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let behind_number = name.trim_start_matches(|c: char| c.is_ascii_digit() || matches!(c, '.' | '-' | '_'));
-            stems.iter().any(|stem| name.starts_with(stem.as_str()) || behind_number.starts_with(stem.as_str()))
-        };
-        let files = self.files.iter().map(|(path, _)| path).filter(|path| same_stem(path) && !is_unfinished(path));
-        files.filter_map(|path| Candidate::open(path)).collect()
-    }
-
-    pub(super) fn by_inode(&self, inode: Inode) -> Option<Candidate> {
-        let mut same = self.files.iter().filter(|(_, number)| *number == inode.1);
-        same.find_map(|(path, _)| Candidate::open(path).filter(|candidate| candidate.inode == inode))
-    }
-}
-
-impl Candidate {
-    fn open(path: &Path) -> Option<Self> {
-        std::fs::symlink_metadata(path).ok().map(|metadata| Self::new(path.into(), &metadata))
-    }
-
-    pub(super) fn new(path: PathBuf, metadata: &Metadata) -> Self {
-        let inode = (metadata.dev(), metadata.ino());
-        Self { path, inode, bytes: metadata.len(), changed: (metadata.mtime(), metadata.mtime_nsec()) }
-    }
-}
-
 /// The beginning of a file's name, which rotation keeps.
-fn stem(path: &Path) -> String {
+pub(super) fn stem(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let end = name.rfind('.').filter(|end| *end > 0).unwrap_or(name.len());
     name[..end].to_owned()
@@ -323,6 +218,7 @@ pub(super) fn is_rotated_name(name: &OsStr, rotated: &OsStr) -> bool {
 mod tests {
     use std::io::Write as _;
 
+    use super::super::nearby::{Nearby, Range};
     use super::*;
 
     #[test]
@@ -345,8 +241,9 @@ mod tests {
             [("ready\n", 6, false), ("ready\n21:25 x\n", 6, false), ("21:25 x\n", 8, true), ("", 0, false)]
         {
             std::fs::write(&path, text).unwrap();
-            let mark = Mark::of(&File::open(&path).unwrap(), position).unwrap();
-            assert_eq!(Text::behind(&path, &mark).unwrap().is_distinctive(), expected, "{text:?}");
+            let found = Candidate::open(&path).unwrap();
+            let mark = Mark::of(&found.file, position).unwrap();
+            assert_eq!(Text::behind(&found, &mark).unwrap().is_distinctive(), expected, "{text:?}");
         }
         let renamed = |name: &str| is_renamed(OsStr::new("app.log"), &dir.path().join(name));
         assert!(renamed("app.log.old") && renamed("app-20261218.log.gz"));
@@ -383,18 +280,16 @@ mod tests {
         std::fs::write(dir.path().join("app.log.2.zst"), zstd::encode_all(&text[..], 1).unwrap()).unwrap();
         // `gzip app.log`, and the service has created another file of this name.
         std::fs::copy(dir.path().join("old/app.log.1.gz"), dir.path().join("app.log.gz")).unwrap();
-        let mut found = 0;
-        for candidate in Nearby::list(&original, Range::Directory).by_name() {
+        let files = Nearby::around(&original, Range::Directory).by_name(|_, _| true);
+        assert_eq!(files.len(), 4);
+        let other = Mark::new(1_000, b"other", b"text");
+        for candidate in &files {
+            assert!(Text::behind(candidate, &other).is_none());
             let mut rest = vec![0; text.len()];
-            let mut found_text = Text::behind(&candidate.path, &mark).unwrap();
+            let mut found_text = Text::behind(candidate, &mark).unwrap();
             let read = found_text.read(&mut rest).unwrap();
             assert_eq!(rest[..read], text[1_000..]);
-            assert_eq!((&found_text.head[..], &found_text.tail[..]), (&text[..256], &text[744..1_000]));
-            found += 1;
+            assert_eq!((&found_text.head[..], &found_text.tail[..]), (&text[..256], &text[..1_000]));
         }
-        assert_eq!(found, 4);
-        let other = Mark::new(1_000, b"other", b"text");
-        let files = Nearby::list(&original, Range::Directory).by_name();
-        assert!(files.iter().all(|file| Text::behind(&file.path, &other).is_none()));
     }
 }

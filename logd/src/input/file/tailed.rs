@@ -11,12 +11,16 @@ use std::ops::Range;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use nix::unistd::{Whence, lseek};
 
 use super::QUIET_PERIOD;
-use super::position::{COPY_BYTES, MARK_BYTES, Mark, Position, State, has_lines_with_times, read_into, read_up_to};
+use super::missed::Unread;
+use super::nearby::without_links;
+use super::position::{
+    COPY_BYTES, MARK_BYTES, Mark, Position, State, has_lines_with_times, last_bytes, read_into, read_up_to,
+};
 use crate::input::entries::Entries;
 use crate::input::lines::{Counts, Encoding};
 use cluster::documents::schema::logd::Multiline;
@@ -69,7 +73,7 @@ pub(super) struct TailedFile {
     pub(super) offset: u64,
     /// The length at the last look.
     pub(super) length: u64,
-    /// The first bytes, and up to [`COPY_BYTES`] before `offset`.
+    /// The first bytes, and the last ones before `offset`: [`COPY_BYTES`], or what the next mark needs.
     pub(super) head: Vec<u8>,
     tail: Vec<u8>,
     /// The newest last.
@@ -86,8 +90,8 @@ pub(super) struct TailedFile {
     pub(super) is_new: bool,
     /// It may have something to read.
     pub(super) active: bool,
-    /// When it was truncated, until the first read of its new text: another one may have been in between.
-    pub(super) truncated: Option<SystemTime>,
+    /// Counts until its first read.
+    pub(super) unread: Option<Unread>,
     /// Why the last look failed.
     pub(super) unreadable: Option<io::Error>,
 }
@@ -132,8 +136,9 @@ impl TailedFile {
         let before = mark.position.min(COPY_BYTES);
         let tail = read_up_to(&file, mark.position - before, before)?;
         let (encoding, _) = Encoding::of_mark(&head);
-        let real_path = std::fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
+        let real_path = without_links(&path);
         let found = file.metadata()?;
+        let unread = mark.is_empty().then(|| Unread::opened(&file)).transpose()?;
         Ok(Self {
             entries: splitting.from(encoding, &tail),
             original_path: path.clone(),
@@ -156,7 +161,7 @@ impl TailedFile {
             renamed: None,
             is_new: mark.is_empty(),
             active: true,
-            truncated: None,
+            unread,
             unreadable: None,
         })
     }
@@ -176,6 +181,11 @@ impl TailedFile {
     /// True if the file may differ from what the last look found. Network file systems report no events.
     pub(super) fn has_changed(&self, found: &Metadata) -> bool {
         found.len() != self.length || (found.mtime(), found.mtime_nsec()) != self.modified || self.unreadable.is_some()
+    }
+
+    /// True if nothing was read yet, and texts may have come and gone since their copies were searched.
+    pub(super) fn may_have_missed_texts(&self) -> bool {
+        self.offset == 0 && self.unread.is_some_and(|unread| unread.is_outdated(&self.file))
     }
 
     /// True if everything was read and emitted, and nothing came for a while.
@@ -265,13 +275,17 @@ impl TailedFile {
 
     /// The last bytes that were read, by which the text is recognized.
     fn recent(&self) -> &[u8] {
-        &self.tail[self.tail.len().saturating_sub(MARK_BYTES)..]
+        last_bytes(&self.tail)
     }
 
     /// The last bytes of the entries that were emitted.
     pub(super) fn known(&self) -> &[u8] {
-        let waiting = usize::try_from(self.offset - self.emitted()).unwrap_or(usize::MAX);
-        &self.tail[..self.tail.len().saturating_sub(waiting)]
+        &self.tail[..self.tail.len().saturating_sub(self.waiting())]
+    }
+
+    /// The number of bytes that were read and not emitted yet.
+    fn waiting(&self) -> usize {
+        usize::try_from(self.offset - self.emitted()).unwrap_or(usize::MAX)
     }
 
     /// The end of the last entry that was emitted.
@@ -348,15 +362,17 @@ impl TailedFile {
         if self.head.len() as u64 == self.offset {
             self.head.extend_from_slice(&data[..wanted]);
         }
-        let kept = usize::try_from(COPY_BYTES).unwrap_or(usize::MAX);
+        self.offset += data.len() as u64;
+        self.grown = Instant::now();
+        self.is_new = false;
+        let counts = self.entries.feed(text, entry);
+        let for_mark = self.waiting().min(self.splitting.max_line_bytes).saturating_add(MARK_BYTES);
+        let kept = usize::try_from(COPY_BYTES).unwrap_or(usize::MAX).max(for_mark);
         let fresh = &data[data.len().saturating_sub(kept)..];
         let surplus = (self.tail.len() + fresh.len()).saturating_sub(kept);
         self.tail.drain(..surplus);
         self.tail.extend_from_slice(fresh);
-        self.offset += data.len() as u64;
-        self.grown = Instant::now();
-        self.is_new = false;
-        self.entries.feed(text, entry)
+        counts
     }
 
     /// Emits all that waits, an incomplete line included.
@@ -395,13 +411,12 @@ impl TailedFile {
             return *newest;
         }
         let before = position.min(MARK_BYTES as u64);
-        // Behind a complete line, the bytes are known. They may be gone from the file already, and its copy is
-        // recognized by them.
-        let tail = match position == self.offset {
-            true => self.recent().to_vec(),
-            false => read_up_to(&self.file, position - before, before).unwrap_or_default(),
+        // From memory: the bytes may be gone from the file already, and its copy is recognized by them.
+        let mark = if self.known().len() as u64 >= before {
+            Mark::new(position, &self.head, self.known())
+        } else {
+            Mark::new(position, &self.head, &read_up_to(&self.file, position - before, before).unwrap_or_default())
         };
-        let mark = Mark::new(position, &self.head, &tail);
         if self.marks.len() >= MAX_MARKS {
             self.marks.pop_front();
         }
@@ -417,11 +432,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_truncation_after_a_read_does_not_change_its_mark() {
+        for unfinished in [0, 10, 2 * COPY_BYTES as usize] {
+            let lines: String = (0..1_000).map(|number| format!("line {number}\n")).collect();
+            let text = format!("{lines}{}", "x".repeat(unfinished));
+            let splitting = Splitting { max_line_bytes: 64 << 10, multiline: None };
+            let empty = tempfile::tempfile().unwrap();
+            let mut file = TailedFile::new("app.log".into(), empty, Mark::default(), splitting).unwrap();
+            file.take(text.as_bytes(), |_| {});
+            assert_eq!(file.mark(), Mark::new(lines.len() as u64, lines.as_bytes(), lines.as_bytes()));
+        }
+    }
+
+    #[test]
     fn a_replaced_text_keeps_its_time() {
         let file = tempfile::tempfile().unwrap();
         let write = |text: &[u8], second: u64| {
             file.write_all_at(text, 0).unwrap();
-            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
         };
         write(b"old\n", 1_000);
         let (mark, splitting) = (Mark::of(&file, 4).unwrap(), Splitting { max_line_bytes: 100, multiline: None });
