@@ -310,6 +310,7 @@ impl Running {
     }
 
     async fn stop(&mut self) {
+        self.control.notes().freeze();
         self.sinks.stop().await;
         if let Some(manager) = self.manager.take() {
             manager.stop().await;

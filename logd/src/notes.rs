@@ -2,18 +2,23 @@
 //! long as it lasts, and said again when it is over.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use cluster::sync::locked;
 
-/// The present notes: each text with the things that it is about.
+/// The present notes.
 #[derive(Debug, Clone, Default)]
-pub struct Notes(Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>);
+pub struct Notes {
+    /// Each text with the things that it is about.
+    present: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
+    is_frozen: Arc<AtomicBool>,
+}
 
 impl Notes {
     /// Replaces the note about a thing. It is logged if the text is new.
     pub fn set(&self, about: &str, text: &str) {
-        let mut notes = locked(&self.0);
+        let mut notes = locked(&self.present);
         if notes.get(text).is_some_and(|things| things.contains(about)) {
             return;
         }
@@ -27,11 +32,18 @@ impl Notes {
 
     /// Removes the note about a thing. The end is logged if the text was about nothing else.
     pub fn clear(&self, about: &str) {
-        remove(&mut locked(&self.0), about);
+        if !self.is_frozen.load(Ordering::Relaxed) {
+            remove(&mut locked(&self.present), about);
+        }
+    }
+
+    /// Keeps the notes from now on: when the daemon stops, its tasks end, but their problems do not.
+    pub fn freeze(&self) {
+        self.is_frozen.store(true, Ordering::Relaxed);
     }
 
     pub fn texts(&self) -> Vec<String> {
-        locked(&self.0).keys().cloned().collect()
+        locked(&self.present).keys().cloned().collect()
     }
 }
 

@@ -32,4 +32,5 @@ mod rsyslog_source;
 mod shared_directory;
 mod tmpfs;
 mod unread_subscribers;
+mod unwritable_files;
 mod with_ecconfigd;

@@ -118,6 +118,12 @@ impl FileError {
     pub fn is_full(&self) -> bool {
         matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
+
+    /// What is in the way of a file that cannot be opened: the same text for all files behind it.
+    pub fn obstacle(&self) -> String {
+        let existing = self.path.ancestors().find(|path| path.exists()).unwrap_or(&self.path);
+        format!("cannot write to {}: {}", existing.display(), self.source)
+    }
 }
 
 impl Files {
@@ -125,53 +131,37 @@ impl Files {
         Self { open: HashMap::new(), claims, dirty: Vec::new() }
     }
 
-    /// Buffers a line for the next [`Files::write`]. Lines of files that are not open go to `unopened`.
-    pub fn add(&mut self, path: &Path, time_us: u64, line: &[u8], unopened: &mut UnopenedLines) {
-        if let Some(file) = self.open.get_mut(path) {
-            if file.pending.is_empty() {
-                self.dirty.push(path.into());
+    /// Opens a file, unless it is open. After an error the call can be repeated.
+    pub fn open(&mut self, path: &Path, state: &State, options: FileOptions) -> Result<(), FileError> {
+        if !self.open.contains_key(path) {
+            let file = self.open_one(path, state, options)?;
+            if file.path != path {
+                tracing::warn!(path = %file.path.display(), "lines came after their file was compressed");
             }
-            file.add(time_us, line);
-            return;
+            self.open.insert(path.into(), file);
         }
-        unopened.add(path, time_us, line);
+        Ok(())
     }
 
-    /// Opens the files of `unopened`. Returns those that the state does not have yet; they must be committed
-    /// before anything is written. After an error the call can be repeated: files that an earlier attempt
-    /// opened without a commit are returned again.
-    pub fn open_files(
-        &mut self,
-        unopened: &UnopenedLines,
-        state: &State,
-        options: FileOptions,
-    ) -> Result<Vec<(PathBuf, Option<FileState>)>, FileError> {
-        for path in unopened.0.keys() {
-            if !self.open.contains_key(path) {
-                let file = self.open_one(path, state, options)?;
-                self.open.insert(path.clone(), file);
-            }
+    /// Buffers lines, each with its time, for the next [`Files::write`]. Their file was opened for this commit.
+    pub fn add<'a>(&mut self, path: &Path, lines: impl Iterator<Item = (u64, &'a [u8])>) {
+        let file = self.open.get_mut(path).expect("files are closed only between commits");
+        if file.pending.is_empty() {
+            self.dirty.push(path.into());
         }
-        let opened = unopened.0.keys().filter_map(|path| self.open.get(path));
-        let unknown = opened.filter(|file| state.file(&file.path) != Some(file.committed));
-        Ok(unknown.map(|file| (file.path.clone(), Some(file.committed))).collect())
+        lines.for_each(|(time_us, line)| file.add(time_us, line));
     }
 
-    /// Moves the lines to their open files. Returns the number of lines that arrived too late for their own
-    /// file.
-    pub fn add_opened(&mut self, unopened: UnopenedLines) -> u64 {
-        for (path, lines) in unopened.0 {
-            let Some(file) = self.open.get_mut(&path) else { continue };
-            if file.pending.is_empty() {
-                self.dirty.push(path.clone());
-            }
-            let mut rest = &lines.bytes[..];
-            for (time_us, length) in lines.lines {
-                let (line, after) = rest.split_at(length);
-                file.add(time_us, line);
-                rest = after;
-            }
-        }
+    /// The files with buffered lines that the state does not have yet. They must be committed before anything is
+    /// written.
+    pub fn unrecorded(&self, state: &State) -> Vec<(PathBuf, Option<FileState>)> {
+        let dirty = self.dirty.iter().filter_map(|path| self.open.get(path));
+        let unknown = dirty.filter(|file| state.file(&file.path) != Some(file.committed));
+        unknown.map(|file| (file.path.clone(), Some(file.committed))).collect()
+    }
+
+    /// The number of buffered lines that arrived too late for their own file.
+    pub fn late_lines(&self) -> u64 {
         let late = self.dirty.iter().filter_map(|path| self.open.get(path).filter(|file| file.path != *path));
         late.map(|file| file.lines).sum()
     }
@@ -336,32 +326,6 @@ impl OpenFile {
     }
 }
 
-/// Buffered lines of files that are not open yet.
-#[derive(Debug, Default)]
-pub struct UnopenedLines(BTreeMap<PathBuf, BufferedLines>);
-
-#[derive(Debug, Default)]
-struct BufferedLines {
-    bytes: Vec<u8>,
-    lines: Vec<(u64, usize)>,
-}
-
-impl UnopenedLines {
-    fn add(&mut self, path: &Path, time_us: u64, line: &[u8]) {
-        if !self.0.contains_key(path) {
-            self.0.insert(path.into(), BufferedLines::default());
-        }
-        if let Some(lines) = self.0.get_mut(path) {
-            lines.bytes.extend_from_slice(line);
-            lines.lines.push((time_us, line.len()));
-        }
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
 /// Truncates files to their committed length: uncommitted lines will be read from the nodes again. Returns
 /// the number of removed bytes.
 pub fn truncate_uncommitted(state: &State) -> Result<u64, FileError> {
@@ -409,18 +373,19 @@ mod tests {
         let late = with_extension(&second, LATE_EXTENSION);
         assert!(claims.claim_for_janitor(&late));
         let mut files = Files::new(claims.clone());
-        let mut unopened = UnopenedLines::default();
-        unopened.add(&first, 1, b"line");
-        unopened.add(&second, 1, b"line");
         let options = FileOptions { file: 0o640, dir: 0o750, max_open: 10, max_idle: Duration::from_secs(60) };
-        assert!(files.open_files(&unopened, &state, options).unwrap_err().is_full());
+        files.open(&first, &state, options).unwrap();
+        assert!(files.open(&second, &state, options).unwrap_err().is_full());
         claims.release_janitor(&late);
-        let unknown = files.open_files(&unopened, &state, options).unwrap();
+        for path in [&first, &second] {
+            files.open(path, &state, options).unwrap();
+            files.add(path, [(1, &b"line"[..])].into_iter());
+        }
+        let unknown = files.unrecorded(&state);
         let paths: Vec<_> = unknown.iter().map(|(path, _)| path.clone()).collect();
         assert_eq!(paths, [first.clone(), late.clone()]);
         state.commit(Changes { sources: Vec::new(), files: unknown }).unwrap();
-        assert!(files.open_files(&unopened, &state, options).unwrap().is_empty());
-        files.add_opened(unopened);
+        assert!(files.unrecorded(&state).is_empty());
         files.write().unwrap();
         drop(files);
         // After a crash here both files are known, and the uncommitted lines are removed.

@@ -166,7 +166,10 @@ impl Ownership {
         table.lock(&stem.root)?;
         let node = if pattern.has(&PathPiece::Node) { names.node.as_str() } else { "" };
         table.take(&stem, node)?;
-        table.owned.insert(stem);
+        // A directory without locks is tried again: it may only have lacked permissions.
+        if table.has_lock(&stem.root) {
+            table.owned.insert(stem);
+        }
         Ok(())
     }
 
@@ -256,8 +259,12 @@ impl Table {
         (owner != self.manager).then_some(owner)
     }
 
+    fn has_lock(&self, root: &Path) -> bool {
+        self.locks.get(root).is_some_and(Option::is_some)
+    }
+
     fn lock(&mut self, root: &Path) -> Result<(), OwnershipError> {
-        if self.locks.contains_key(root) {
+        if self.has_lock(root) {
             return Ok(());
         }
         let dir = root.join(DIRECTORY);
@@ -275,6 +282,8 @@ impl Table {
             Err(LockError::Io { source, path, .. }) if will_pass(&source) => {
                 return Err(OwnershipError::Io { path, source });
             }
+            // That was said before, or its first file will say why it cannot be created.
+            Err(LockError::Io { .. }) if self.locks.contains_key(root) || !root.is_dir() => return Ok(()),
             Err(LockError::Io { source, .. }) => {
                 // Files were written here before there were locks.
                 tracing::warn!(dir = %dir.display(), error = %source, "this directory has no locks: one manager only may write here");

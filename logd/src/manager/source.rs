@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::ownership::OwnershipError;
 use super::state::SourceKey;
-use super::writer::{Work, WriterHandle};
+use super::writer::{Work, WriterHandle, about_files};
 use crate::path::Names;
 use crate::wire::protocol::{BLOCK_BYTES, JournalPosition, Request, Response};
 use crate::wire::{Client, ClientError, Credentials};
@@ -220,7 +220,7 @@ impl Stream {
             }
             let _ = self.end.run_until_cancelled(tokio::time::sleep(BACKOFF.start * 10)).await;
         }
-        self.shared.writer.notes.clear(&about);
+        [about, about_files(&self.source)].iter().for_each(|about| self.shared.writer.notes.clear(about));
         // Free the number at the node. If the connection has ended, there is nothing to free.
         let _ = tokio::time::timeout(BACKOFF.end, self.client.request(Request::Close { stream: self.number })).await;
     }

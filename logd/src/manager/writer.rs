@@ -5,7 +5,7 @@
 //! files, and then commits the lengths of all files together with the positions of all sources. Only after
 //! that are the blocks acknowledged and the nodes' subscribers moved. A block that does not start at its
 //! source's position was read by a stream that did not know of another one's block. It is discarded, and the
-//! stream starts again.
+//! stream starts again. So is a block whose files cannot be opened: its lines wait at their node.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use logd_journal::JournalError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::files::{Claims, FileError, FileOptions, Files, UnopenedLines, truncate_uncommitted};
+use super::files::{Claims, FileError, FileOptions, Files, truncate_uncommitted};
 use super::ownership::{Ownership, Stem, stem_of_file};
 use super::state::{Changes, SourceKey, State};
 use crate::notes::Notes;
@@ -302,7 +302,6 @@ impl Writer {
     /// Writes and commits blocks. False if the daemon stops while the disk is full.
     fn commit(&mut self, blocks: Vec<Work>) -> Result<bool, WriterError> {
         let output = self.output.borrow_and_update().clone();
-        let mut unopened = UnopenedLines::default();
         let mut sources = Vec::new();
         let mut acks = Vec::new();
         let (mut lines, mut bytes) = (0, 0);
@@ -313,22 +312,22 @@ impl Writer {
                 continue;
             }
             // The stream claimed its files before it read, but `logfile` may have changed since.
-            if self.ownership.claim(&output.pattern, &names_of(&work)).is_err() {
+            let is_owner = self.ownership.claim(&output.pattern, &names_of(&work)).is_ok();
+            let runs = self.runs_of(&work, &output.pattern);
+            if !is_owner || !self.open_files(&work.source, &runs, output.options)? {
+                // The blocks behind it are discarded, too, and a new `logfile` counts at once.
+                self.positions.entry(work.source.clone()).or_insert(work.from);
+                self.paths.remove(&work.source);
                 continue;
             }
             if output.nodes.as_ref().is_some_and(|nodes| !nodes.contains(&work.source.node)) {
                 // The last blocks of a node that is no longer read may claim files that were given up.
                 self.released = None;
             }
-            let mut path = (u64::MAX, PathBuf::new());
-            for (time_us, line) in records(&work.raw) {
-                let second = time_us / 1_000_000;
-                if path.0 != second {
-                    path = (second, self.path_of(&work, &output.pattern, time_us));
-                }
-                self.files.add(&path.1, time_us, line, &mut unopened);
-                lines += 1;
-                bytes += line.len() as u64 + 1;
+            let mut rest = records(&work.raw).inspect(|(_, line)| bytes += line.len() as u64 + 1);
+            for (path, count) in runs {
+                self.files.add(&path, rest.by_ref().take(count));
+                lines += count as u64;
             }
             self.positions.insert(work.source.clone(), work.to);
             sources.push((work.source, work.to));
@@ -336,7 +335,8 @@ impl Writer {
         }
         // Crash safety depends on this order: new files are committed before they are written, lines are
         // synced before the positions behind them are committed, and blocks are acknowledged last.
-        if !self.open_files(unopened, &output)? {
+        let new = Changes { sources: Vec::new(), files: self.files.unrecorded(&self.state) };
+        if self.retry_while_full(|writer| writer.state.commit(new.clone()))?.is_none() {
             return Ok(false);
         }
         let Some(files) = self.retry_while_full(|writer| writer.files.write())? else { return Ok(false) };
@@ -345,6 +345,7 @@ impl Writer {
         if committed.is_none() {
             return Ok(false);
         }
+        self.metrics.late_lines.fetch_add(self.files.late_lines(), Ordering::Relaxed);
         self.files.committed();
         self.metrics.lines.fetch_add(lines, Ordering::Relaxed);
         self.metrics.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -355,6 +356,21 @@ impl Writer {
             let _ = done.send(());
         }
         Ok(true)
+    }
+
+    /// The files of a block's lines in their order, each with its number of lines.
+    fn runs_of(&mut self, work: &Work, pattern: &PathPattern) -> Vec<(PathBuf, usize)> {
+        let (mut runs, mut second) = (Vec::<(PathBuf, usize)>::new(), u64::MAX);
+        for (time_us, _) in records(&work.raw) {
+            if second != time_us / 1_000_000 {
+                second = time_us / 1_000_000;
+                runs.push((self.path_of(work, pattern, time_us), 0));
+            }
+            if let Some((_, count)) = runs.last_mut() {
+                *count += 1;
+            }
+        }
+        runs
     }
 
     /// The path for a record, cached per second.
@@ -370,27 +386,27 @@ impl Writer {
         path
     }
 
-    fn open_files(&mut self, unopened: UnopenedLines, output: &Output) -> Result<bool, WriterError> {
-        if unopened.is_empty() {
-            return Ok(true);
-        }
+    /// Opens the files of a block. False if one cannot be opened, or if the daemon stops while the disk is full.
+    fn open_files(
+        &mut self,
+        source: &SourceKey,
+        runs: &[(PathBuf, usize)],
+        options: FileOptions,
+    ) -> Result<bool, WriterError> {
         let opened = self.retry_while_full(|writer| {
-            let unknown = writer.files.open_files(&unopened, &writer.state, output.options)?;
-            let changes = Changes { sources: Vec::new(), files: unknown };
-            writer.state.commit(changes).map_err(WriterError::from)
-        })?;
-        if opened.is_none() {
-            return Ok(false);
+            runs.iter().try_for_each(|(path, _)| writer.files.open(path, &writer.state, options))
+        });
+        match opened {
+            Ok(opened) => {
+                self.notes.clear(&about_files(source));
+                Ok(opened.is_some())
+            }
+            Err(WriterError::File(error)) => {
+                self.notes.set(&about_files(source), &format!("lines wait at their nodes: {}", error.obstacle()));
+                Ok(false)
+            }
+            Err(error) => Err(error),
         }
-        let late = self.files.add_opened(unopened);
-        if late > 0 {
-            self.metrics.late_lines.fetch_add(late, Ordering::Relaxed);
-            tracing::warn!(
-                lines = late,
-                "lines came after their file was compressed; they are in a .late file beside it"
-            );
-        }
-        Ok(true)
     }
 
     /// Retries a step until there is free space; `None` if the daemon stops first.
@@ -455,6 +471,11 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+/// What the note about files that cannot be opened is about.
+pub fn about_files(source: &SourceKey) -> String {
+    format!("the files of {}/{}", source.node, source.log)
 }
 
 fn names_of(work: &Work) -> Names {
