@@ -18,8 +18,9 @@ fn late_lines_go_beside_the_compressed_file() {
     fs::write(lab.path("out/mainlog"), "old 1\nold 2\n").unwrap();
     assert!(Command::new("gzip").arg(lab.path("out/mainlog")).status().unwrap().success());
     lab.start("n1");
-    lab.start("m1");
+    // Before the manager starts, so that it commits all of them or none.
     Client::new(lab.socket("n1", "mainlog"), "late").send_until(40);
+    lab.start("m1");
     eventually("the late file", || (lab.lines("mainlog.late").len() >= 40).then_some(()));
     // Like any other file, it is continued after a crash.
     lab.kill("m1");
@@ -28,10 +29,10 @@ fn late_lines_go_beside_the_compressed_file() {
     eventually("more lines in the late file", || (lab.lines("mainlog.late").len() >= 80).then_some(()));
     check_exactly_once(&lab.lines("mainlog.late"), &BTreeMap::from([("late".into(), 80)]));
     assert!(!lab.path("out/mainlog").exists(), "the compressed file must not get an uncompressed sibling");
-    let metrics = text(&lab.run("m1", &["metrics"]));
+    eventually("the lines are committed", || (lab.lag("n1", "m1") == 0).then_some(()));
     // The first 40 are counted again if the crash rolled them back.
-    let counted = [40, 80].iter().any(|late| metrics.contains(&format!("logd_manager_late_lines_total{{}} {late}\n")));
-    assert!(counted, "{metrics}");
+    let late = lab.metric("m1", "logd_manager_late_lines_total{}").unwrap();
+    assert!([40, 80].contains(&late), "{late}");
     let cat = text(&lab.run("m1", &["cat", "mainlog"]));
     let lines: Vec<String> = cat.lines().map(str::to_owned).collect();
     check_exactly_once(&lines, &BTreeMap::from([("old".into(), 2), ("late".into(), 80)]));

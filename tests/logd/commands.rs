@@ -26,6 +26,7 @@ fn sent_lines_are_stored_and_read_back() {
     assert!(sent.success());
     let lines = ["first", "second", "", "without an end"];
     eventually("the manager's file", || (lab.lines("m1/mainlog/default.n1") == lines).then_some(()));
+    lab.wait_committed("m1", 4);
     let copy = std::fs::read_to_string(lab.path("n1.text")).unwrap();
     assert_eq!(copy.lines().collect::<Vec<_>>(), lines);
 

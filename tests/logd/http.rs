@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, eventually};
+use crate::lab::{Client, Lab};
 
 /// `curl` for a path of a node's log service. The URL has the node's name, which its certificate contains.
 pub fn curl(lab: &Lab, node: &str, ca: &Path, path: &str) -> Command {
@@ -48,9 +48,7 @@ fn only_managers_can_page_and_follow_logs() {
     for (node, id) in [("n1", "one"), ("n2", "two")] {
         Client::new(lab.socket(node, "mainlog"), id).send_until(40);
     }
-    eventually("every line", || {
-        (["n1", "n2"].iter().all(|node| lab.lines(&format!("mainlog/default/{node}")).len() == 40)).then_some(())
-    });
+    lab.wait_committed("m1", 80);
 
     // Pages, and their filters.
     let (status, page) = get("/logs/mainlog/lines");

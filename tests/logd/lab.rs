@@ -248,6 +248,19 @@ impl Lab {
         self.command(node).args(args).output().unwrap()
     }
 
+    /// The value of a metric, which is named with its labels. Those of a manager appear after the daemon's start.
+    pub fn metric(&self, node: &str, name: &str) -> Option<u64> {
+        let metrics = text(&self.run(node, &["metrics"]));
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
+    /// Waits until a manager has committed so many lines since its start. Its files show them before that.
+    #[track_caller]
+    pub fn wait_committed(&self, manager: &str, lines: u64) {
+        let committed = || self.metric(manager, "logd_manager_lines_total{}");
+        eventually(&format!("{manager} has committed {lines} lines"), || (committed()? >= lines).then_some(()));
+    }
+
     /// Starts `logd send`, which reads lines from its standard input.
     pub fn spawn_send(&self, node: &str, log: &str) -> Child {
         self.command(node).args(["send", log]).stdin(Stdio::piped()).spawn().unwrap()

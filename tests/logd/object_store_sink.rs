@@ -23,13 +23,14 @@ struct Store {
 impl Store {
     fn start(lab: &Lab) -> Option<(Self, Program)> {
         let address = lab.address("s3");
-        fs::create_dir_all(lab.path("store")).unwrap();
+        fs::create_dir_all(lab.path("s3/data")).unwrap();
         fs::write(lab.path("users.json"), USERS).unwrap();
-        let log = fs::File::create(lab.path("store.log")).unwrap();
+        // The lab shows it after a failure.
+        let log = fs::File::create(lab.path("s3/log")).unwrap();
         let mut command = Command::new("weed");
         command.args(["server", "-master.volumeSizeLimitMB=64", "-volume.max=8", "-s3", "-s3.iam=false"]);
         command.arg(format!("-ip={address}")).arg(format!("-ip.bind={address}"));
-        command.arg(format!("-dir={}", lab.path("store").display()));
+        command.arg(format!("-dir={}", lab.path("s3/data").display()));
         command.arg(format!("-s3.config={}", lab.path("users.json").display()));
         let program = Program::start(command.stdout(log.try_clone().unwrap()).stderr(log))?;
         Some((Self { url: format!("http://{address}:8333") }, program))

@@ -23,13 +23,19 @@ fn left_subscriber_is_said_with_its_end() {
 
     lab.configure(&format!("{CONF}subscribers = [\"m1\"]\n"));
     let command = "logd subscriber remove master --log a";
-    eventually("the subscriber is said", || logs(&lab).contains(command).then_some(()));
+    // It is said once a line waits for it.
+    let mut lines = 1;
+    eventually("the subscriber is said", || {
+        assert!(send(&lab, "more\n").wait().unwrap().success());
+        lines += 1;
+        logs(&lab).contains(command).then_some(())
+    });
     let mut sender = send(&lab, &format!("{}\n", "x".repeat(1000)).repeat(3000));
     eventually("the log stops", || logs(&lab).contains("its inputs wait").then_some(()));
     let removed = lab.run("m1", &command.split(' ').skip(1).collect::<Vec<_>>());
     assert!(removed.status.success(), "{}", text(&removed));
     let sent = eventually("the log goes on", || sender.try_wait().unwrap());
     assert!(sent.success());
-    eventually("all lines", || (lab.lines("a").len() == 3001).then_some(()));
+    eventually("all lines", || (lab.lines("a").len() == lines + 3000).then_some(()));
     assert!(!logs(&lab).contains("no manager and no sink"), "{}", logs(&lab));
 }
