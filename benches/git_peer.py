@@ -3,12 +3,13 @@
 
     apt-get install nginx fcgiwrap openssl
     cargo build --release -p eccluster
-    benches/git_peer.py target/release/eccluster /tmp/git-peer [COMMITS [FILES [PUSHES]]]
+    benches/git_peer.py target/release/eccluster /tmp/git-peer [COMMITS [FILES [PUSHES [SERVERS]]]]
 
 Both serve over TLS with connections kept alive, on this machine. The requests are replayed by this program, so that
 a client's own work does not count, except in the row that says so. The rows about a file's history compare the HTTP
 API with git's own program on the peer's repository. The CPU time is that of all processes of a server, user and
 system. A control group counts it, which needs root. `git gc` has packed the peer's repository before the first rows.
+With several SERVERS, the first one gets the requests, and the CPU time of all counts.
 """
 import base64
 import concurrent.futures
@@ -33,6 +34,7 @@ OPTIONS = ("thin-pack", "no-progress", "ofs-delta")
 COMMITS = int(sys.argv[3]) if len(sys.argv) > 3 else 5000
 FILES = int(sys.argv[4]) if len(sys.argv) > 4 else 2000
 PUSHES = int(sys.argv[5]) if len(sys.argv) > 5 else 500
+SERVERS = int(sys.argv[6]) if len(sys.argv) > 6 else 1
 GROUPS = next(path for path in ("/sys/fs/cgroup/cpuacct", "/sys/fs/cgroup") if os.path.exists(path))
 ENV = {**os.environ, "GIT_CONFIG_NOSYSTEM": "1", "GIT_CONFIG_GLOBAL": "/dev/null", "GIT_TERMINAL_PROMPT": "0",
        # As root, `init` would write to /etc.
@@ -126,14 +128,35 @@ class Server:
         return content
 
 
-def start_own(stack: contextlib.ExitStack) -> Server:
-    server, data, port_file = Server(stack, "ecconfigd"), f"{DIR}/own", f"{DIR}/port"
-    run(PROGRAM, "ecconfigd", "init", "--data", data, "--node", "n1", "--listen", "127.0.0.1:0")
-    with open(f"{DIR}/own.log", "w") as log:
-        server.start(PROGRAM, "ecconfigd", "run", "--data", data, "--port-file", port_file, log=log)
+def run_node(server: Server, node: str) -> int:
+    """Starts ecconfigd on a data directory, and returns its port."""
+    port_file = f"{DIR}/{node}.port"
+    with open(f"{DIR}/{node}.log", "w") as log:
+        server.start(PROGRAM, "ecconfigd", "run", "--data", f"{DIR}/{node}", "--port-file", port_file, log=log)
     while not os.path.exists(port_file) or not read(port_file).strip():
         time.sleep(0.05)
-    server.port = int(read(port_file).strip().rsplit(":", 1)[-1])
+    return int(read(port_file).strip().rsplit(":", 1)[-1])
+
+
+def add_voters(server: Server) -> None:
+    url = f"https://127.0.0.1:{server.port}"
+    eccfg = (PROGRAM, "eccfg", "--server", url, "--ca", "n1/ca.pem", "--username", "admin",
+             "--password-file", "n1/admin-password")
+    for number in range(2, SERVERS + 1):
+        with open(f"{DIR}/token", "w") as token:
+            token.write(run(*eccfg, "node", "token"))
+        run(PROGRAM, "ecconfigd", "join", "--data", f"n{number}", "--node", f"n{number}",
+            "--listen", f"127.0.0.{number}:{server.port}", "--server", url, "--token-file", "token")
+        run_node(server, f"n{number}")
+    while run(*eccfg, "node", "list").count("voter") < SERVERS:
+        time.sleep(0.2)
+
+
+def start_own(stack: contextlib.ExitStack, port: int = 18444) -> Server:
+    server, data = Server(stack, "ecconfigd"), f"{DIR}/n1"
+    run(PROGRAM, "ecconfigd", "init", "--data", data, "--node", "n1", "--listen", f"127.0.0.1:{port}")
+    server.port = run_node(server, "n1")
+    add_voters(server)
     password = read(f"{data}/admin-password").strip()
     server.headers = {"Authorization": "Basic " + base64.b64encode(f"admin:{password}".encode()).decode()}
     connection = server.connect()
