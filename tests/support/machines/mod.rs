@@ -9,9 +9,11 @@ mod debian;
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::support::{ECCLUSTER, eventually};
@@ -31,8 +33,38 @@ pub struct Machines {
 struct Machine {
     name: String,
     container: Child,
+    /// The file with what the container prints.
+    console: PathBuf,
+    /// The name of its control groups. Not made of a process id: a killed test leaves them behind, and ids repeat.
+    group: String,
     /// The container's systemd.
     leader: u32,
+}
+
+impl Machine {
+    /// Waits for a systemd other than the last one.
+    fn wait_for_boot(&mut self) {
+        self.leader = eventually(&format!("{} boots", self.name), || {
+            assert_eq!(self.container.try_wait().unwrap(), None, "the container of {} has ended", self.name);
+            init_of(self.container.id()).filter(|leader| *leader != self.leader)
+        });
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if let Ok(None) = self.container.try_wait() {
+            // The first process of a namespace ends after all others, and then the container: the groups are empty.
+            let first = children_of(self.container.id()).pop().filter(|_| self.leader != 0);
+            let _ = kill(Pid::from_raw(first.unwrap_or(self.container.id()).cast_signed()), Signal::SIGKILL);
+            let _ = self.container.wait();
+        }
+        for hierarchy in ["", "systemd/", "unified/"] {
+            let group = format!("/sys/fs/cgroup/{hierarchy}{}", self.group);
+            let mut remove = Command::new("find");
+            let _ = remove.args([&group, "-depth", "-type", "d", "-delete"]).stderr(Stdio::null()).status();
+        }
+    }
 }
 
 /// Makes the bridge, in a network namespace that is also the client outside of the machines.
@@ -40,14 +72,16 @@ const NETWORK: &str = "ip link set lo up; ip link add br0 type bridge forward_de
                        ip addr add 10.78.0.254/24 dev br0; echo ready; exec sleep infinity";
 
 /// Boots a machine: `$1` is its directory, `$2` its lower layers, `$3` the process with the network, `$4` the
-/// number. The other arguments are for the container.
+/// number, `$5` the control group. The other arguments are for the container.
 const BOOT: &str = r#"
-dir=$1 layers=$2 network=$3 number=$4; shift 4
+dir=$1 layers=$2 network=$3 number=$4 group=$5; shift 5
 mount -t overlay overlay -o "lowerdir=$layers,upperdir=$dir/upper,workdir=$dir/work" "$dir/root"
 # In one control group, the services of all machines would be mixed up.
 for hierarchy in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
-  [ ! -e $hierarchy/cgroup.procs ] || { mkdir $hierarchy/machine-$$; echo $$ > $hierarchy/machine-$$/cgroup.procs; }
+  [ ! -e $hierarchy/cgroup.procs ] || { mkdir $hierarchy/$group; echo $$ > $hierarchy/$group/cgroup.procs; }
 done
+# nspawn makes and removes files here by the name of the machine, which other tests use, too.
+mount --mkdir -t tmpfs none /run/systemd/nspawn
 ip link set lo up
 ip link add eth0 type veth peer name "p$number" netns "$network"
 nsenter --target "$network" --net ip link set "p$number" master br0 up
@@ -73,9 +107,7 @@ impl Machines {
         for (name, number) in names.iter().zip(1..) {
             machines.start(name, number, &layers, &hosts);
         }
-        for machine in &mut machines.booted {
-            machine.leader = eventually(&format!("{} boots", machine.name), || init_of(machine.container.id()));
-        }
+        machines.booted.iter_mut().for_each(Machine::wait_for_boot);
         names.iter().for_each(|name| machines.wait(name, "systemctl is-active --quiet multi-user.target"));
         Some(machines)
     }
@@ -90,25 +122,24 @@ impl Machines {
         write("hostname", &format!("{name}\n"));
         write("machine-id", &format!("{number:032x}\n"));
         write("resolv.conf", "");
-        let log = File::create(dir.join("console")).unwrap();
+        let console = dir.join("console");
+        let log = File::create(&console).unwrap();
+        let group = format!("machine-{name}{}", self.dir.path().file_name().unwrap().display());
         let mut container = ending_with_this_process();
         container.args(["unshare", "--net", "--mount", "sh", "-ec", BOOT, "sh"]).arg(&dir);
-        container.args([layers, &self.network.id().to_string(), &number.to_string()]);
+        container.args([layers, &self.network.id().to_string(), &number.to_string(), &group]);
         container.args(["--quiet", "--boot", "--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"]);
         container.args(["--console=pipe", "--capability=CAP_NET_ADMIN"]).arg(format!("--machine={name}"));
         container.arg(format!("--bind-ro={ECCLUSTER}:/opt/eccluster"));
         let container = container.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
-        self.booted.push(Machine { name: name.to_owned(), container, leader: 0 });
+        self.booted.push(Machine { name: name.to_owned(), container, console, group, leader: 0 });
     }
 
     /// Reboots machines at the same time, and waits until they are up again.
     pub fn reboot(&mut self, names: &[&str]) {
         names.iter().for_each(|name| drop(self.shell(name, "systemctl --no-block reboot")));
-        for machine in self.booted.iter_mut().filter(|machine| names.contains(&machine.name.as_str())) {
-            let (container, former) = (machine.container.id(), machine.leader);
-            let next = || init_of(container).filter(|leader| *leader != former);
-            machine.leader = eventually(&format!("{} boots again", machine.name), next);
-        }
+        let rebooted = self.booted.iter_mut().filter(|machine| names.contains(&machine.name.as_str()));
+        rebooted.for_each(Machine::wait_for_boot);
         names.iter().for_each(|name| self.wait(name, "systemctl is-active --quiet multi-user.target"));
     }
 
@@ -179,15 +210,16 @@ fn with_input(mut shell: Command, script: &str) -> Output {
     shell.wait_with_output().unwrap()
 }
 
+fn children_of(pid: u32) -> Vec<u32> {
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    children.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
+}
+
 /// The init process of a machine: below the process that was started are a shell, nspawn, and that.
 fn init_of(container: u32) -> Option<u32> {
-    let children = |pid: u32| {
-        let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-        children.split_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<u32>>()
-    };
     let is_init =
         |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm == "systemd\n");
-    children(container).into_iter().flat_map(children).flat_map(children).find(is_init)
+    children_of(container).into_iter().flat_map(children_of).flat_map(children_of).find(is_init)
 }
 
 impl Drop for Machines {
@@ -199,22 +231,16 @@ impl Drop for Machines {
                 let panics = self.shell(&machine.name, "journalctl --output cat | grep -A1 'panicked at'").stdout;
                 eprintln!("--- panics on {}\n{}", machine.name, String::from_utf8_lossy(&panics));
             }
+            for Machine { name, console, .. } in &self.booted {
+                eprintln!("--- console of {name}\n{}", std::fs::read_to_string(console).unwrap_or_default());
+            }
             for machine in running() {
-                let journal = self.shell(&machine.name, "journalctl --no-pager --lines 80 --output cat");
-                let console = std::fs::read_to_string(self.dir.path().join(&machine.name).join("console"));
-                let journal = String::from_utf8_lossy(&journal.stdout).into_owned();
-                eprintln!("--- {}\n{}{journal}", machine.name, console.unwrap_or_default());
+                let journal = self.shell(&machine.name, "journalctl --no-pager --lines 80 --output cat").stdout;
+                eprintln!("--- journal of {}\n{}", machine.name, String::from_utf8_lossy(&journal));
             }
         }
-        for machine in &mut self.booted {
-            let _ = machine.container.kill();
-            let _ = machine.container.wait();
-            for hierarchy in ["", "systemd/", "unified/"] {
-                let group = format!("/sys/fs/cgroup/{hierarchy}machine-{}", machine.container.id());
-                let mut remove = Command::new("find");
-                let _ = remove.args([&group, "-depth", "-type", "d", "-delete"]).stderr(Stdio::null()).status();
-            }
-        }
+        // Before their directory is removed.
+        self.booted.clear();
         let _ = self.network.kill();
         let _ = self.network.wait();
     }
