@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::UdpSocket;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -47,11 +48,8 @@ impl Lab {
     /// Nodes that are not started, and their `logd.toml`. In its text `{out}` stands for the directory of
     /// aggregated files, and `{dir}` for the lab's directory.
     pub fn new(nodes: &[&str], logd: &str) -> Self {
-        static LABS: AtomicU32 = AtomicU32::new(1);
         let dir = tempfile::tempdir().unwrap();
-        let (process, lab) = (std::process::id(), LABS.fetch_add(1, Ordering::Relaxed));
-        // Every lab has its own addresses, so that nodes can always use the default port.
-        let net = format!("127.{}.{}", 100 + (process / 250 + lab) % 100, process % 250);
+        let net = reserve_net();
         let addresses = (1..).zip(nodes).map(|(host, node)| ((*node).to_owned(), format!("{net}.{host}"))).collect();
         let mut lab = Self {
             dir,
@@ -435,6 +433,16 @@ impl Drop for Program {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// Reserves a loopback network of 256 addresses until the process ends, so that nodes can use the default port.
+fn reserve_net() -> String {
+    // Not the same ones for each test: what a killed one has started may still listen there.
+    let nets = (std::process::id()..).take(1_000).map(|n| format!("127.{}.{}", 100 + n / 250 % 100, n % 250));
+    let mut free = nets.filter_map(|net| Some((UdpSocket::bind(format!("{net}.254:2027")).ok()?, net)));
+    let (socket, net) = free.next().expect("a free loopback network");
+    std::mem::forget(socket);
+    net
 }
 
 /// A port of this address for a program that opens it itself.
