@@ -119,6 +119,17 @@ pub fn create_dirs(dir: &Path, mode: u32) -> Result<(), FileError> {
     }
 }
 
+/// Waits for the lock of a file, and holds it until the result is dropped. A new file is for its directory's owner
+/// alone: whoever can open it can make others wait.
+pub fn lock(path: &Path) -> Result<File, FileError> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600).custom_flags(nix::libc::O_NOFOLLOW);
+    let file = options.open(path).map_err(FileError::io("open", path))?;
+    give_to_owner_of(parent(path), path)?;
+    file.lock().map_err(FileError::io("lock", path))?;
+    Ok(file)
+}
+
 /// Gives a new entry of a directory to the owner of that directory: root also writes for programs that run as
 /// another user.
 pub fn give_to_owner_of(dir: &Path, path: &Path) -> Result<(), FileError> {

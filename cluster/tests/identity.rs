@@ -301,21 +301,24 @@ async fn certificate_is_renewed_once_when_due() {
 }
 
 #[test]
-fn concurrent_readers_get_matching_key_and_certificate() {
+fn concurrent_readers_and_writers_keep_key_and_certificate_together() {
     let trust = Trust::new();
     let now = OffsetDateTime::now_utc();
     let identities: Vec<_> = (1..=5).map(|days| trust.issue("n1", days * DAY, now)).collect();
     let dir = trust.dir_of("n1");
     identities[0].store(&dir).unwrap();
+    let reloading = ReloadingIdentity::load(&dir).unwrap();
     std::thread::scope(|scope| {
-        let writer = scope.spawn(|| (0..20).for_each(|round| identities[round % 5].store(&dir).unwrap()));
+        let write = || (0..20).for_each(|round| reloading.replace(&identities[round % 5]).unwrap());
+        let writers = [(); 3].map(|()| scope.spawn(write));
         let mut loads = 0;
         // `load` fails if the three files do not match.
-        while !writer.is_finished() || loads == 0 {
+        while writers.iter().any(|writer| !writer.is_finished()) || loads == 0 {
             Identity::load(&dir).unwrap();
             loads += 1;
         }
     });
+    assert_eq!(reloading.current().peer(), Identity::load(&dir).unwrap().peer());
     let generations = std::fs::read_dir(&dir)
         .unwrap()
         .filter(|entry| entry.as_ref().unwrap().file_name().to_string_lossy().starts_with("g-"));

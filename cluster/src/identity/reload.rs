@@ -1,7 +1,7 @@
 //! Identities that are replaced at run time: each new handshake, as server or client, uses the current one.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{Identity, IdentityError};
+use crate::sync::locked;
 use crate::watch_dir::DirWatch;
 
 /// The identity of this node; it is reloaded when the files in its directory change.
@@ -18,14 +19,16 @@ pub struct ReloadingIdentity {
     dir: PathBuf,
     current: ArcSwap<Identity>,
     changed: watch::Sender<u64>,
+    /// Of two concurrent reloads, the one that has read the older files could be the last to end.
+    reloading: Mutex<()>,
 }
 
 impl ReloadingIdentity {
     /// Loads the identity of a directory.
     pub fn load(dir: impl Into<PathBuf>) -> Result<Arc<Self>, IdentityError> {
         let dir = dir.into();
-        let identity = Identity::load(&dir)?;
-        Ok(Arc::new(Self { dir, current: ArcSwap::from_pointee(identity), changed: watch::Sender::new(0) }))
+        let current = ArcSwap::from_pointee(Identity::load(&dir)?);
+        Ok(Arc::new(Self { dir, current, changed: watch::Sender::new(0), reloading: Mutex::new(()) }))
     }
 
     pub fn current(&self) -> Arc<Identity> {
@@ -44,6 +47,7 @@ impl ReloadingIdentity {
     /// Loads the directory again; true if the identity has changed. On an error the current one remains in
     /// use.
     pub fn reload(&self) -> Result<bool, IdentityError> {
+        let _reloading = locked(&self.reloading);
         let loaded = Identity::load(&self.dir)?;
         let current = self.current();
         if loaded.peer() == current.peer() && loaded.ca() == current.ca() {

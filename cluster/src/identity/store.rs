@@ -6,6 +6,7 @@
 //! DIR/key.pem        -> current/key.pem       stable paths for users and other programs
 //! DIR/cert.pem       -> current/cert.pem
 //! DIR/ca.pem         -> current/ca.pem
+//! DIR/.store.lock                             held by the one writer
 //! ```
 //! A directory with three regular files and no `current`, created by hand, is read as well.
 
@@ -25,6 +26,7 @@ use crate::{files, tls};
 
 const CURRENT: &str = "current";
 const GENERATION_PREFIX: &str = "g-";
+const LOCK: &str = ".store.lock";
 const KEY: &str = "key.pem";
 const CERT: &str = "cert.pem";
 const CA: &str = "ca.pem";
@@ -94,17 +96,14 @@ impl KeyRequest {
 impl Identity {
     /// Loads the identity of a directory.
     pub fn load(dir: &Path) -> Result<Self, IdentityError> {
-        let from = match fs::read_link(dir.join(CURRENT)) {
-            Ok(generation) => dir.join(generation),
-            Err(_) => dir.to_path_buf(),
-        };
-        match Self::load_files(dir, &from) {
-            // A concurrent `store` has replaced and removed this generation: load the new one.
-            Err(IdentityError::Missing { .. }) if from != dir && !from.exists() => {
-                let generation = fs::read_link(dir.join(CURRENT)).unwrap_or_default();
-                Self::load_files(dir, &dir.join(generation))
+        let current = || fs::read_link(dir.join(CURRENT)).map_or_else(|_| dir.into(), |name| dir.join(name));
+        loop {
+            let from = current();
+            let loaded = Self::load_files(dir, &from);
+            // A concurrent `store` may have replaced this generation, and begun to remove it.
+            if loaded.is_ok() || current() == from {
+                return loaded;
             }
-            result => result,
         }
     }
 
@@ -154,6 +153,8 @@ impl Identity {
     /// another certificate. If it fails before the new one is in use, nothing remains of it.
     pub fn store(&self, dir: &Path) -> Result<(), IdentityError> {
         files::create_dirs(dir, 0o755)?;
+        // Otherwise one writer would remove the generation of another, also one that is in use.
+        let _lock = files::lock(&dir.join(LOCK))?;
         let name = format!("{GENERATION_PREFIX}{}", hex::encode(random::<8>()));
         let generation = dir.join(&name);
         let previous = fs::read_link(dir.join(CURRENT)).ok();
