@@ -45,7 +45,8 @@ pub struct Machine {
     /// The offset of the wall clock, in the syntax of faketime.
     pub clock_offset: Option<&'static str>,
     /// Its data directory is a small file system of its own.
-    has_small_disk: bool,
+    /// The size of its own file system, if it has one.
+    disk_bytes: Option<u64>,
     /// It runs the former release: the program that `ECCLUSTER_FORMER` names, or else this build, which
     /// behaves like it.
     pub is_former: bool,
@@ -145,7 +146,7 @@ impl Lab {
             dir,
             child: None,
             clock_offset: None,
-            has_small_disk: false,
+            disk_bytes: None,
             is_former: self.is_former,
         });
     }
@@ -316,7 +317,7 @@ impl Lab {
         let mut child = machine.child.take().expect("it runs");
         crate::support::signal(child.id(), Signal::SIGTERM);
         let status = child.wait().unwrap();
-        assert!(status.success() || machine.has_small_disk, "ecconfigd of {name} failed: {status}");
+        assert!(status.success() || machine.disk_bytes.is_some(), "ecconfigd of {name} failed: {status}");
     }
 
     pub fn signal(&self, name: &str, signal: Signal) {
@@ -363,14 +364,11 @@ impl Lab {
     }
 
     /// Mounts a small file system as the data directory of an empty node.
-    pub fn mount_small_disk(&mut self, name: &str, megabytes: u32) {
+    pub fn mount_small_disk(&mut self, name: &str, megabytes: u64) {
         let machine = self.machine_mut(name);
         fs::create_dir_all(machine.data()).unwrap();
-        let options = format!("size={megabytes}m,mode=0700");
-        let status =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(machine.data()).status().unwrap();
-        assert!(status.success());
-        machine.has_small_disk = true;
+        assert!(machine.mount_disk(&format!("size={megabytes}m,mode=0700")));
+        machine.disk_bytes = Some(megabytes << 20);
     }
 
     /// Fills a small disk completely.
@@ -378,23 +376,23 @@ impl Lab {
         self.fill_disk_except(name, 0);
     }
 
-    /// Fills a small disk except for this many bytes.
+    /// Fills a small disk except for this many bytes, by shrinking it: writing a file would take seconds on a busy
+    /// machine, in which the server goes on.
     pub fn fill_disk_except(&self, name: &str, free_bytes: u64) {
-        use std::io::Write as _;
         let machine = self.machine(name);
-        assert!(machine.has_small_disk, "only a small disk may be filled");
-        let mut file = fs::File::create(machine.data().join("filler")).unwrap();
-        let free = || {
+        assert!(machine.disk_bytes.is_some(), "only a small disk may be filled");
+        // It fails if the server has just written more.
+        eventually("the disk shrinks", || {
             let found = nix::sys::statvfs::statvfs(&machine.data()).unwrap();
-            found.blocks_available() * found.fragment_size()
-        };
-        let block = vec![0; 4096];
-        while free() > free_bytes && file.write_all(&block).is_ok() {}
+            let used_bytes = (found.blocks() - found.blocks_free()) * found.fragment_size();
+            machine.mount_disk(&format!("remount,size={}", used_bytes + free_bytes)).then_some(())
+        });
     }
 
-    /// Frees the space that `fill_disk` has used.
+    /// Gives back the space that `fill_disk` has taken.
     pub fn free_disk(&self, name: &str) {
-        let _ = fs::remove_file(self.machine(name).data().join("filler"));
+        let machine = self.machine(name);
+        assert!(machine.mount_disk(&format!("remount,size={}", machine.disk_bytes.expect("a small disk"))));
     }
 
     /// Changes a node's address, and the `ecconfigd.toml` that is read at its next start.
@@ -542,6 +540,11 @@ impl Lab {
 }
 
 impl Machine {
+    /// Mounts a file system in memory as the data directory, or changes it.
+    fn mount_disk(&self, options: &str) -> bool {
+        Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(self.data()).status().unwrap().success()
+    }
+
     pub fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
