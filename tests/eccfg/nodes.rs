@@ -3,7 +3,7 @@
 use cluster::api::ReportState;
 
 use crate::session::{Server, Session};
-use crate::support::ok;
+use crate::support::{eventually, ok};
 
 #[test]
 fn token_enrolls_one_node() {
@@ -91,6 +91,8 @@ fn status_shows_the_report_of_the_node() {
     let mut command = session.command(&args);
     // The directory of the agent's control socket.
     command.current_dir(&agent.wc).env("ECCLUSTER_RUN", agent.dir().join("run"));
+    // At first the agent has not noticed it, and then it names the way in which its connection broke.
+    eventually("the agent tries to connect", || ok(&mut command).contains("cannot connect").then_some(()));
     session.run_command("n1", &args, command);
     insta::assert_snapshot!(without_durations(&session.transcript()));
 }
