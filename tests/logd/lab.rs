@@ -279,13 +279,15 @@ impl Lab {
         self.path(&format!("{node}/run/log/{log}"))
     }
 
-    /// The number of records that a node holds for a subscriber; `u64::MAX` if the node does not respond.
+    /// The number of records that a node holds for a subscriber; `u64::MAX` if the node does not respond, or does not
+    /// have the subscriber yet.
     pub fn lag(&self, node: &str, subscriber: &str) -> u64 {
         let logs = self.run(node, &["logs", "--json"]);
         let Ok(nodes) = serde_json::from_slice::<Value>(&logs.stdout) else { return u64::MAX };
         let logs = nodes[0]["logs"].as_array().unwrap();
         let subscribers = logs.iter().flat_map(|log| log["subscribers"].as_array().unwrap());
-        subscribers.filter(|one| one["name"] == subscriber).map(|one| one["records"].as_u64().unwrap()).sum()
+        let lags = subscribers.filter(|one| one["name"] == subscriber).map(|one| one["records"].as_u64().unwrap());
+        lags.reduce(u64::saturating_add).unwrap_or(u64::MAX)
     }
 }
 
