@@ -44,7 +44,6 @@ pub struct Machine {
     child: Option<Child>,
     /// The offset of the wall clock, in the syntax of faketime.
     pub clock_offset: Option<&'static str>,
-    /// Its data directory is a small file system of its own.
     /// The size of its own file system, if it has one.
     disk_bytes: Option<u64>,
     /// It runs the former release: the program that `ECCLUSTER_FORMER` names, or else this build, which
