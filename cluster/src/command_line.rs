@@ -93,6 +93,11 @@ impl Failure {
         self.print();
         ExitCode::from(self.status)
     }
+
+    #[deprecated(note = "use report")]
+    pub fn tell(&self) -> ExitCode {
+        self.report()
+    }
 }
 
 impl From<ControlError> for Failure {
@@ -162,6 +167,11 @@ pub fn usage_message(error: &clap::Error) -> String {
     let first: Vec<&str> = rendered.lines().take_while(|line| !line.trim().is_empty()).map(str::trim).collect();
     let line = first.join(" ");
     line.strip_prefix("error: ").unwrap_or(&line).to_owned()
+}
+
+#[deprecated(note = "use usage_message")]
+pub fn words(error: &clap::Error) -> String {
+    usage_message(error)
 }
 
 #[cfg(test)]

@@ -66,6 +66,11 @@ impl NodeCert {
         self.names.extend(connectable_host(address).map(str::to_owned));
         self
     }
+
+    #[deprecated(note = "use with_address")]
+    pub fn reached_at(self, address: &str) -> Self {
+        self.with_address(address)
+    }
 }
 
 /// The host of an address; `None` if clients cannot connect to it.

@@ -49,6 +49,9 @@ pub fn default_dir() -> std::path::PathBuf {
     crate::node_files::config_dir().join(crate::node_files::IDENTITY)
 }
 
+#[deprecated(note = "use default_dir, which follows ECCLUSTER_CONFIG")]
+pub const DEFAULT_DIR: &str = "/etc/eccluster/identity";
+
 /// An identity could not be created, read or used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {

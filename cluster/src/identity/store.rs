@@ -83,6 +83,11 @@ impl KeyRequest {
         Self::for_key(&key, node)
     }
 
+    #[deprecated(note = "use load_or_generate")]
+    pub fn kept(path: &Path, node: &str) -> Result<Self, IdentityError> {
+        Self::load_or_generate(path, node)
+    }
+
     pub fn csr_pem(&self) -> &str {
         &self.csr_pem
     }
@@ -90,6 +95,11 @@ impl KeyRequest {
     /// Combines the key with the certificate that the CA issued for it.
     pub fn into_identity(self, cert_pem: &str, ca_pem: &str) -> Result<Identity, IdentityError> {
         Identity::from_pem("the issued certificate", self.key_pem, cert_pem, ca_pem)
+    }
+
+    #[deprecated(note = "use into_identity")]
+    pub fn certified(self, cert_pem: &str, ca_pem: &str) -> Result<Identity, IdentityError> {
+        self.into_identity(cert_pem, ca_pem)
     }
 }
 

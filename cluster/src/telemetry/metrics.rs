@@ -9,6 +9,9 @@ use prometheus_client::registry::Registry;
 
 use super::process::ProcessCollector;
 
+/// The media type of what [`Metrics::render`] returns.
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
 /// The metrics of a process. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Metrics {

@@ -26,7 +26,7 @@ use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use self::log_queue::{Line, LogQueue};
 pub use exposition::Exposition;
-pub use metrics::Metrics;
+pub use metrics::{CONTENT_TYPE, Metrics};
 pub use request_id::RequestId;
 
 /// The format of log lines.
