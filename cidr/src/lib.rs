@@ -23,6 +23,7 @@ mod cli;
 mod clock;
 mod counters;
 mod daemon;
+mod default_retention;
 mod delivery;
 mod export;
 mod finished;

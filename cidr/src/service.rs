@@ -24,6 +24,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::alarms::{self, Alarms, BlockedEntry};
 use crate::clock::Clock;
 use crate::counters::{Counters, LineEvent, Now};
+use crate::default_retention;
 use crate::finished::{FinishedWindows, Overloaded};
 use crate::log_reports::LogReports;
 use crate::metrics::Metrics;
@@ -266,10 +267,21 @@ impl Service {
         Ok(())
     }
 
+    /// The service of node `n1`, before its first configuration.
+    #[cfg(test)]
+    pub fn for_test(dir: &std::path::Path) -> Arc<Self> {
+        let outbox = Outbox::open(&dir.join("outbox"), "n1").expect("a new outbox opens");
+        let limits = QueryLimits { max_queries: 1, query_seconds: 1, query_rows: 1, query_memory_mib: 1 };
+        Self::new("n1".into(), dir.into(), limits, outbox, Peers::new(None), Metrics::new("n1"))
+    }
+
     /// Opens the store. If only its file system is missing, the daemon does everything else meanwhile.
     fn open_store(&self, settings: &Settings, stop: &dyn Fn() -> bool) -> Result<(), StoreDirError> {
         match store_dir::open(self, settings, stop) {
-            Ok(()) => self.set_store_problem(None),
+            Ok(()) => {
+                self.set_store_problem(None);
+                default_retention::note(self, settings);
+            }
             Err(error) if error.is_unmounted() && self.store().is_none() => {
                 self.set_store_problem(Some(error.to_string()));
             }

@@ -10,6 +10,7 @@ use cluster::documents::ConfError;
 use cluster::documents::schema::cidr::{Alarm, AsLogger, Blocked, Cidr, IncludeDefault, Maintain, Series};
 use cluster::documents::schema::cluster::Node;
 use cluster::documents::schema::values::{Host, HostPort};
+use cluster::documents::{DocumentKind, KeyPath};
 use cluster::subscription::{Snapshot, Wanted, WantedError};
 use cluster::units::HumanDuration;
 
@@ -41,6 +42,8 @@ pub struct Settings {
     pub own_address: Option<HostPort>,
     /// `as_logger.base_dir` as written: the first release did not expand it.
     pub literal_base_dir: Option<PathBuf>,
+    /// No document says how long counts are kept, and the retention of `cidr` is a default.
+    pub has_default_retention: bool,
     /// The version of the configuration, for display.
     pub version: String,
 }
@@ -81,7 +84,9 @@ impl Settings {
         let lists = BlockLists::read(lists, &is_committed, &previous.lists, data, now);
         let version = snapshot.version().to_string();
         let never = protected(&cidr, conf.cluster().nodes.values());
-        Ok(Self { cidr, servers, peers, lists, never, own_address, literal_base_dir, version })
+        let is_written = conf.document(DocumentKind::Cidr)?.get(&KeyPath::keys(["maintain"])).is_some();
+        let has_default_retention = cidr.maintain.retention.is_some() && !is_written;
+        Ok(Self { cidr, servers, peers, lists, never, own_address, literal_base_dir, has_default_retention, version })
     }
 
     /// The settings before the first configuration: no servers, no peers.
@@ -108,6 +113,7 @@ impl Settings {
             never: Vec::new(),
             own_address: None,
             literal_base_dir: None,
+            has_default_retention: false,
             version: String::new(),
         }
     }

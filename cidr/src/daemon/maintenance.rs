@@ -8,6 +8,7 @@ use cluster::error::Chain;
 use cluster::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
+use crate::default_retention;
 use crate::service::Service;
 
 /// A round without work takes microseconds, and a day is built at most this long after its end.
@@ -52,7 +53,8 @@ pub fn maintain(service: &Service, stop: &dyn Fn() -> bool) -> Result<Option<Mai
         tracing::warn!("the clock jumped ahead by more than a day: nothing is expired or condensed until a restart");
     }
     let policy = |series: &str| if has_jumped { RetentionPolicy::default() } else { settings.retention_of(series) };
-    store.maintain(service.wall_clock(), policy, stop).map(Some)
+    let kept_through = default_retention::kept_through(service, &store, &settings);
+    store.maintain_keeping(service.wall_clock(), policy, kept_through, stop).map(Some)
 }
 
 /// Builds what queries of an import need, before its last delivery is acknowledged: once no windows wait for

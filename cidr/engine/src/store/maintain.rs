@@ -79,6 +79,17 @@ impl Store {
         policy: impl Fn(&str) -> RetentionPolicy,
         stop: &dyn Fn() -> bool,
     ) -> Result<MaintenanceReport> {
+        self.maintain_keeping(now, policy, None, stop)
+    }
+
+    /// Like [`maintain`](Self::maintain), but no day up to `kept_through` expires.
+    pub fn maintain_keeping(
+        &self,
+        now: Timestamp,
+        policy: impl Fn(&str) -> RetentionPolicy,
+        kept_through: Option<Day>,
+        stop: &dyn Fn() -> bool,
+    ) -> Result<MaintenanceReport> {
         let _exclusive = locked(&self.maintenance);
         let newest = self.available().into_iter().map(|(_, _, last)| last).max();
         let Some(newest) = newest else { return Ok(MaintenanceReport::default()) };
@@ -88,7 +99,7 @@ impl Store {
         for series in names {
             let maintenance =
                 SeriesMaintenance { store: self, series: &series, today, context: ExecContext::new(stop, usize::MAX) };
-            match maintenance.run(policy(&series), &mut report) {
+            match maintenance.run(policy(&series), kept_through, &mut report) {
                 Ok(()) => {}
                 Err(Error::Cancelled) => return Err(Error::Cancelled),
                 // A damaged file of one series must not keep the others from expiring.
@@ -129,10 +140,10 @@ pub(super) struct SeriesMaintenance<'a> {
 }
 
 impl SeriesMaintenance<'_> {
-    fn run(&self, policy: RetentionPolicy, report: &mut MaintenanceReport) -> Result<()> {
+    fn run(&self, policy: RetentionPolicy, kept_through: Option<Day>, report: &mut MaintenanceReport) -> Result<()> {
         // Expired days go first, so that no rollup is built for them.
         if let Some(days) = policy.retention_days {
-            report.expired += self.expire(i64::from(days))?;
+            report.expired += self.expire(i64::from(days), kept_through)?;
         }
         report.days += self.build_days(policy, report)?;
         if let Some(days) = policy.condense_days {
@@ -151,11 +162,11 @@ impl SeriesMaintenance<'_> {
         self.store.publish(&mut *self.store.writer()?, edits)
     }
 
-    fn expire(&self, keep: i64) -> Result<u64> {
+    fn expire(&self, keep: i64, kept_through: Option<Day>) -> Result<u64> {
         let files = self.files();
-        let is_old = |day: &Day| self.today.0 - day.0 > keep;
+        let is_old = |day: &Day| self.today.0 - day.0 > keep && Some(*day) > kept_through;
         let mut expired = self.expire_from_months(&is_old)?;
-        for (day, content) in files.days.iter().take_while(|(day, _)| is_old(day)) {
+        for (day, content) in files.days.iter().filter(|(day, _)| is_old(day)) {
             if content.in_month().is_some() {
                 continue;
             }
