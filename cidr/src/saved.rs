@@ -8,8 +8,12 @@
 //! recent-counts: "ECM1" · u32 length · positions as JSON · a delivery (see `delivery`) · CRC-32C
 //! ```
 //!
-//! The first release had a file per series with `persist`, which begins with the delivery. Builds between it and this
-//! format had such a file of all series at shutdown, and one of the alarms' blocks without their events.
+//! The first release reads and writes only `monitors/SERIES`: a delivery and its CRC-32C, for each series with
+//! `persist`. A node does not know whether an operator will go back to that release, so it keeps these files current.
+//! It marks them as copies in the delivery's journal id, which the first release ignores and sets to zero. A file
+//! without the mark is therefore newer than `recent-counts`.
+//!
+//! Builds between the releases had one such file of all series, and one of the alarms' blocks without their events.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -37,6 +41,8 @@ const MONITORS: &str = "recent-counts";
 const ALARMS: &str = "alarms.json";
 /// The directory of the first release.
 const OLD_MONITORS: &str = "monitors";
+/// The journal id of a file there that repeats what `recent-counts` has.
+const COPY_MARK: [u8; 16] = *b"copy of ECM1....";
 /// The files of the builds between.
 const MONITORS_AT_STOP: &str = "monitors-at-stop";
 const OLD_BLOCKS: &str = "blocked.json";
@@ -77,23 +83,41 @@ pub fn save_monitors(service: &Service, all: bool) {
         names.sort_unstable();
         names.dedup();
     }
-    let (mut windows, mut positions) = (Vec::new(), LogPositions::new());
+    let (mut windows, mut positions, mut copies) = (Vec::new(), LogPositions::new(), BTreeMap::new());
     for name in names {
-        windows.extend(monitor_windows(service, &name, &mut positions));
+        let of_series = monitor_windows(service, &name, &mut positions);
+        if settings.cidr.series.get(&name).is_some_and(|series| series.persist) {
+            copies.insert(name, with_checksum(delivery(&of_series, COPY_MARK)));
+        }
+        windows.extend(of_series);
     }
     let path = service.data.join(MONITORS);
     // A series that is no longer saved must not return with its old counts.
     if windows.is_empty() && positions.is_empty() && !path.exists() {
         return;
     }
-    match files::write_atomic(&path, &encode(windows, &positions), 0o644) {
-        Ok(()) => {
-            *saved = positions;
-            let _ = std::fs::remove_dir_all(service.data.join(OLD_MONITORS));
-            let _ = std::fs::remove_file(service.data.join(MONITORS_AT_STOP));
-        }
-        Err(error) => report("recent counts", &error),
+    if let Err(error) = files::write_atomic(&path, &encode(&windows, &positions), 0o644) {
+        return report("recent counts", &error);
     }
+    *saved = positions;
+    let _ = std::fs::remove_file(service.data.join(MONITORS_AT_STOP));
+    if let Err(error) = replace_copies(&service.data.join(OLD_MONITORS), &copies) {
+        report("recent counts", &error);
+    }
+}
+
+/// Writes the files of the first release, by series, and removes those of other series.
+fn replace_copies(dir: &Path, copies: &BTreeMap<String, Vec<u8>>) -> Result<(), FileError> {
+    for (series, bytes) in copies {
+        files::create_dirs(dir, 0o755)?;
+        files::write_atomic(&dir.join(series), bytes, 0o644)?;
+    }
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        if !copies.contains_key(&*entry.file_name().to_string_lossy()) {
+            files::remove(&entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn report(what: &str, error: &FileError) {
@@ -151,13 +175,18 @@ pub fn restore(service: &Service, settings: &Settings) {
         },
         Err(error) => tracing::warn!(error = %Chain(&error), "the list of alarms starts empty"),
     }
-    if !restore_monitors(service, &service.data.join(MONITORS))
-        && !restore_monitors(service, &service.data.join(MONITORS_AT_STOP))
-    {
-        for (name, _) in settings.cidr.series.iter().filter(|(_, series)| series.persist) {
-            restore_monitors(service, &service.data.join(OLD_MONITORS).join(name));
+    let read = |path: &str| read_monitors(&service.data.join(path));
+    let own = read(MONITORS).or_else(|| read(MONITORS_AT_STOP));
+    let has_own = own.is_some();
+    let mut monitors = own.unwrap_or_default();
+    for (name, _) in settings.cidr.series.iter().filter(|(_, series)| series.persist) {
+        if let Some(old) = read(&format!("{OLD_MONITORS}/{name}")).filter(|old| !(old.is_copy && has_own)) {
+            monitors.windows.retain(|window| window.series != *name);
+            monitors.windows.extend(old.windows);
+            monitors.positions.remove(name);
         }
     }
+    restore_monitors(service, monitors);
 }
 
 fn restore_old_blocks(service: &Service) {
@@ -168,20 +197,28 @@ fn restore_old_blocks(service: &Service) {
     }
 }
 
-/// Returns false if there is no file, or none that can be read.
-fn restore_monitors(service: &Service, path: &Path) -> bool {
-    let content = match files::read_limited(path, MAX_BYTES) {
-        Ok(None) => return false,
-        Ok(Some(bytes)) => decode(&bytes),
-        Err(error) => {
-            tracing::warn!(error = %Chain(&error), "recent counts cannot be restored");
-            return false;
-        }
-    };
-    let Some((windows, positions)) = content else {
+/// The content of a file of recent counts.
+#[derive(Debug, Default, PartialEq)]
+struct Monitors {
+    windows: Vec<SeriesWindow>,
+    positions: LogPositions,
+    /// It has the [`COPY_MARK`].
+    is_copy: bool,
+}
+
+/// Returns `None` if there is no file, or none that can be read.
+fn read_monitors(path: &Path) -> Option<Monitors> {
+    let bytes = files::read_limited(path, MAX_BYTES)
+        .inspect_err(|error| tracing::warn!(error = %Chain(error), "recent counts cannot be restored"))
+        .ok()??;
+    let monitors = decode(&bytes);
+    if monitors.is_none() {
         tracing::warn!(path = %path.display(), "the file of recent counts is damaged");
-        return false;
-    };
+    }
+    monitors
+}
+
+fn restore_monitors(service: &Service, Monitors { windows, positions, .. }: Monitors) {
     let mut by_series: BTreeMap<String, Vec<(Timestamp, PrefixSums)>> = BTreeMap::new();
     for SeriesWindow { series, start, counts, .. } in windows {
         // Summed before the counters are locked.
@@ -192,21 +229,27 @@ fn restore_monitors(service: &Service, path: &Path) -> bool {
     }
     locked(&service.saved_monitors).clone_from(&positions);
     service.with_counters(|counters, _| counters.restore_monitor_positions(positions));
-    true
 }
 
-fn encode(windows: Vec<SeriesWindow>, positions: &LogPositions) -> Vec<u8> {
-    let records = windows.into_iter().flat_map(|window| window.encode());
-    let records: Vec<(u64, Vec<u8>)> = records.enumerate().map(|(number, record)| (number as u64, record)).collect();
+fn encode(windows: &[SeriesWindow], positions: &LogPositions) -> Vec<u8> {
     let positions = serde_json::to_vec(positions).unwrap_or_default();
-    let mut bytes = [&MAGIC[..], &(positions.len() as u32).to_le_bytes(), &positions].concat();
-    bytes.extend(Delivery { journal: [0; 16], next: records.len() as u64, records }.encode());
+    let length = (positions.len() as u32).to_le_bytes();
+    with_checksum([&MAGIC[..], &length, &positions, &delivery(windows, [0; 16])].concat())
+}
+
+fn delivery(windows: &[SeriesWindow], journal: [u8; 16]) -> Vec<u8> {
+    let records = windows.iter().flat_map(SeriesWindow::encode);
+    let records: Vec<(u64, Vec<u8>)> = records.enumerate().map(|(number, record)| (number as u64, record)).collect();
+    Delivery { journal, next: records.len() as u64, records }.encode()
+}
+
+fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
     bytes
 }
 
 /// Returns `None` if the bytes are damaged.
-fn decode(bytes: &[u8]) -> Option<(Vec<SeriesWindow>, LogPositions)> {
+fn decode(bytes: &[u8]) -> Option<Monitors> {
     let (content, checksum) = bytes.split_last_chunk::<4>()?;
     if crc32c::crc32c(content) != u32::from_le_bytes(*checksum) {
         return None;
@@ -219,9 +262,9 @@ fn decode(bytes: &[u8]) -> Option<(Vec<SeriesWindow>, LogPositions)> {
         }
         None => (content, LogPositions::new()),
     };
-    let records = Delivery::decode(delivery).ok()?.records;
+    let Delivery { journal, records, .. } = Delivery::decode(delivery).ok()?;
     let windows = records.iter().map(|(_, record)| SeriesWindow::decode(record).ok());
-    Some((windows.collect::<Option<_>>()?, positions))
+    Some(Monitors { windows: windows.collect::<Option<_>>()?, positions, is_copy: journal == COPY_MARK })
 }
 
 #[cfg(test)]
@@ -233,27 +276,18 @@ mod tests {
     use super::*;
     use crate::counters::Counters;
     use crate::positions::LogPosition;
-    use crate::service::QueryLimits;
-
-    fn service(dir: &Path) -> Arc<Service> {
-        let outbox = crate::outbox::Outbox::open(&dir.join("outbox"), "n1").unwrap();
-        let limits = QueryLimits { max_queries: 1, query_seconds: 1, query_rows: 1, query_memory_mib: 1 };
-        let (peers, metrics) = (crate::peers::Peers::new(None), crate::metrics::Metrics::new("n1"));
-        Service::new("n1".into(), dir.into(), limits, outbox, peers, metrics)
-    }
 
     /// The file that the first release wrote for a series with `persist`.
     fn released_file(windows: Vec<SeriesWindow>) -> Vec<u8> {
-        let bytes = encode(windows, &LogPositions::new());
-        let delivery = &bytes[MAGIC.len() + 4 + 2..bytes.len() - 4];
+        let delivery = delivery(&windows, [0; 16]);
         assert!(delivery.starts_with(b"ECW1"));
-        [delivery, &crc32c::crc32c(delivery).to_le_bytes()].concat()
+        with_checksum(delivery)
     }
 
     #[test]
     fn released_and_damaged_files_are_handled() {
         let dir = tempfile::tempdir().unwrap();
-        let first = service(dir.path());
+        let first = Service::for_test(dir.path());
         let path = dir.path().join(MONITORS);
         std::fs::write(&path, "damaged").unwrap();
         save_at_stop(&first);
@@ -267,22 +301,31 @@ mod tests {
         let window = SeriesWindow { series: "spam".into(), start, end: start + 300, counts };
         let old = dir.path().join(OLD_MONITORS);
         std::fs::create_dir(&old).unwrap();
-        std::fs::write(old.join("spam"), released_file(vec![window])).unwrap();
+        std::fs::write(old.join("spam"), released_file(vec![window.clone()])).unwrap();
         first.apply(settings.clone(), &|| false).unwrap();
         let count = |service: &Service| service.count_local_blocking("spam", &"0.0.0.0/0".parse().unwrap(), 600);
         assert_eq!(count(&first).unwrap(), 5);
         save_monitors(&first, false);
-        assert!(!old.exists());
         drop(first);
-        let second = service(dir.path());
-        second.apply(settings, &|| false).unwrap();
-        assert_eq!(count(&second).unwrap(), 5);
+        let restart = || {
+            let service = Service::for_test(dir.path());
+            service.apply(settings.clone(), &|| false).unwrap();
+            count(&service).unwrap()
+        };
+        assert_eq!(restart(), 5, "the copy does not count again");
+
+        // The way back: the first release finds its file, counts on, and is upgraded again.
+        let copy = std::fs::read(old.join("spam")).unwrap();
+        assert!(copy.starts_with(b"ECW1") && decode(&copy).unwrap().windows[0].counts == window.counts);
+        let later = SeriesWindow { counts: Counts::from_rows(vec![(1, 8)], Vec::new()), ..window };
+        std::fs::write(old.join("spam"), released_file(vec![later])).unwrap();
+        assert_eq!(restart(), 8);
     }
 
     #[test]
     fn files_of_builds_between_releases_are_restored() {
         let dir = tempfile::tempdir().unwrap();
-        let service = service(dir.path());
+        let service = Service::for_test(dir.path());
         let (start, counts) = (service.wall_clock(), Counts::from_rows(vec![(1, 5)], Vec::new()));
         let window = SeriesWindow { series: "spam".into(), start, end: start + 300, counts };
         let old = [MONITORS_AT_STOP, OLD_BLOCKS].map(|name| dir.path().join(name));
@@ -325,8 +368,8 @@ mod tests {
         };
         let windows = vec![window("spam", 600, 5), window("spam", 300, 7), window("virus", 300, 1)];
         let positions = LogPositions::from([("spam".into(), LogPosition { journal: [7; 16], next: 9 })]);
-        let bytes = encode(windows.clone(), &positions);
-        assert_eq!(decode(&bytes), Some((windows, positions)));
+        let bytes = encode(&windows, &positions);
+        assert_eq!(decode(&bytes), Some(Monitors { windows, positions, is_copy: false }));
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
