@@ -1,13 +1,11 @@
 //! The servers' own commits to `global/cluster.toml`.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use cluster::identity::{JoinToken, KeyRequest, enroll_with_note};
 use ecconfigd::join;
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::TestServer;
+
+use crate::support::TestServer;
 
 async fn token(server: &TestServer) -> JoinToken {
     let answer: Value = server.post("/api/v1/node-tokens", &json!({})).await.json().await.unwrap();
@@ -107,8 +105,12 @@ async fn operators_entry_replaces_the_servers() {
         assert_eq!(commit(base, &edited).await.status(), 201);
         assert_eq!(document(&server).await, format!("{edited}{}", entry("web2", CLIENT)));
     }
-    // A merge by git may leave both, and a pushed commit cannot be changed.
-    let both = format!("{before}{own}{}", entry("web1", CLIENT));
+    // The operator has seen the server's entry, and a script appends its own.
+    let written = entry("web1", CLIENT);
+    assert_eq!(commit(server.head("global").await, &format!("{before}{written}{own}")).await.status(), 201);
+    assert_eq!(document(&server).await, format!("{before}{own}"));
+    // An entry to which an operator has added something is not the server's.
+    let both = format!("{before}{own}{written}labels = [\"a\"]\n");
     let refused = commit(server.head("global").await, &both).await;
     assert_eq!(refused.status(), 422);
     let refused = refused.text().await.unwrap();

@@ -241,7 +241,10 @@ impl BatchBuilder {
         let pending = self.pending_repo(name)?;
         // A three-way merge of the changes on their base with the current tree; trivial if the base is
         // current.
-        let theirs = pending.draft.apply(base_tree, &change.changes).map_err(|error| apply_error(name, error))?;
+        let mut theirs = pending.draft.apply(base_tree, &change.changes).map_err(|error| apply_error(name, error))?;
+        if name.is_global() && change.changes.iter().any(node_entries::writes_document) {
+            theirs = node_entries::without_repeated_entries(&mut pending.draft, theirs)?;
+        }
         if base_tree != pending.tree {
             // Before a conflict names files that the client may not read.
             self.check_tree_access(name, base_tree, theirs)?;

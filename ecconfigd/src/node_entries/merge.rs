@@ -1,4 +1,4 @@
-//! Merges a commit with what has happened to `cluster.toml` since its base.
+//! Reconciles a commit with the servers' entries in `cluster.toml`.
 //!
 //! A server writes an entry so that an operator need not. Where an operator has written one, or has edited
 //! the same lines, the server's entry is in the way: it would conflict, or leave the node in the document
@@ -10,8 +10,18 @@ use cluster::documents::files::MAX_DOCUMENT_BYTES;
 use repos::{Content, Draft, Merge, MergeMode, Oid, RepoPath, TreeChange};
 use toml::Table;
 
-use super::{FILE, text};
+use super::FILE;
+use super::text::{self, nodes_of};
 use crate::error::{Error, Result};
+
+/// The tree of a commit to `global`, without the servers' entries of nodes that the commit names a second time.
+pub(crate) fn without_repeated_entries(draft: &mut Draft, tree: Oid) -> Result<Oid> {
+    let path: RepoPath = FILE.parse().expect("the name of a file is a path");
+    match read(draft, tree, &path)?.as_deref().and_then(text::without_repeated_entries) {
+        Some(document) => write(draft, tree, &path, document),
+        None => Ok(tree),
+    }
+}
 
 /// Merges two trees of `global`: the newest one, and that of a commit on the older tree `base`.
 pub(crate) fn merge(draft: &mut Draft, base: Option<Oid>, newest: Oid, theirs: Oid) -> Result<Merge> {
@@ -61,11 +71,4 @@ fn read(draft: &Draft, tree: Oid, path: &RepoPath) -> Result<Option<String>> {
 fn write(draft: &mut Draft, tree: Oid, path: &RepoPath, text: String) -> Result<Oid> {
     let change = TreeChange::Put { path: path.clone(), mode: None, content: Content::Bytes(text.into()) };
     draft.apply(tree, &[change]).map_err(Error::internal)
-}
-
-/// The nodes that the document names; none if it is not valid.
-fn nodes_of(text: &str) -> BTreeSet<String> {
-    let document: Table = text.parse().unwrap_or_default();
-    let nodes = document.get("node").and_then(toml::Value::as_table);
-    nodes.into_iter().flat_map(|nodes| nodes.keys().cloned()).collect()
 }

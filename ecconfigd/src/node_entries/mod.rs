@@ -33,7 +33,7 @@ use cluster::version::Feature;
 use repos::{Content, TreeChange};
 use tokio::time::Instant;
 
-pub(crate) use self::merge::merge;
+pub(crate) use self::merge::{merge, without_repeated_entries};
 use self::text::Entry;
 use crate::commit::{CommitRequest, RepoChange};
 use crate::core::Core;
@@ -140,6 +140,11 @@ impl NodeEntries {
         self.have_begun.store(found, Ordering::Relaxed);
         Ok(found)
     }
+}
+
+/// Whether a change of `global` gives the document new content.
+pub(crate) fn writes_document(change: &TreeChange) -> bool {
+    matches!(change, TreeChange::Put { path, .. } if path.as_bytes() == FILE.as_bytes())
 }
 
 /// The result of a commit, unless that takes longer than [`TIMEOUT`].

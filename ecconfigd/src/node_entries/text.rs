@@ -3,6 +3,9 @@
 //! Everything else stays as it is, byte for byte: comments, order, format, line ends. So the document is
 //! edited as text, and the parser only confirms that nothing but the entry has changed.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use cluster::documents::KeyPath;
 use cluster::documents::schema::cluster::ADDED_MARK as MARK;
 use toml::{Table, Value};
@@ -73,24 +76,72 @@ pub(super) fn without_entry(text: &str, node: &str) -> Option<String> {
 pub(super) fn take_entry(text: &str, node: &str) -> Option<(String, String)> {
     let mut expected: Table = text.parse().ok()?;
     let removed = expected.get_mut("node")?.as_table_mut()?.remove(node)?;
-    if !removed.as_table()?.keys().all(|key| KEYS.contains(&key.as_str())) {
+    if !has_only_written_keys(removed.as_table()?) {
         return None;
     }
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
-    let is_header = |line: &&str| line.trim_end().strip_suffix(MARK).is_some_and(|rest| rest.trim() == header(node));
-    let first = lines.iter().position(is_header)?;
-    // Up to the next empty line, comment or header: those belong to what follows.
-    let is_key = |line: &&&str| !line.trim().is_empty() && !line.trim_start().starts_with(['#', '[']);
-    let entry = 1 + lines[first + 1..].iter().take_while(is_key).count();
-    if lines[first + 1..first + entry].iter().any(|line| line.contains('#')) {
+    let first = lines.iter().position(|line| marked_header(line) == Some(&header(node)))?;
+    let entry = lines_of_entry(&lines, first)?;
+    let new = [&lines[..entry.start], &lines[entry.end..]].concat().concat();
+    let taken = lines[first..entry.end].concat().replace("\r\n", "\n");
+    let same = |found: &Table| *found == expected || (found.get("node").is_none() && is_without_nodes(&expected));
+    new.parse().is_ok_and(|found: Table| same(&found)).then_some((new, taken))
+}
+
+/// The document without the servers' entries of nodes that it names a second time; `None` if it has none, or is
+/// invalid for another reason.
+pub(super) fn without_repeated_entries(text: &str) -> Option<String> {
+    if text.parse::<Table>().is_ok() {
         return None;
     }
-    let is_empty = |line: &&str| line.trim().is_empty();
-    let before = if first > 0 && is_empty(&lines[first - 1]) { first - 1 } else { first };
-    let new = [&lines[..before], &lines[first + entry..]].concat().concat();
-    let same = |found: &Table| *found == expected || (found.get("node").is_none() && is_without_nodes(&expected));
-    let taken = lines[first..first + entry].concat().replace("\r\n", "\n");
-    new.parse().is_ok_and(|found: Table| same(&found)).then_some((new, taken))
+    // Only a valid document says which nodes it names, so all entries of the servers are left out first.
+    let named = nodes_of(&without_marked(text, |_| true));
+    let repeated: BTreeSet<String> = named.iter().map(|node| header(node)).collect();
+    let new = without_marked(text, |header| repeated.contains(header));
+    new.parse::<Table>().is_ok().then_some(new)
+}
+
+/// The document without those entries that are as a server wrote them and have one of these headers.
+fn without_marked(text: &str, is_chosen: impl Fn(&str) -> bool) -> String {
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let chosen = (0..lines.len()).filter(|first| marked_header(lines[*first]).is_some_and(&is_chosen));
+    let removed: BTreeSet<usize> = chosen.filter_map(|first| lines_of_entry(&lines, first)).flatten().collect();
+    lines.iter().enumerate().filter(|(number, _)| !removed.contains(number)).map(|(_, line)| *line).collect()
+}
+
+/// The header in this line, if a server wrote it.
+fn marked_header(line: &str) -> Option<&str> {
+    line.trim_end().strip_suffix(MARK).map(str::trim)
+}
+
+/// The lines of the entry with its header in the line `first`, with the empty line before it; `None` if an operator
+/// has added a key or a comment.
+fn lines_of_entry(lines: &[&str], first: usize) -> Option<Range<usize>> {
+    // Up to the next empty line, comment or header: those belong to what follows.
+    let is_key = |line: &&&str| !line.trim().is_empty() && !line.trim_start().starts_with(['#', '[']);
+    let end = first + 1 + lines[first + 1..].iter().take_while(is_key).count();
+    let keys = lines[first + 1..end].concat();
+    if keys.contains('#') || !has_only_written_keys(&keys.parse().ok()?) {
+        return None;
+    }
+    // A key behind an empty line or a comment would pass to the entry before.
+    let mut following = lines[end..].iter().map(|line| line.trim_start());
+    if following.find(|line| !line.is_empty() && !line.starts_with('#')).is_some_and(|line| !line.starts_with('[')) {
+        return None;
+    }
+    let has_gap = first > 0 && lines[first - 1].trim().is_empty();
+    Some(first - usize::from(has_gap)..end)
+}
+
+fn has_only_written_keys(entry: &Table) -> bool {
+    entry.keys().all(|key| KEYS.contains(&key.as_str()))
+}
+
+/// The nodes that the document names; none if it is not valid.
+pub(super) fn nodes_of(text: &str) -> BTreeSet<String> {
+    let document: Table = text.parse().unwrap_or_default();
+    let nodes = document.get("node").and_then(Value::as_table);
+    nodes.into_iter().flat_map(|nodes| nodes.keys().cloned()).collect()
 }
 
 /// Whether a document has an empty table of nodes, which is not written down.
@@ -138,6 +189,25 @@ mod tests {
             assert_eq!(parsed["node"]["n5"]["address"].as_str(), Some("10.0.0.4"));
             let without = without_entry(&without_entry(&new, "n5").unwrap(), "n4").unwrap();
             assert_eq!(without.trim_end(), text.trim_end(), "removed again");
+        }
+    }
+
+    #[test]
+    fn entries_yield_to_those_of_operators() {
+        let other = entry("n5").to_string();
+        for own in ["[node.n4]\ngroups = [\"a\"]\n", "[ node.\"n4\" ]\r\n", "[node]\nn4 = { labels = [] }\n"] {
+            let appended = without_repeated_entries(&format!("# ours\n\n{WRITTEN}\n{other}{own}"));
+            assert_eq!(appended.unwrap(), format!("# ours\n\n{other}{own}"));
+            assert_eq!(without_repeated_entries(&format!("{own}\n{WRITTEN}")).unwrap(), own);
+        }
+        for kept in [
+            format!("{WRITTEN}[node.n4.ports]\nlogd = 4\n"),
+            format!("{WRITTEN}labels = [\"a\"]\n[node.n4]\n"),
+            format!("{WRITTEN}\nlabels = [\"a\"]\n[node.n4]\n"),
+            format!("{WRITTEN}[node.n4]\nnot TOML\n"),
+            "[node.n4]\n[node.n4]\n".to_owned(),
+        ] {
+            assert_eq!(without_repeated_entries(&kept), None, "{kept}");
         }
     }
 
