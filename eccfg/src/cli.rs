@@ -19,6 +19,8 @@ use crate::output::Ui;
 /// The configuration lives in git repositories that ecconfigd serves; on a node it is a working copy, by
 /// default /etc/eccluster/conf, with the node's own subcluster at its root and the repository `global` below
 /// global/.
+// An abbreviation keeps the meaning that it had in a release. Where a newer option has made one ambiguous, it is an
+// alias of the older option. `tests/released_options.rs` finds those.
 #[derive(Debug, Parser)]
 #[command(
     name = "eccfg",
@@ -44,7 +46,7 @@ pub struct CommonOptions {
     #[arg(long, value_name = "URL", global = true)]
     pub server: Vec<String>,
     /// The certificate of the cluster's CA [env: ECCFG_CA]
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, alias = "c", value_name = "FILE", global = true)]
     pub ca: Option<PathBuf>,
     /// The user name [env: ECCFG_USERNAME]
     #[arg(long, value_name = "NAME", global = true)]
@@ -64,7 +66,7 @@ pub struct CommonOptions {
     pub token_file: Option<PathBuf>,
     /// The working copy, or a directory in it, which limits `commit`, `status` and `diff` [env: ECCFG_WC]
     /// [default: the one around the current directory, else /etc/eccluster/conf]
-    #[arg(long, alias = "working-copy", value_name = "DIR", global = true)]
+    #[arg(long, aliases = ["working-copy", "w"], value_name = "DIR", global = true)]
     pub wc: Option<PathBuf>,
     /// Leave out notes and progress
     #[arg(long, short, global = true)]

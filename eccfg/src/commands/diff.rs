@@ -39,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "REV", requires = "from")]
     to: Option<String>,
     /// The repository whose revisions are compared [default: the one at the working copy's root]
-    #[arg(long, value_name = "NAME", requires = "from")]
+    #[arg(long, aliases = ["r", "re"], value_name = "NAME", requires = "from")]
     repo: Option<String>,
     /// Show what differs on the nodes
     #[arg(long, conflicts_with_all = ["files", "from"])]
