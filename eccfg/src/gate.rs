@@ -11,15 +11,23 @@ use crate::error::CommandError;
 use crate::installs;
 use crate::trees::CommittedFiles;
 
-/// Checks every file of a directory that is laid out like a working copy of `subcluster`. With `wc`, which
-/// has this root, files that are as they were committed get only notes where former releases accepted them.
+/// Which files count as committed. They get only notes where former releases accepted them.
+#[derive(Clone, Copy)]
+pub enum Committed<'a> {
+    Nothing,
+    /// Those that are unchanged in the working copy, which has the directory as its root.
+    AsIn(&'a WorkingCopy),
+    Everything,
+}
+
+/// Checks every file of a directory that is laid out like a working copy of `subcluster`.
 ///
 /// `nodes` are those of a server. Without them it is not known which templates are installed, so what is
 /// wrong with any is a note.
 pub fn check_whole(
     root: &Path,
     subcluster: &str,
-    wc: Option<&WorkingCopy>,
+    committed: Committed<'_>,
     nodes: Option<Vec<RegisteredNode>>,
 ) -> Result<Report, CommandError> {
     let has_global = root.join(gate::GLOBAL).is_dir();
@@ -39,12 +47,12 @@ pub fn check_whole(
         Some(_) => None,
         None => installs::assumed(&Checkout::new(root), subcluster).ok(),
     };
-    let mut report = check_changes(root, subcluster, wc, changes.clone(), nodes.unwrap_or_default())?;
+    let mut report = check_changes(root, subcluster, committed, changes.clone(), nodes.unwrap_or_default())?;
     if let Some(assumed) =
         assumed.filter(|nodes| report.is_pass() && nodes.iter().any(|node| !node.installs.is_empty()))
     {
         // Everything else has passed.
-        let of_templates = check_changes(root, subcluster, wc, changes, assumed)?;
+        let of_templates = check_changes(root, subcluster, committed, changes, assumed)?;
         report.notes.extend(of_templates.findings);
     }
     report.findings.extend(violations.into_iter().map(|one| Finding::whole(&one.path, one.reason)));
@@ -61,7 +69,7 @@ pub fn check_whole(
 fn check_changes(
     root: &Path,
     subcluster: &str,
-    wc: Option<&WorkingCopy>,
+    committed: Committed<'_>,
     changes: impl IntoIterator<Item = (Vec<u8>, Mode, u64)>,
     nodes: Vec<RegisteredNode>,
 ) -> Result<Report, CommandError> {
@@ -70,9 +78,16 @@ fn check_changes(
         _ => ChangeKind::File { size: Some(size) },
     };
     let changes = changes.into_iter().map(|(path, mode, size)| Change { path, kind: kind(mode, size) }).collect();
-    let before = wc.map(CommittedFiles::open).transpose()?;
-    let before = before.as_ref().map(|before| before as &dyn Files);
     let files = &Checkout::new(root);
+    let of_working_copy;
+    let before: Option<&dyn Files> = match committed {
+        Committed::Nothing => None,
+        Committed::AsIn(wc) => {
+            of_working_copy = CommittedFiles::open(wc)?;
+            Some(&of_working_copy)
+        }
+        Committed::Everything => Some(files),
+    };
     let unlimited =
         GateLimits { file_bytes: u64::MAX, commit_bytes: u64::MAX, commit_paths: usize::MAX, ..GateLimits::default() };
     check_tree(&Tree { subcluster, files, before, changes, nodes }, &unlimited)

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use cluster::documents::Finding;
+use cluster::gate::Report;
 use repos::worktree::WorkingCopy;
 
 use crate::commands::{Context, blocking};
 use crate::error::CommandError;
-use crate::gate;
+use crate::gate::{self, Committed};
 use crate::working_copy::CopyMetadata;
 
 /// Check a directory as the server would, without a server
@@ -27,6 +28,9 @@ pub struct Args {
     /// The directory's subcluster [default: the working copy's, else `default`]
     #[arg(long, value_name = "NAME")]
     subcluster: Option<String>,
+    /// Judge all files as if they were committed already: what the first release accepted is only a note
+    #[arg(long)]
+    lenient: bool,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -38,8 +42,22 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         Some(wc) => cx.nodes_if_reachable(wc).await,
         None => None,
     };
-    let report = blocking(move || gate::check_whole(&dir, &subcluster, wc.as_ref(), nodes)).await?;
-    let count = report.findings.len() + report.more;
+    let is_lenient = args.lenient;
+    let (report, newly_refused) = blocking(move || -> Result<_, CommandError> {
+        let check = |committed| gate::check_whole(&dir, &subcluster, committed, nodes.clone());
+        let strict = wc.as_ref().map_or(Committed::Nothing, Committed::AsIn);
+        let report = check(if is_lenient { Committed::Everything } else { strict })?;
+        // Only a working copy shows which files are committed.
+        let newly_refused = match error_count(&report) {
+            count if count > 0 && !is_lenient && wc.is_none() => {
+                count.saturating_sub(error_count(&check(Committed::Everything)?))
+            }
+            _ => 0,
+        };
+        Ok((report, newly_refused))
+    })
+    .await?;
+    let count = error_count(&report);
     if cx.ui.json() {
         let of = |findings: Vec<Finding>| findings.into_iter().map(Into::into).collect::<Vec<cluster::api::Finding>>();
         let (findings, notes) = (of(report.findings), of(report.notes));
@@ -55,14 +73,25 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             }
         }
     }
-    match count {
+    let failure = match count {
         0 => {
             cx.ui.progress("Nothing is wrong")?;
-            Ok(0)
+            return Ok(0);
         }
-        1 => Err(CommandError::failed("found 1 error")),
-        _ => Err(CommandError::failed(format!("found {count} errors"))),
+        1 => CommandError::failed("found 1 error"),
+        _ => CommandError::failed(format!("found {count} errors")),
+    };
+    if newly_refused == 0 {
+        return Err(failure);
     }
+    let hint = format!(
+        "if these files are committed already, use --lenient, which turns {newly_refused} of the errors into notes"
+    );
+    Err(failure.or_hint(&hint))
+}
+
+fn error_count(report: &Report) -> usize {
+    report.findings.len() + report.more
 }
 
 /// The directory, its subcluster, and the working copy if the directory is the root of one.

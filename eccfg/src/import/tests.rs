@@ -96,7 +96,8 @@ fn whole_configuration_becomes_documents() {
         std::fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
         std::fs::write(path, text).expect("a file");
     }
-    let report = crate::gate::check_whole(out.path(), "default", None, None).expect("the directory can be read");
+    let report = crate::gate::check_whole(out.path(), "default", crate::gate::Committed::Nothing, None)
+        .expect("the directory can be read");
     assert!(report.is_pass(), "{report}");
 }
 
