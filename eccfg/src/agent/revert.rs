@@ -40,7 +40,14 @@ pub(super) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> 
         let (installer, requests) = (Arc::clone(&installer), requests.clone());
         async move {
             let Arguments { paths } = serde_json::from_value(arguments).map_err(|error| Failure::of(&error))?;
-            let edited = with(&installer, move |installer| installer.discard_edits(&paths)).await?;
+            let edited = with(&installer, move |installer| {
+                // A mistyped path must not pass for a file without edits.
+                match paths.iter().find(|path| !installer.has_installed(path)) {
+                    Some(path) => Err(Failure::new(format!("{path} is outside the working copy, and not installed"))),
+                    None => Ok(installer.discard_edits(&paths)),
+                }
+            });
+            let edited = edited.await??;
             if !edited.is_empty() {
                 let (done, tried) = oneshot::channel();
                 requests.send(done).await.map_err(|_| Failure::new("the agent stops"))?;

@@ -291,6 +291,11 @@ impl Installer {
         edited
     }
 
+    /// Whether this is an installed file, or a directory with one.
+    pub(crate) fn has_installed(&self, path: &str) -> bool {
+        self.inventory.files.keys().any(|installed| change::is_within(installed, path))
+    }
+
     /// Lets the next plan replace edits of these files, or of all below these directories. Returns the edited
     /// files.
     pub(crate) fn discard_edits(&mut self, paths: &[String]) -> Vec<String> {
