@@ -140,7 +140,7 @@ async fn enroll(
 ) -> Result<Response, ApiError> {
     // A script that enrols a machine does not say what runs there.
     if program(&headers).starts_with("eccluster/") {
-        check_known_version(&app, program(&headers))?;
+        check_known_version(&app, program(&headers), ENROLLING_VERSION)?;
     }
     let node = request.node.clone();
     match app.certify(CertificateRequest::Enroll(request)).await? {
@@ -165,7 +165,7 @@ async fn join(
     extensions: Extensions,
     Json(request): Json<JoinRequest>,
 ) -> Result<Response, ApiError> {
-    check_known_version(&app, program(&headers))?;
+    check_known_version(&app, program(&headers), version::NEWEST)?;
     let node = request.node.clone();
     match app.certify(CertificateRequest::Join(request)).await? {
         Issued::Join(mut body) => {
@@ -176,11 +176,16 @@ async fn join(
     }
 }
 
-/// Refuses a machine whose programs could not read the cluster's log or documents. The request has no field for
-/// its version, because former releases refuse unknown fields; all builds name theirs in the user agent.
-fn check_known_version(app: &App, program: &str) -> Result<(), ApiError> {
+/// The cluster version that a machine has to know to enrol: every enrolled node gets the key `duravip` in
+/// `cluster.toml`. Later versions add no key to a document unasked.
+const ENROLLING_VERSION: u32 = version::Feature::DuravipKey.version();
+
+/// Refuses a machine whose programs could not read the cluster's log or documents: it has to know the cluster's
+/// version, or at least the version `enough`. The request has no field for its version, because former releases
+/// refuse unknown fields; all builds name theirs in the user agent.
+fn check_known_version(app: &App, program: &str, enough: u32) -> Result<(), ApiError> {
     let (known, version) = (version::known_by(program), app.core.version().version);
-    if known >= version {
+    if known >= version.min(enough) {
         return Ok(());
     }
     // The former release does not print hints of the server here.
