@@ -8,9 +8,6 @@
 //! rest is the cost of their requests.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -70,7 +67,7 @@ fn decisions() {
     }
 }
 
-fn client(server: &support::Server, address: IpAddr) -> Client {
+fn client(server: &lab::Server, address: IpAddr) -> Client {
     let ca = std::fs::read_to_string(server.ca()).unwrap();
     let tls = cluster::tls::client_config(&ca, None).unwrap();
     let builder = Client::builder().tls_backend_preconfigured(tls).no_proxy().local_address(address);
@@ -78,7 +75,7 @@ fn client(server: &support::Server, address: IpAddr) -> Client {
 }
 
 fn logins() {
-    let server = support::Server::start();
+    let server = lab::Server::start();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
         let whoami = format!("{}/api/v1/whoami", server.url());
@@ -130,7 +127,7 @@ struct Phase {
 }
 
 /// Logs in as one user after the other, from `first` on, each for the first time.
-async fn log_in(server: &support::Server, office: &Client, first: u32) -> Phase {
+async fn log_in(server: &lab::Server, office: &Client, first: u32) -> Phase {
     let (begun, before) = (Instant::now(), cpu_time(server.pid()));
     let mut took = Vec::new();
     for number in 0..LOGINS {

@@ -4,20 +4,13 @@
 //!
 //! Prints what the reports cost the leader, in processor time and log entries, and how long after the last one
 //! `eccfg wait` knows that all nodes are healthy. Then the same for a commit that reaches the nodes in four rings.
-//! The agents are those of `tests/support/agents.rs`.
+//! The agents are those of `tests/lab/src/agents.rs`.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
-
-#[path = "../tests/support/agents.rs"]
-mod agents;
-#[path = "cluster/ecconfigd_cluster.rs"]
-mod ecconfigd_cluster;
-#[path = "../tests/support/mod.rs"]
-mod support;
 
 use std::time::Duration;
 
-use agents::Servers;
-use ecconfigd_cluster::Ecconfigd;
+use lab::agents::Servers;
+use lab::voters::Ecconfigd;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 fn main() {

@@ -10,9 +10,6 @@
 //! Every watcher needs a file descriptor here and one in the server, so `ulimit -Hn` must be above 10,200.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -20,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head, ReportState};
 use cluster::http_client::{ApiClient, Incoming};
-use support::{Agent, Server, eventually};
+use lab::{Agent, Server, eventually};
 use tokio::task::JoinSet;
 
 const COMMITS: &str = "/api/v1/repos/default/commits";
@@ -127,7 +124,7 @@ fn time_changes(server: &Server, agent: &Agent, count: usize) -> Vec<Duration> {
         let file = agent.wc.join(&path);
         let commit = server.runtime.spawn(post(client.clone(), request));
         while std::fs::read_to_string(&file).ok().as_deref() != Some(&text) {
-            assert!(start.elapsed() < support::DEADLINE, "the file was not updated\n{}", agent.log());
+            assert!(start.elapsed() < lab::DEADLINE, "the file was not updated\n{}", agent.log());
             std::thread::sleep(Duration::from_micros(200));
         }
         times.push(start.elapsed());
@@ -163,7 +160,7 @@ fn watch(server: &Server, count: usize, tasks: &mut JoinSet<()>) {
         }
         server.runtime.block_on(async {
             for _ in 0..batch {
-                tokio::time::timeout(support::DEADLINE, ready.recv()).await.expect("every watcher connects").unwrap();
+                tokio::time::timeout(lab::DEADLINE, ready.recv()).await.expect("every watcher connects").unwrap();
             }
         });
     }

@@ -6,22 +6,15 @@
 //! broadcast` as a whole process. The agents execute it with the code of the real one.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-#[path = "../tests/support/agents.rs"]
-mod agents;
-#[path = "cluster/ecconfigd_cluster.rs"]
-mod ecconfigd_cluster;
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::time::{Duration, Instant};
 
-use agents::{Servers, execute_commands};
 use cluster::api::{CommandInfo, CommandRequest, CommandState};
 use cluster::control::Router;
 use cluster::http_client::{ApiClient, Call};
-use ecconfigd_cluster::Ecconfigd;
+use lab::agents::{Servers, execute_commands};
+use lab::assert_success;
+use lab::voters::Ecconfigd;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use support::assert_success;
 
 const ROUNDS: usize = 7;
 /// Longer than connections without a request stay open, so that each answer needs a new one.

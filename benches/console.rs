@@ -4,21 +4,12 @@
 //!     cargo bench --bench console
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
-#[path = "../tests/support/agents.rs"]
-mod agents;
-#[path = "cluster/ecconfigd_cluster.rs"]
-mod ecconfigd_cluster;
-#[path = "../tests/support/mod.rs"]
-mod support;
-#[path = "../tests/console/cluster.rs"]
-mod up;
-
 use std::time::{Duration, Instant};
 
-use agents::Servers;
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse};
 use cluster::http_client::{ApiClient, Call, Credentials};
-use ecconfigd_cluster::{Ecconfigd, commit, head};
+use lab::agents::Servers;
+use lab::voters::{Ecconfigd, commit, head};
 
 const NODES: usize = 300;
 const DIRECTORIES: usize = 100;
@@ -73,12 +64,12 @@ async fn run() {
 }
 
 async fn with_daemons() {
-    let up = up::Cluster::start();
+    let up = lab::up::Cluster::start();
     (0..VISITS).for_each(|_| up.visit_web("/", 200));
     measure(&client_of(&up), &DAEMON_PAGES, SHARED).await;
 }
 
-fn client_of(up: &up::Cluster) -> ApiClient {
+fn client_of(up: &lab::up::Cluster) -> ApiClient {
     let server = up.printed("console  ").trim_end_matches('/').parse().unwrap();
     let read = |path: &str| std::fs::read_to_string(path).unwrap();
     let password = read(up.printed("user  ").rsplit(' ').next().unwrap()).trim_end().to_owned().into();

@@ -8,26 +8,19 @@
 //! another client commits small files to the same repository, alone first and then beside the large commits.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-#[path = "../tests/support/agents.rs"]
-mod agents;
-#[path = "cluster/ecconfigd_cluster.rs"]
-mod ecconfigd_cluster;
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use agents::Servers;
 use cluster::api::{
     ChangeRequest, CommitRequest, CommitResponse, MultiCommitRequest, MultiCommitResponse, NodeReport, RepoChanges,
     ReportState, StepReport,
 };
 use cluster::http_client::{ApiClient, Call};
-use ecconfigd_cluster::{Ecconfigd, head};
 use futures::StreamExt as _;
+use lab::agents::Servers;
+use lab::voters::{Ecconfigd, head};
 
 const TEMPLATES: usize = 20;
 const ROUNDS: usize = 20;
@@ -150,7 +143,7 @@ async fn small_commits(client: &ApiClient, first: usize, go_on: impl Fn(usize) -
         let base = head(client).await.unwrap().revision;
         let text = format!("{}\n", first + times.len());
         let begun = Instant::now();
-        ecconfigd_cluster::commit(client, base, "default/other/notes.txt", text.as_bytes()).await.unwrap();
+        lab::voters::commit(client, base, "default/other/notes.txt", text.as_bytes()).await.unwrap();
         times.push(begun.elapsed());
     }
     times

@@ -1,20 +1,17 @@
 //! Programs that others made, against the real server and agent: a client that was generated from
 //! `docs/openapi.json`, other implementations of git, and `promtool`.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod support;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use support::{Agent, Server, assert_success, check_metrics, eventually, ok, reserve_port};
+use lab::Need::{File, Tool};
+use lab::{Agent, Server, assert_success, check_metrics, eventually, needs, ok, reserve_port};
 
 #[test]
+#[ignore = "system tier"]
 fn generated_client_commits_and_resumes_a_watch() {
-    let Some(python) = std::env::var_os("EC_TEST_PYTHON") else {
-        return eprintln!("skipped: `tests/run` installs the Python packages that this needs");
-    };
+    let python = lab::python();
     let server = Server::start();
     let mut eccfg = server.eccfg(server.dir.path());
     let token = eccfg.env_remove("ECCFG_WC").args(["token", "create", "client"]).output().unwrap();
@@ -40,10 +37,10 @@ fn generated_client_commits_and_resumes_a_watch() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn isomorphic_git_pushes_and_fetches() {
-    let Some(modules) = std::env::var_os("EC_TEST_NODE_MODULES") else {
-        return eprintln!("skipped: `tests/run` installs the npm packages that this needs");
-    };
+    needs(&[Tool("node")]);
+    let modules = lab::node_modules();
     let server = Server::start();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node/git_client.js");
     let mut client = Command::new("node");
@@ -54,10 +51,9 @@ fn isomorphic_git_pushes_and_fetches() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn dulwich_and_libgit2_push_and_fetch() {
-    let Some(python) = std::env::var_os("EC_TEST_PYTHON") else {
-        return eprintln!("skipped: `tests/run` installs the Python packages that this needs");
-    };
+    let python = lab::python();
     let server = Server::start();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python/git_clients.py");
     let mut clients = Command::new(&python);
@@ -69,12 +65,11 @@ fn dulwich_and_libgit2_push_and_fetch() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn jgit_pushes_and_fetches() {
     let jars = ["org.eclipse.jgit", "jsch", "slf4j-api", "javaewah"].map(|name| format!("/usr/share/java/{name}.jar"));
     // Its package brings the others.
-    if !Path::new(&jars[0]).exists() {
-        return eprintln!("skipped: `tests/run` installs the Java packages that this needs");
-    }
+    needs(&[Tool("java"), File(&jars[0])]);
     let server = Server::start();
     let mut client = Command::new("java");
     client.args(["-XX:TieredStopAtLevel=1", "--class-path", &jars.join(":")]);
@@ -122,7 +117,9 @@ fn gix_clones_and_fetches() {
 
 /// Without `Accept`, as `curl` and the textfile collector; by name, as Prometheus.
 #[test]
+#[ignore = "system tier"]
 fn metrics_of_server_and_agent_pass_promtool() {
+    needs(&[Tool("curl")]);
     let server = Server::start();
     let mut agent = Agent::new(&server, "");
     let address = reserve_port(Ipv4Addr::LOCALHOST).to_string();
@@ -154,7 +151,9 @@ fn metrics_of_server_and_agent_pass_promtool() {
 
 /// Every metric in the rules has to be one that a program sends, or its alert never comes.
 #[test]
+#[ignore = "system tier"]
 fn prometheus_rules_fire_on_our_metrics() {
+    needs(&[Tool("promtool")]);
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let rules = here.join("docs/prometheus-rules.yml");
     for (what, file) in [("check", rules.clone()), ("test", here.join("tests/prometheus/rules_test.yml"))] {

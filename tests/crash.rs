@@ -1,7 +1,4 @@
 //! SIGKILL of the server at random moments: no acknowledged commit is lost, and none is visible in part.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,23 +7,10 @@ use std::time::Duration;
 
 use cluster::api::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges};
 use cluster::http_client::{ApiClient, Call, ClientError};
-use support::{Server, ok};
+use lab::{Random, Server, ok};
 
 const COMMITS: u64 = 500;
 const KILLS: u32 = 20;
-
-/// SplitMix64 (Steele, Lea, Flood): one seed always gives the same sequence.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % end
-    }
-}
 
 /// Commits a file named after `number` to both repositories atomically.
 async fn commit(client: &ApiClient, number: u64) -> Result<MultiCommitResponse, ClientError> {
@@ -46,8 +30,9 @@ async fn commit(client: &ApiClient, number: u64) -> Result<MultiCommitResponse, 
 }
 
 #[test]
+#[ignore = "system tier"]
 fn no_acknowledged_commit_is_lost() {
-    let seed = std::env::var("ECCLUSTER_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
+    let seed = lab::setting("ECCLUSTER_TEST_SEED").unwrap_or(1);
     eprintln!("ECCLUSTER_TEST_SEED={seed}");
     let mut random = Random(seed);
     let mut server = Server::start();
@@ -80,7 +65,7 @@ fn no_acknowledged_commit_is_lost() {
         // delay of up to about the duration of one commit.
         let share = COMMITS / u64::from(KILLS + 1);
         let after = share * u64::from(kill) + random.below(share);
-        support::eventually("commits make progress", || {
+        lab::eventually("commits make progress", || {
             (progress.load(Ordering::SeqCst) >= after || done.load(Ordering::SeqCst)).then_some(())
         });
         std::thread::sleep(Duration::from_micros(random.below(8_000)));

@@ -1,12 +1,9 @@
 //! Real git against a real server over TLS, in each version of the wire protocol, and in a working copy.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod support;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use support::{Server, fails, ok};
+use lab::{Server, fails, ok};
 
 /// Runs `git` in clones of `default`, with one version of the protocol.
 struct Client<'a> {
@@ -263,6 +260,7 @@ fn all_operations_work_in_protocol_2() {
 
 /// What a client sends passes through the server without being held in its memory.
 #[test]
+#[ignore = "system tier"]
 fn push_of_200_megabytes_takes_little_memory() {
     const FILE_BYTES: usize = 25 << 20;
     let server = Server::start();

@@ -1,21 +1,16 @@
 //! The services of `agent.toml` on a machine with systemd: the documented example, services that cannot use their
 //! new files, and what becomes of those that do not run.
-#![allow(clippy::unwrap_used)]
-
-#[path = "support/machines/mod.rs"]
-mod machines;
-mod support;
 
 use cluster::api::{NodeInfo, NodeReport, ReportState};
-use machines::{Machines, PACKAGES};
+use lab::machines::{Machines, PACKAGES};
 
 /// A machine with a server and an agent, whose configuration is edited in `~/conf`.
 struct Machine(Machines);
 
 impl Machine {
     /// Runs the script `prepare` before the agent starts.
-    fn boot(agent_toml: &str, prepare: &str) -> Option<Machine> {
-        let machines = Machines::boot(&["n1"], PACKAGES)?;
+    fn boot(agent_toml: &str, prepare: &str) -> Machine {
+        let machines = Machines::boot(&["n1"], PACKAGES);
         machines.run(
             "n1",
             &format!(
@@ -26,7 +21,7 @@ impl Machine {
                  eccfg bootstrap --clustername default --wc ~/conf"
             ),
         );
-        Some(Machine(machines))
+        Machine(machines)
     }
 
     fn run(&self, script: &str) -> String {
@@ -73,10 +68,11 @@ fn documented_service() -> String {
 
 /// After `systemctl reload nginx` the old workers answer for a moment, and then for a moment no worker may.
 #[test]
+#[ignore = "system tier"]
 fn documented_nginx_example_judges_every_change() {
     // A plain `nginx -t` also sees the files that only this machine has.
     let prepare = "echo 'map $host $page { default page; }' > /etc/nginx/conf.d/machine.conf";
-    let Some(machine) = Machine::boot(&(documented_service() + "timeout = \"5s\""), prepare) else { return };
+    let machine = Machine::boot(&(documented_service() + "timeout = \"5s\""), prepare);
     let site = |page: &str, health: &str| {
         format!("server {{ listen 80; location = / {{ return 200 \"$page {page}\"; }} location /{health}; }} }}")
     };
@@ -117,6 +113,7 @@ chmod +x /usr/local/bin/service; mkdir /etc/ends /etc/restarts; echo good | tee 
 
 /// `systemctl` has reported success by then, and `verify` alone would, too.
 #[test]
+#[ignore = "system tier"]
 fn service_that_ends_after_its_reload_fails() {
     let service = |name: &str| {
         format!(
@@ -128,7 +125,7 @@ fn service_that_ends_after_its_reload_fails() {
     let restarts = text("restarts") + "\nRestart=always\nRestartSec=50ms\n[Unit]\nStartLimitIntervalSec=0";
     let prepare = units(&[("ends", &text("ends")), ("restarts", &restarts)]);
     let prepare = format!("{SERVICE}{prepare}systemctl start ends restarts");
-    let Some(machine) = Machine::boot(&(service("ends") + &service("restarts")), &prepare) else { return };
+    let machine = Machine::boot(&(service("ends") + &service("restarts")), &prepare);
     for (name, why) in [
         ("ends", "ends has failed after its reload; `journalctl -u ends` may say why"),
         ("restarts", "restarts was started again after its reload"),
@@ -157,6 +154,7 @@ const ENDS: [(&str, &str); 9] = [
 ];
 
 #[test]
+#[ignore = "system tier"]
 fn services_stopped_on_purpose_stay_stopped() {
     let names = ENDS.map(|(name, _)| name);
     let agent_toml = format!(
@@ -186,7 +184,7 @@ debounce = "0s"
     );
     let sleeper = ("sleeper", "ExecStart=sleep infinity\nExecReload=sh -c 'echo >> /run/reloads'");
     let prepare = format!("touch /run/reloads\n{}", units(&[&[sleeper][..], &ENDS].concat()));
-    let Some(machine) = Machine::boot(&agent_toml, &prepare) else { return };
+    let machine = Machine::boot(&agent_toml, &prepare);
     let mut content = 0;
     let mut update = |state| {
         content += 1;

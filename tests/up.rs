@@ -1,9 +1,6 @@
 //! `eccluster up` for a new user: what it prints is true, the commands that it prints work, Ctrl-C ends every
-//! process, and the same command resumes the cluster. Tests that run as root repeat this with fewer
+//! process, and the same command resumes the cluster. Tests of the system tier repeat this with fewer
 //! privileges.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod support;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -16,9 +13,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use lab::Need::{Root, Tool};
+use lab::{eccluster, eventually, needs, ok};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Uid};
-use support::{ECCLUSTER, eccluster, eventually, ok};
 
 /// Longer than `up` waits for an owner of the virtual address.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,9 +26,7 @@ const NOBODY: u32 = 65534;
 /// The ports that a first start prefers, shared by all tests of this machine. A cluster that ended needs those
 /// that it had, so no other may start for the first time until it runs again.
 fn preferred_ports() -> File {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    std::fs::create_dir_all(dir).unwrap();
-    File::create(dir.join("up-ports.lock")).unwrap()
+    File::create(lab::kept_dir().join("up-ports.lock")).unwrap()
 }
 
 /// The privileges that `up` runs with.
@@ -58,8 +54,8 @@ impl User {
         let home = tempfile::tempdir().unwrap();
         // `nobody` may not be able to read the directory that the binary was built in.
         let binary = home.path().join("eccluster");
-        if std::fs::hard_link(ECCLUSTER, &binary).is_err() {
-            std::fs::copy(ECCLUSTER, &binary).unwrap();
+        if std::fs::hard_link(lab::binary(), &binary).is_err() {
+            std::fs::copy(lab::binary(), &binary).unwrap();
         }
         std::fs::set_permissions(home.path(), PermissionsExt::from_mode(0o755)).unwrap();
         std::fs::create_dir(home.path().join("work")).unwrap();
@@ -346,6 +342,8 @@ fn may_unshare(user: &User, kind: &str) -> bool {
 
 /// A user's whole session: start, use, restart, and the recovery of a killed server.
 fn session(privileges: Privileges, options: &[&str]) {
+    // One of the commands that `up` prints.
+    needs(&[Tool("curl")]);
     let user = User::new(privileges);
     let before = files_outside(&user);
     let (mut up, summary) = user.first_up(options);
@@ -442,7 +440,7 @@ fn second_instance_is_refused(user: &User) {
 fn killed_server_is_restarted(user: &User, summary: &Summary, up: &mut Up) {
     let [_, eccfg, curl] = &summary.commands[..] else { panic!("not three commands: {:?}", summary.commands) };
     let [server, ..] = summary.nodes[0].pids;
-    support::signal(server, Signal::SIGKILL);
+    lab::signal(server, Signal::SIGKILL);
     if summary.nodes.len() > 2 {
         user.shell(eccfg);
         let commit = curl.replace("Say hello", "Say it again").replace("n1/web", "n2/web");
@@ -458,21 +456,14 @@ fn killed_server_is_restarted(user: &User, summary: &Summary, up: &mut Up) {
     });
 }
 
-/// Returns true, and prints a message, if the tests cannot change their privileges.
-fn skipped_without_root() -> bool {
-    let skipped = !Uid::effective().is_root();
-    if skipped {
-        eprintln!("skipped: only root can run `up` with other privileges");
-    }
-    skipped
-}
-
 #[test]
+#[ignore = "system tier"]
 fn three_nodes_run_with_current_privileges() {
     session(Privileges::Current, &[]);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn one_node_runs_with_current_privileges() {
     session(Privileges::Current, &["--nodes", "1"]);
 }
@@ -500,37 +491,32 @@ fn cluster_can_grow_but_not_shrink() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn unprivileged_user_can_run_a_cluster() {
-    if !skipped_without_root() {
-        session(Privileges::Unprivileged, &[]);
-    }
+    needs(&[Root]);
+    session(Privileges::Unprivileged, &[]);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn cluster_runs_without_cap_sys_admin() {
-    if !skipped_without_root() {
-        session(Privileges::NoSysAdmin, &[]);
-    }
+    needs(&[Root]);
+    session(Privileges::NoSysAdmin, &[]);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn cluster_runs_without_any_namespaces() {
-    let user = User::new(Privileges::NoNamespaces);
-    if skipped_without_root() || !user.command(Path::new("true")).status().is_ok_and(|status| status.success()) {
-        eprintln!("skipped: user namespaces are not allowed, so none can be created that forbids more of them");
-        return;
-    }
+    needs(&[Root]);
     session(Privileges::NoNamespaces, &["--nodes", "1"]);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn virtual_address_leaves_a_killed_owner() {
+    needs(&[Root]);
     let user = User::new(Privileges::Current);
-    let (up, summary) = user.first_up(&[]);
-    if summary.first_line.contains("on loopback ports") {
-        eprintln!("skipped: the nodes have no network of their own");
-        return;
-    }
+    let (up, _) = user.first_up(&[]);
     let output = up.output();
     let line = output.lines().find_map(|line| line.trim_start().strip_prefix("web  ")).expect("an address is printed");
     let address = line.trim().strip_prefix("http://").unwrap().split('/').next().unwrap().parse().unwrap();
@@ -541,7 +527,7 @@ fn virtual_address_leaves_a_killed_owner() {
         words.contains(&format!("\0duravip\0run\0--node\0{first}\0"))
     };
     let daemon = *up.pids.iter().find(runs_duravip).expect("duravip runs");
-    support::signal(daemon, Signal::SIGKILL);
+    lab::signal(daemon, Signal::SIGKILL);
     eventually("another node has the address", || owner().filter(|owner| *owner != first));
     up.interrupt();
 }

@@ -1,7 +1,4 @@
 //! Watches over real connections and restarts: `eccfg watch --exec`, long polls and event streams.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod support;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -9,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, WatchEvent};
 use cluster::http_client::{ApiClient, Call, Incoming};
-use support::{Server, eventually};
+use lab::{Server, eventually};
 
 /// A running `eccfg watch`, in the server's directory.
 struct Watch {
@@ -246,7 +243,7 @@ fn resumed_streams_have_every_revision_once() {
         .collect();
     // Kill the server when a reader has seen half of the revisions.
     let middle = after + WRITERS * COMMITS_PER_WRITER / 2;
-    while seen.recv_timeout(support::DEADLINE).expect("events arrive") < middle {}
+    while seen.recv_timeout(lab::DEADLINE).expect("events arrive") < middle {}
     server.kill();
     server.run();
     let expected: Vec<u64> = (after + 1..=last).collect();
@@ -255,7 +252,7 @@ fn resumed_streams_have_every_revision_once() {
             writer.await.unwrap();
         }
         for reader in readers {
-            let revisions = tokio::time::timeout(support::DEADLINE, reader).await.expect("in time").unwrap();
+            let revisions = tokio::time::timeout(lab::DEADLINE, reader).await.expect("in time").unwrap();
             assert_eq!(revisions, expected);
         }
     });

@@ -4,9 +4,9 @@ use std::io::Write as _;
 
 use cluster::api::BackupRequest;
 use cluster::http_client::{ApiClient, Call};
+use lab::voters::{Ecconfigd, commit, head};
 use ring::rand::SecureRandom as _;
 
-use crate::ecconfigd_cluster::{Ecconfigd, commit, head};
 use crate::{CLIENTS, commits_in_a_second};
 
 const FILES: usize = 20;
@@ -55,7 +55,7 @@ pub async fn measure(ecconfigd: &Ecconfigd) {
 async fn save(client: ApiClient) -> usize {
     let (_, recipient) = cluster::backup::new_key();
     let request = BackupRequest { recipients: vec![recipient], ..BackupRequest::default() };
-    let call = Call::post("/api/v1/backup").json(&request).unwrap().streaming(crate::support::DEADLINE);
+    let call = Call::post("/api/v1/backup").json(&request).unwrap().streaming(lab::DEADLINE);
     let (mut reply, mut file) = (client.send(call).await.unwrap(), tempfile::tempfile().unwrap());
     let mut bytes = 0;
     while let Some(piece) = reply.chunk().await.unwrap() {

@@ -9,18 +9,15 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod backup;
-mod ecconfigd_cluster;
 mod etcd;
-#[path = "../../tests/support/mod.rs"]
-mod support;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster::http_client::{ApiClient, Incoming};
-use ecconfigd_cluster::{Ecconfigd, commit, head};
 use etcd::Etcd;
+use lab::voters::{Ecconfigd, commit, head};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 

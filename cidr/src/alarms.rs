@@ -416,16 +416,15 @@ mod tests {
 
     /// Runs `nft` in a network namespace of its own.
     #[test]
+    #[ignore = "system tier"]
     fn nftables_accepts_the_sets() {
+        lab::needs(&[lab::Need::Root, lab::Need::Tool("nft")]);
         let mut alarms = alarms(24, 100);
         for address in ["10.0.1.1", "10.0.2.1", "2001:db8::1"] {
             count(&mut alarms, address, 9, 1_000).unwrap();
         }
         let script = nftables_script("filter", &alarms.active(1_000));
         assert!(script.contains("10.0.1.0/24 timeout 3600s, 10.0.2.0/24 timeout 3600s"), "{script}");
-        if !nix::unistd::geteuid().is_root() || Command::new("nft").arg("--version").output().is_err() {
-            return;
-        }
         let mut nft =
             Command::new("unshare").args(["--net", "nft", "--file", "-"]).stdin(Stdio::piped()).spawn().unwrap();
         // Twice, because the sets exist the second time.

@@ -109,14 +109,10 @@ impl Networks for Snapshot {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-#[path = "../../tests/support/mmdb.rs"]
-mod mmdb;
-
-#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::mmdb::{country, owner, write};
+    use lab::mmdb::{country, owner, write};
+
     use super::*;
 
     #[test]

@@ -1,5 +1,4 @@
 //! Tests of the gate: ordinary content as people and programs save it, as tables of inputs with the message.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
 //! Tests of the control socket with real sockets, locks and clients.
-#![allow(clippy::unwrap_used)]
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! Runs the example daemon: configures, reconfigures, queries and stops it.
-#![allow(clippy::unwrap_used)]
 
 use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Read as _, Write as _};

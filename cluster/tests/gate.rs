@@ -1,5 +1,4 @@
 //! Tests of the gate: which changes it refuses, and its findings.
-#![allow(clippy::unwrap_used)]
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,5 +1,4 @@
 //! Hostile input: validation of any file ends in bounded time with a bounded result, and never panics.
-#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 
@@ -66,6 +65,7 @@ fn deep_nesting_is_refused() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn large_documents_take_bounded_time() {
     let one_line: String = format!("a = [{}]", "1,".repeat(MIB / 2));
     for (name, text) in [

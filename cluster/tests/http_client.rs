@@ -1,8 +1,5 @@
 //! Tests of the HTTP client with TLS servers: failover, requests that must not be repeated, problem
 //! documents, streams.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::VecDeque;
 use std::io::{Read as _, Write as _};
@@ -16,10 +13,11 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get, post};
 use cluster::http_client::{ApiClient, Call, ClientError, Credentials, Incoming, Payload, ServerUrl, upload_pipe};
-use common::{Trust, dead_server, within_deadline};
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
+
+use crate::common::{Trust, dead_server, within_deadline};
 
 fn client(trust: &Trust, servers: Vec<ServerUrl>) -> ApiClient {
     ApiClient::new(servers, trust.ca.certificate_pem(), Credentials::None).unwrap()

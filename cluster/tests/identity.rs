@@ -1,7 +1,4 @@
 //! Tests of identities with real TLS handshakes: enrolment, renewal, reload, and invalid certificates.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
@@ -16,13 +13,15 @@ use cluster::identity::{
     Ca, DEFAULT_VALIDITY, Identity, IdentityError, JoinToken, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity,
     Renewer, enroll, renew,
 };
-use common::{Trust, within_deadline};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use time::OffsetDateTime;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+
+use crate::common;
+use crate::common::{Trust, within_deadline};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -1,5 +1,4 @@
 //! Tests of layers and origins: tables of layers with the effective document and the location of every value.
-#![allow(clippy::unwrap_used)]
 
 use cluster::documents::effective::{document, effective};
 use cluster::documents::{EffectiveError, EffectiveFile, KeyPath, MemoryFiles, SearchPath};

@@ -1,5 +1,4 @@
 //! Tests of the schemas: all samples are valid, and every mistake is reported with its location.
-#![allow(clippy::unwrap_used)]
 
 use std::path::Path;
 

@@ -1,8 +1,5 @@
 //! Tests of subscriptions: to a directory that is edited and exchanged, and to a server that fails and
 //! restarts.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -20,10 +17,11 @@ use cluster::documents::schema::duravip::Duravip;
 use cluster::documents::{EffectiveFile, KeyPath, SearchPath};
 use cluster::http_client::{ApiClient, ServerUrl};
 use cluster::subscription::{Settings, Snapshot, Subscription, Wanted};
-use common::{Served, Trust, dead_server, reserve_port, within_deadline};
 use futures::StreamExt as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use crate::common::{Served, Trust, dead_server, reserve_port, within_deadline};
 
 fn write(root: &Path, path: &str, text: &str) {
     let path = root.join(path);
@@ -453,6 +451,19 @@ async fn target_is_fetched_applied_and_reported() {
 
 #[tokio::test]
 async fn cached_configuration_is_used_while_server_is_down() {
+    start_from_cache().await;
+}
+
+/// A daemon waits three seconds for a server that does not answer, but not for one that refuses.
+#[tokio::test]
+#[ignore = "system tier, alone"]
+async fn refused_connection_ends_the_wait_at_once() {
+    let took = start_from_cache().await;
+    assert!(took < Duration::from_secs(3), "{took:?}");
+}
+
+/// Returns how long the daemon waited for its cached configuration.
+async fn start_from_cache() -> Duration {
     let cluster = TestCluster::new().await;
     cluster.fake.commit(&[("default/duravip.toml", "dead_after = \"300ms\"\n")]);
     let mut subscription = cluster.follow(vec![cluster.server.url()]);
@@ -465,19 +476,10 @@ async fn cached_configuration_is_used_while_server_is_down() {
     let restarted = trust.serve("server", fake.router()).await;
     let address = reserve_port(Ipv4Addr::LOCALHOST);
     let cluster = TestCluster { trust, fake, server: restarted, daemon };
-    // A refused connection ends the wait for a server at once. On a busy machine one start may take as long as the
-    // wait, but not all of them.
-    let mut starts = 0;
-    let (mut subscription, cached) = loop {
-        let mut subscription = cluster.follow(vec![format!("https://{address}").parse().unwrap()]);
-        let began = std::time::Instant::now();
-        let cached = next(&mut subscription).await;
-        if began.elapsed() < Duration::from_secs(3) {
-            break (subscription, cached);
-        }
-        starts += 1;
-        assert!(starts < 10, "every start waits for a server that refuses");
-    };
+    let mut subscription = cluster.follow(vec![format!("https://{address}").parse().unwrap()]);
+    let began = std::time::Instant::now();
+    let cached = next(&mut subscription).await;
+    let took = began.elapsed();
     assert_eq!((cached.version().serial, dead_after_ms(&cached)), (Some(1), 300));
     cached.applied().await;
 
@@ -490,6 +492,7 @@ async fn cached_configuration_is_used_while_server_is_down() {
     assert_eq!((snapshot.version().serial, dead_after_ms(&snapshot)), (Some(2), 400));
     cluster.fake.reported(ReportState::Applied, 1).await;
     relay.abort();
+    took
 }
 
 /// Forwards connections from one address to another.

@@ -1,5 +1,4 @@
 //! The gate renders templates for the nodes that install them.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,7 @@
 //! Golden transcripts of what needs no server: help, wrong usage, and every command without a working copy or
 //! without a server.
 
-mod common;
-
-use common::Session;
+use crate::common::Session;
 
 /// The arguments of every command.
 const COMMANDS: &[&[&str]] = &[

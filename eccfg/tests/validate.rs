@@ -1,8 +1,6 @@
 //! `eccfg validate` over directories, without a server: golden transcripts.
 
-mod common;
-
-use common::Session;
+use crate::common::Session;
 
 #[test]
 fn directories_are_validated() {
@@ -26,5 +24,19 @@ fn directories_are_validated() {
     session.run(&["validate", "one"]);
     session.run(&["validate", "nowhere"]);
     session.run(&["validate", "good/default/duravip.toml"]);
+    insta::assert_snapshot!(session.transcript());
+}
+
+/// A directory does not show which of its files a server has already.
+#[test]
+fn lenient_accepts_what_the_first_release_did() {
+    let mut session = Session::new();
+    session.write("old/default/twice.json", "{\"a\": 1, \"a\": 2}\n");
+    session.run(&["validate", "old"]);
+    session.run(&["validate", "--lenient", "old"]);
+
+    session.write("old/default/broken.toml", "a = \n");
+    session.run(&["validate", "old"]);
+    session.run(&["validate", "--lenient", "old"]);
     insta::assert_snapshot!(session.transcript());
 }

@@ -1,8 +1,5 @@
 //! Rights of accounts on every way in: one table of what each account may do with each file, asserted for git, for
 //! each part of the HTTP API, and for commits.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +9,8 @@ use cluster::api::StepReport;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
-use support::TestServer;
+
+use crate::support::TestServer;
 
 const PASSWORD: &str = "correct horse";
 const UNIT: &str = "default/systemd/x.service";

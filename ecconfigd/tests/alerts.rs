@@ -1,12 +1,8 @@
 //! Requests of a server to the outside, and the webhook for alerts.
-#![allow(clippy::unwrap_used)]
-
-#[path = "support/receiver.rs"]
-mod receiver;
-mod support;
 
 use std::time::Duration;
 
+use crate::support::receiver::{Received, Receiver};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -17,9 +13,9 @@ use ecconfigd::init;
 use ecconfigd::outbound::{Answer, Outbound, OutboundError};
 use hmac::{Hmac, Mac as _};
 use http::HeaderMap;
-use receiver::{Received, Receiver};
 use serde_json::{Value, json};
-use support::{DEADLINE, TestServer, init_options};
+
+use crate::support::{DEADLINE, TestServer, init_options};
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 const BUSY: &str = "HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n";
@@ -71,6 +67,7 @@ async fn requests_to_the_outside_are_bounded() {
 /// A refused target is an alert: signed, repeated while the receiver fails, and sent again after a restart if it was
 /// not accepted before.
 #[tokio::test]
+#[ignore = "system tier"]
 async fn alerts_arrive_at_least_once() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");

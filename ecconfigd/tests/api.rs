@@ -1,12 +1,10 @@
 //! Tests every JSON endpoint with valid and invalid input against a running server.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use base64::Engine as _;
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::{TestServer, client, problem};
+
+use crate::support::{TestServer, client, problem};
 
 #[tokio::test]
 async fn new_repositories_contain_the_packaged_templates() {

@@ -1,14 +1,12 @@
 //! The audit log over HTTP: what requests leave in it, and that it can be verified.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::time::{Duration, Instant};
 
 use cluster::audit;
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::{DEADLINE, TestServer};
+
+use crate::support::{DEADLINE, TestServer};
 
 /// Waits for an entry with these texts, which is written a moment after its request.
 async fn find(server: &TestServer, query: &str, texts: &[&str]) -> Value {

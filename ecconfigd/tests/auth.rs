@@ -1,7 +1,4 @@
 //! Authentication and authorization: passwords, tokens, node certificates, anonymous requests.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +9,9 @@ use cluster::identity::{KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::entry::CertificateRecord;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
-use support::{TestServer, problem};
+
+use crate::support;
+use crate::support::{TestServer, problem};
 
 /// A removed node gets a clear answer once, and then does not ask again until it is enrolled again.
 #[tokio::test(flavor = "multi_thread")]

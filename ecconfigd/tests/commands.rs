@@ -1,11 +1,9 @@
 //! Commands to nodes over HTTP: what is refused before it is sent, and how silent nodes are named.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::{TestServer, problem};
+
+use crate::support::{TestServer, problem};
 
 #[tokio::test]
 async fn wrong_commands_are_refused_with_a_hint() {

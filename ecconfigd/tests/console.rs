@@ -1,12 +1,10 @@
 //! The console as a browser without scripts uses it: pages, forms, and what they refuse.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response, StatusCode};
 use serde_json::{Value, json};
-use support::{DEADLINE, TestServer};
+
+use crate::support::{DEADLINE, TestServer};
 
 /// Text that would run if any page forgot to escape it.
 const SCRIPT: &str = "<script>alert(1)</script>";

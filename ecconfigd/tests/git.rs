@@ -1,8 +1,5 @@
 //! Tests real `git` against the running server: TLS with the cluster's CA, every protocol version, accepted
 //! and refused pushes.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod support;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
@@ -13,9 +10,13 @@ use std::time::{Duration, Instant};
 use cluster::documents::schema::ecconfigd::Limits;
 use cluster::units::HumanSize;
 use futures::StreamExt as _;
+use lab::Need::Tool;
+use lab::needs;
 use repos::{Content, Draft, NewCommit, Oid, Signature, Store, TreeChange};
 use serde_json::json;
-use support::TestServer;
+
+use crate::support;
+use crate::support::TestServer;
 
 /// A home directory for git, with the credentials in the URL.
 struct Git {
@@ -296,6 +297,7 @@ async fn large_push_and_clone_are_streamed() {
 
 /// The packs of so many pushes are merged several times meanwhile.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier"]
 async fn clone_after_500_pushes_is_sound() {
     let server = TestServer::start().await;
     let git = Git::new(&server);
@@ -343,13 +345,10 @@ async fn git_uses_http1_and_own_programs_http2() {
     assert!(ran.ok && ran.text.contains("HTTP/1.1 200 OK") && !ran.text.contains("HTTP/2 200"), "{}", ran.text);
 }
 
-/// Skipped where no Chromium is installed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier"]
 async fn browser_uses_http2() {
-    if Command::new("chromium").arg("--version").output().is_err() {
-        eprintln!("skipped: there is no chromium");
-        return;
-    }
+    needs(&[Tool("chromium")]);
     let server = TestServer::start().await;
     let home = tempfile::tempdir().unwrap();
     let (profile, log) = (home.path().join("profile"), home.path().join("net.json"));
@@ -372,6 +371,7 @@ async fn browser_uses_http2() {
 /// Over HTTP/2, between one and nine of these 60 pushes hang with libcurl 7.88. This test may miss a return
 /// to HTTP/2, which `git_uses_http1_and_own_programs_http2` detects.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier"]
 async fn sixty_pushes_of_a_megabyte_end() {
     let server = TestServer::start().await;
     let git = Git::new(&server);
@@ -396,7 +396,9 @@ async fn sixty_pushes_of_a_megabyte_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier"]
 async fn git_works_behind_an_http1_proxy() {
+    needs(&[Tool("nginx")]);
     let server = TestServer::start().await;
     let mut git = Git::new(&server);
     let proxy = Nginx::start(&server);

@@ -1,16 +1,15 @@
 //! Fuzzes a running server with random paths, queries, headers and bodies. Invariants: every response is
 //! complete, no handler fails internally, refusals are problem documents, and the server keeps running.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
-
-mod support;
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::{TestServer, problem, raw};
 use tokio::io::AsyncWriteExt as _;
+
+use crate::support;
+use crate::support::{TestServer, problem, raw};
 
 /// Draws values from a strategy. The seed is printed, and `HOSTILE_SEED` replays it.
 fn drawn<T: std::fmt::Debug>(strategy: impl Strategy<Value = T>, count: usize) -> Vec<T> {
@@ -116,6 +115,7 @@ fn header() -> impl Strategy<Value = String> {
 }
 
 #[tokio::test]
+#[ignore = "system tier"]
 async fn random_targets_and_headers_fail_no_handler() {
     let server = TestServer::start().await;
     let login = format!("Authorization: {}\r\n", support::basic(&server));

@@ -1,7 +1,4 @@
 //! `init` and start: the files that are written, repeated and interrupted runs, restarts.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,7 +7,9 @@ use cluster::documents::schema::ecconfigd::Limits as Settings;
 use cluster::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::init::{InitError, init};
 use ecconfigd::server::{Options, Server, StartError};
-use support::{TestServer, init_options};
+
+use crate::support;
+use crate::support::{TestServer, init_options};
 
 #[tokio::test]
 async fn init_writes_the_documented_files() {

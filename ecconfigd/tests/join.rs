@@ -1,7 +1,4 @@
 //! A second and a third server join the first, over HTTP and the peer protocol on one port.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -12,7 +9,9 @@ use ecconfigd::join::{self, JoinError};
 use ecconfigd::server::{Options, Server};
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::{DEADLINE, TestServer, reserve_port};
+
+use crate::support;
+use crate::support::{DEADLINE, TestServer, reserve_port};
 
 async fn token(server: &TestServer) -> JoinToken {
     let answer = server.post("/api/v1/node-tokens", &json!({"subcluster": "default"})).await;

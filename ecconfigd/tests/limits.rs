@@ -1,7 +1,4 @@
 //! Limits of size, time and number: each one is enforced with a response and leaves other clients unaffected.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::time::Instant;
 
@@ -9,12 +6,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cluster::documents::schema::ecconfigd::Limits as Settings;
 use cluster::units::{HumanDuration, HumanSize};
+use lab::Need::Tool;
+use lab::needs;
 use repos::protocol::client::{FetchRequest, fetch_request};
 use reqwest::Method;
 use serde_json::json;
-use support::{DEADLINE, TestServer, client, problem, raw, read_all};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::support;
+use crate::support::{DEADLINE, TestServer, client, problem, raw, read_all};
 
 #[tokio::test]
 async fn oversized_bodies_get_413() {
@@ -265,7 +266,9 @@ async fn stopped_server_closes_its_port() {
 /// A client that is refused while it is sending must get the response, not a reset of its connection or
 /// stream.
 #[tokio::test]
+#[ignore = "system tier"]
 async fn refused_client_gets_the_response_while_sending() {
+    needs(&[Tool("curl")]);
     let server = TestServer::start().await;
     let dir = server.dir.path();
     let (small, large) = (dir.join("small"), dir.join("large"));

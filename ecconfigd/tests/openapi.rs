@@ -1,11 +1,8 @@
 //! Compares the committed OpenAPI document with the one that the running server returns.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::path::PathBuf;
 
-use support::TestServer;
+use crate::support::TestServer;
 
 fn committed() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi.json")
@@ -23,7 +20,7 @@ async fn committed_document_equals_the_served_one() {
     let committed = std::fs::read_to_string(committed()).unwrap_or_default();
     assert!(
         served == committed,
-        "docs/openapi.json differs from the server's document; regenerate it with\n  UPDATE_OPENAPI=1 cargo test -p ecconfigd --test openapi"
+        "docs/openapi.json differs from the server's document; regenerate it with\n  UPDATE_OPENAPI=1 cargo test -p ecconfigd --test main openapi"
     );
 }
 

@@ -1,7 +1,4 @@
 //! Nodes whose certificate is not valid yet, because a clock was ahead when it was issued.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,9 +11,11 @@ use ecconfigd::join;
 use ecconfigd::server::{Options, Server};
 use reqwest::Method;
 use serde_json::{Value, json};
-use support::{DEADLINE, TestServer, problem};
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
+
+use crate::support;
+use crate::support::{DEADLINE, TestServer, problem};
 
 const LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 

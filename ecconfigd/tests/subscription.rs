@@ -1,7 +1,4 @@
 //! A daemon's subscription against a real server: snapshots, reports, and operation without a server.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,9 +11,10 @@ use cluster::http_client::ApiClient;
 use cluster::identity::{ReloadingIdentity, renew};
 use cluster::subscription::{Settings, Snapshot, Subscription, Wanted};
 use serde_json::Value;
-use support::{DEADLINE, TestServer};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{DEADLINE, TestServer};
 
 fn settings(data: &Path, identity: &ReloadingIdentity) -> Settings {
     Settings {

@@ -1,7 +1,4 @@
 //! Long polls and event streams: order, resumption, filters, and how they end.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +8,10 @@ use cluster::units::HumanDuration;
 use futures::StreamExt as _;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
-use support::{DEADLINE, TestServer, problem};
 use tokio::io::AsyncWriteExt as _;
+
+use crate::support;
+use crate::support::{DEADLINE, TestServer, problem};
 
 /// Parses an event stream.
 struct Events {

@@ -151,6 +151,11 @@ fn edits_of_installed_files_are_reverted_or_adopted() {
     assert!(report.detail.starts_with(&format!("{a} was edited by hand")), "{report:#?}");
     assert_eq!(service.read("a.conf"), "by hand\n");
 
+    // With one mistyped path, nothing is reverted.
+    let error = fails(service.eccfg().args(["revert", &a, &format!("{a}x")]));
+    assert!(error.contains("a.confx is outside the working copy, and not installed"), "{error}");
+    assert_eq!(service.read("a.conf"), "by hand\n");
+
     service.node.take_steps();
     assert_eq!(ok(service.eccfg().args(["revert", &a])), format!("Reverted {a}\n"));
     assert_eq!((service.read("a.conf"), service.node.take_steps()), ("three\n".into(), successful("three two")));

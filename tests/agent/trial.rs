@@ -2,10 +2,10 @@
 
 use std::process::{Command, Output, Stdio};
 
+use lab::signal;
 use nix::sys::signal::Signal;
 
 use super::install::{SLOW, Service, successful};
-use super::support::signal;
 use super::{eventually, ok};
 
 fn text(output: &Output) -> (String, String) {

@@ -1,8 +1,8 @@
 //! Alarms put addresses on a list that all nodes share.
 
+use lab::{eventually, fails, ok};
 use nix::sys::signal::Signal;
 
-use super::support::{eventually, fails, ok};
 use super::{Node, SETTINGS, write, write_conf};
 
 #[test]

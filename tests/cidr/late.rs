@@ -1,9 +1,9 @@
 //! Late events and new series, as users see them.
 
+use lab::{fails, ok};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::support::{fails, ok};
 use super::{Node, SETTINGS, write_conf};
 
 fn now() -> i64 {

@@ -3,7 +3,9 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use super::support::{eventually, fails, ok};
+use lab::Need::Root;
+use lab::{eventually, fails, needs, ok};
+
 use super::{Node, SETTINGS, write, write_conf};
 
 #[test]
@@ -30,10 +32,9 @@ fn lists_are_looked_up_and_survive_bad_downloads() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn other_users_than_root_add_and_ask() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+    needs(&[Root]);
     let top = tempfile::tempdir().unwrap();
     // The directory of the sockets must be reachable, as /run/eccluster is.
     std::fs::set_permissions(top.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();

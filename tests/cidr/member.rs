@@ -6,10 +6,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
+use lab::{Server, eccluster, eventually, fails, ok, signal};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::support::{Server, eccluster, eventually, fails, ok, signal};
 use super::{Node, SETTINGS};
 
 /// An IPv4 address of this machine that is not loopback, if it has one.

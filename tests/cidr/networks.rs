@@ -2,12 +2,9 @@
 
 use std::path::Path;
 
+use lab::{fails, ok};
 use nix::sys::signal::Signal;
 
-#[path = "../support/mmdb.rs"]
-mod mmdb;
-
-use super::support::{fails, ok};
 use super::{Node, SETTINGS, write_conf};
 
 #[test]
@@ -25,11 +22,12 @@ fn counts_add_up_by_owner_and_country() {
     assert!(error.contains("no database of networks") && error.contains("geoipupdate"), "{error}");
 
     let owners = |first: &str| {
-        let records = [("198.51.100.0/24", mmdb::owner(64_500, first)), ("203.0.113.0/25", mmdb::owner(64_501, "Two"))];
-        mmdb::write(&databases.join("asn.mmdb"), &records);
+        let records =
+            [("198.51.100.0/24", lab::mmdb::owner(64_500, first)), ("203.0.113.0/25", lab::mmdb::owner(64_501, "Two"))];
+        lab::mmdb::write(&databases.join("asn.mmdb"), &records);
     };
     owners("One");
-    mmdb::write(&databases.join("country.mmdb"), &[("198.51.0.0/16", mmdb::country("DE"))]);
+    lab::mmdb::write(&databases.join("country.mmdb"), &[("198.51.0.0/16", lab::mmdb::country("DE"))]);
     let row = |name: &str, count: i64| format!("{name:<40} : {count:>9}\n");
     assert_eq!(
         node.query("show count for all in spam by as"),

@@ -2,29 +2,18 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
 
-use nix::sched::{CloneFlags, unshare};
+use lab::eventually;
 use nix::sys::signal::Signal;
 
-use super::support::eventually;
 use super::{Node, SETTINGS, write, write_conf};
 
-/// Runs a test in a network of its own, whose loopback interface has these addresses. Needs root.
+/// Runs a test in a network of its own, whose loopback interface has these addresses.
 fn in_own_network(addresses: &[&str], test: impl FnOnce() + Send) {
-    if !nix::unistd::geteuid().is_root() {
-        println!("skipped: a network namespace needs root");
-        return;
-    }
-    // The namespace is that of a thread and of the processes that it starts.
-    let run = || {
-        unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        let ip = |arguments: &[&str]| assert!(Command::new("ip").args(arguments).status().unwrap().success());
-        ip(&["link", "set", "lo", "up"]);
-        addresses.iter().for_each(|address| ip(&["address", "add", address, "dev", "lo"]));
+    lab::network::in_own_network(|| {
+        addresses.iter().for_each(|address| lab::network::ip(&format!("address add {address} dev lo")));
         test();
-    };
-    std::thread::scope(|scope| scope.spawn(run).join().unwrap());
+    });
 }
 
 /// The response to a request without TLS.
@@ -37,6 +26,7 @@ fn plain_response(address: &str) -> Option<String> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn live_counts_add_up_without_listen_options() {
     in_own_network(&["198.18.7.1/32", "198.18.7.2/32", "198.18.7.3/32"], || {
         let top = tempfile::tempdir().unwrap();

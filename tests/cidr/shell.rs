@@ -6,10 +6,10 @@ use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
+use lab::{binary, clean, eventually, fails, ok};
 use nix::pty::{Winsize, openpty};
 use nix::sys::signal::Signal;
 
-use super::support::{ECCLUSTER, clean, eventually, fails, ok};
 use super::{Node, SETTINGS, write_conf};
 
 /// The shell of a node on a terminal with twelve lines.
@@ -28,7 +28,7 @@ impl Terminal {
         // In a new session with this controlling terminal, Ctrl-C becomes a signal.
         let mut command = Command::new("setsid");
         clean(&mut command, &node.home);
-        command.args(["--ctty", "--wait", ECCLUSTER, "cidr"]).env("ECCLUSTER_RUN", node.home.join("run"));
+        command.args(["--ctty", "--wait", binary(), "cidr"]).env("ECCLUSTER_RUN", node.home.join("run"));
         command.env("TERM", "xterm").env("PAGER", pager);
         let shell = command.stdin(slave()).stdout(slave()).stderr(slave()).spawn().unwrap();
         let keyboard = File::from(pty.master);

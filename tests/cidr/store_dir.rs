@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::process::Command;
 
+use lab::{binary, eventually, fails, ok};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use super::support::{ECCLUSTER, eventually, fails, ok};
 use super::{Node, SETTINGS, write, write_conf};
 
 fn settings(base_dir: &Path) -> String {
@@ -21,7 +21,7 @@ fn counts_follow_a_new_directory() {
     let mut node = Node::new(top.path(), &conf, "n1");
     // An upgrade replaces the program while the daemon runs.
     let program = top.path().join("eccluster");
-    std::fs::copy(ECCLUSTER, &program).unwrap();
+    std::fs::copy(binary(), &program).unwrap();
     node.program = Some(program.clone());
     node.spawn();
     std::fs::remove_file(program).unwrap();
@@ -81,7 +81,7 @@ fn unmounted_store_is_awaited_not_replaced() {
     node.spawn();
     let error = fails(&mut node.cidr(&["query", "show available"]));
     let command = error.split_once("instead: ").unwrap().1.lines().next().unwrap();
-    let command = command.replace("cidr repair", &format!("{ECCLUSTER} cidr repair"));
+    let command = command.replace("cidr repair", &format!("{} cidr repair", binary()));
     ok(Command::new("sh").args(["-c", &command]));
     node.add("spam 10.0.0.1 7\n");
     node.wait_for_sum("spam", 7);

@@ -1,14 +1,13 @@
 //! Members whose addresses change: the others find them again.
 
-use crate::commits::{commit, wait_for_head};
-use crate::lab::{Lab, can_create_namespaces};
-use crate::support::eventually;
+use lab::eventually;
+use lab::servers::Lab;
+
+use crate::cluster::commits::{commit, wait_for_head};
 
 #[test]
+#[ignore = "system tier"]
 fn members_announce_their_new_address() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     lab.join("n4", &["--learner"]);
     // The leader and a learner restart at addresses that no other node knows.
@@ -33,10 +32,8 @@ fn members_announce_their_new_address() {
 
 /// No member finds another one at its known address, until one of them gets addresses with `--peer`.
 #[test]
+#[ignore = "system tier"]
 fn one_node_with_peers_reconnects_all_moved_members() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let head = commit(&lab, &["n1"], "before the move");
     let names = ["n1", "n2", "n3"];

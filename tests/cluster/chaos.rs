@@ -1,28 +1,16 @@
 //! Random faults of a minority of five nodes, under load.
 //!
-//! `ECCLUSTER_CHAOS_SECONDS` sets the duration (30 by default), `ECCLUSTER_CHAOS_SEED` the order of the
+//! `ECCLUSTER_CHAOS_SECONDS` sets the duration, `ECCLUSTER_CHAOS_SEED` the order of the
 //! faults. The same seed injects the same faults in the same order, but real processes interleave differently
 //! each time.
 
 use std::time::{Duration, Instant};
 
+use lab::servers::Lab;
+use lab::{Random, eventually, setting};
 use nix::sys::signal::Signal;
 
-use crate::lab::{Lab, can_create_namespaces};
-use crate::load::{Load, common_head};
-use crate::support::eventually;
-
-/// Xorshift: good enough to choose faults, and identical on every machine.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 % limit as u64).unwrap()
-    }
-}
+use crate::cluster::load::{Load, common_head};
 
 /// A fault of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,17 +40,23 @@ struct Chaos {
     active: Vec<(String, Fault)>,
 }
 
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
+#[test]
+#[ignore = "system tier"]
+fn faults_of_a_minority_lose_no_commit() {
+    play(1, 30);
 }
 
-#[test]
-fn faults_of_a_minority_lose_no_commit() {
-    if !can_create_namespaces() {
-        return;
+mod long_runs {
+    #[test]
+    #[ignore = "release tier"]
+    fn minutes_of_faults_lose_no_commit() {
+        super::play(2, 600);
     }
-    let seconds = number("ECCLUSTER_CHAOS_SECONDS", 30);
-    let seed = number("ECCLUSTER_CHAOS_SEED", 1).max(1);
+}
+
+fn play(seed: u64, seconds: u64) {
+    let seconds = setting("ECCLUSTER_CHAOS_SECONDS").unwrap_or(seconds);
+    let seed = setting("ECCLUSTER_CHAOS_SEED").unwrap_or(seed);
     eprintln!("ECCLUSTER_CHAOS_SECONDS={seconds} ECCLUSTER_CHAOS_SEED={seed}");
     let mut lab = Lab::cluster(3);
     // The clock of n4 is two hours ahead, and n5 has a small disk.
@@ -81,12 +75,12 @@ fn faults_of_a_minority_lose_no_commit() {
     lab.wait_voters(5);
 
     let load = Load::start(&lab, 4);
-    let mut chaos = Chaos { lab, random: Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), active: Vec::new() };
+    let mut chaos = Chaos { lab, random: Random(seed), active: Vec::new() };
     let end = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < end {
         chaos.lab.restart_exited();
         chaos.step();
-        let pause = 200 + chaos.random.below(800) as u64;
+        let pause = 200 + chaos.random.below(800);
         // The interval between faults: there is no condition to wait for.
         std::thread::sleep(Duration::from_millis(pause));
     }
@@ -112,13 +106,13 @@ impl Chaos {
     /// Injects a fault or repairs one. At most two of the five nodes have a fault, so that a quorum remains.
     fn step(&mut self) {
         if self.active.len() == 2 || (!self.active.is_empty() && self.random.below(2) == 0) {
-            let index = self.random.below(self.active.len());
+            let index = self.random.index(self.active.len());
             return self.repair(index);
         }
         let names = self.lab.names();
         let healthy: Vec<&String> =
             names.iter().filter(|name| self.active.iter().all(|(other, _)| other != *name)).collect();
-        let name = healthy[self.random.below(healthy.len())].clone();
+        let name = healthy[self.random.index(healthy.len())].clone();
         // Faults of the leader test the most, so it is chosen more often.
         let name = match self.lab.cluster_info().ok().and_then(|info| info.leader) {
             Some(leader) if self.random.below(3) == 0 && healthy.contains(&&leader) => leader,
@@ -130,7 +124,7 @@ impl Chaos {
             2 => Fault::Unplugged,
             3 => {
                 let others: Vec<&String> = names.iter().filter(|other| **other != name).collect();
-                Fault::Cut(others[self.random.below(others.len())].clone())
+                Fault::Cut(others[self.random.index(others.len())].clone())
             }
             4 if name == "n5" => Fault::DiskFull,
             5 => Fault::Demoted,

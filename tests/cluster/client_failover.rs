@@ -6,16 +6,14 @@ use std::time::Duration;
 
 use cluster::api::{CommitResponse, CreateRepo, Head, RepoInfo, WatchEvent};
 use cluster::http_client::Incoming;
+use lab::eventually;
+use lab::servers::{Lab, is_temporary, retry};
 
-use crate::commits::{COMMITS, commit_request, send_commit};
-use crate::lab::{Lab, can_create_namespaces, is_temporary, retry};
-use crate::support::eventually;
+use crate::cluster::commits::{COMMITS, commit_request, send_commit};
 
 #[test]
+#[ignore = "system tier"]
 fn repeated_requests_with_one_key_commit_once() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let names = ["n1", "n2", "n3"];
     let head = lab.head_at("n1", "default").unwrap();
@@ -64,10 +62,8 @@ fn repeated_requests_with_one_key_commit_once() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn watches_continue_at_another_server_without_gaps() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let first = lab.head_at("n3", "default").unwrap().revision;
     let last = first + 40;
@@ -122,10 +118,8 @@ fn watches_continue_at_another_server_without_gaps() {
 
 /// Clients reach the server, but the other members do not.
 #[test]
+#[ignore = "system tier"]
 fn clients_of_a_partitioned_server_use_another() {
-    if !can_create_namespaces() {
-        return;
-    }
     let lab = Lab::cluster(3);
     let leader = lab.leader();
     let isolated = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).unwrap();

@@ -1,9 +1,8 @@
 //! Commits of a single file to the repository `default`, and waiting for them.
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head};
-
-use crate::lab::Lab;
-use crate::support::eventually;
+use lab::eventually;
+use lab::servers::Lab;
 
 pub const COMMITS: &str = "/api/v1/repos/default/commits";
 

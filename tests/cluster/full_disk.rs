@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use cluster::api::{ClusterInfo, Head};
+use lab::eventually;
+use lab::servers::Lab;
 
-use crate::commits::{commit, commit_content, wait_for_head};
-use crate::lab::{Lab, can_create_namespaces};
-use crate::support::eventually;
+use crate::cluster::commits::{commit, commit_content, wait_for_head};
 
 /// Far longer than a server waits with a checkpoint after a commit.
 const CHECKPOINT_DUE: Duration = Duration::from_secs(20);
@@ -37,10 +37,8 @@ fn cluster() -> Lab {
 
 /// Another program fills the disk, and has freed it before the server asks why its write failed.
 #[test]
+#[ignore = "system tier"]
 fn a_briefly_full_disk_ends_no_server() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = cluster();
     let (log, others) = (|lab: &Lab| lab.machine("n3").log(), ["n1", "n2"]);
     let fill_until_a_checkpoint_fails = |attempt: u64| {
@@ -69,10 +67,8 @@ fn a_briefly_full_disk_ends_no_server() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_full_disk_makes_a_server_a_read_only_follower() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = cluster();
     lab.eccfg_ok(&["subcluster", "override", "default", "n3"]);
     eventually("the leadership moves", || (lab.leader() == "n3").then_some(()));

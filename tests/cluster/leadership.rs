@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse};
+use lab::servers::{Access, Lab};
+use lab::{eventually, ok};
 use nix::sys::signal::Signal;
 
-use crate::commits::COMMITS;
-use crate::lab::{Access, Lab, can_create_namespaces};
-use crate::support::{eventually, ok};
+use crate::cluster::commits::COMMITS;
 
 /// Commits through one server, without idempotency keys, and returns the failures.
 fn commit_until(
@@ -38,10 +38,8 @@ fn commit_until(
 /// A leader that is stopped or upgraded transfers the leadership first. Clients of the other servers only wait a
 /// little, also with requests that are not idempotent.
 #[test]
+#[ignore = "system tier"]
 fn stopping_leader_fails_no_request() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let repo = lab.path("pusher");
     std::fs::create_dir_all(&repo).unwrap();
@@ -73,10 +71,8 @@ fn stopping_leader_fails_no_request() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn leadership_returns_to_the_pinned_node() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let leader = lab.leader();
     let pinned = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).unwrap();

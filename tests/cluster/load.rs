@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head, LogEntry, WatchEvent};
 use cluster::http_client::{ApiClient, ClientError, Incoming};
+use lab::linear::{self, Interval};
+use lab::servers::{Access, Lab};
+use lab::{DEADLINE, eventually, ok};
 
-use crate::commits::COMMITS;
-use crate::lab::{Access, Lab};
-use crate::linear::{self, Interval};
-use crate::support::{DEADLINE, eventually, ok};
+use crate::cluster::commits::COMMITS;
 
 /// After this time a client gives up on a commit. Its outcome is unknown then.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,10 +1,10 @@
 //! Joining, promoting, demoting, replacing and removing members.
 
 use cluster::api::NodeRole;
+use lab::servers::Lab;
+use lab::{assert_success, eventually};
 
-use crate::commits::{commit, wait_for_head};
-use crate::lab::{Lab, can_create_namespaces};
-use crate::support::{assert_success, eventually};
+use crate::cluster::commits::{commit, wait_for_head};
 
 fn roles(lab: &Lab) -> Vec<(String, NodeRole)> {
     let mut roles: Vec<_> =
@@ -14,10 +14,8 @@ fn roles(lab: &Lab) -> Vec<(String, NodeRole)> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_cluster_grows_shrinks_and_replaces_members() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(1);
     let first = commit(&lab, &["n1"], "alone");
     for (count, name) in [(2, "n2"), (3, "n3"), (4, "n4"), (5, "n5")] {
@@ -83,10 +81,8 @@ fn a_cluster_grows_shrinks_and_replaces_members() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_join_token_admits_only_one_node() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(1);
     let token = lab.join_token();
     lab.add("n2");
@@ -110,10 +106,8 @@ fn a_join_token_admits_only_one_node() {
 /// While another voter is down, the group needs the vote of a removed node until that voter returns. `eccfg
 /// node remove` must not report success before the node can be switched off.
 #[test]
+#[ignore = "system tier"]
 fn a_removal_waits_until_the_vote_is_dispensable() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let leader = lab.leader();
     let others: Vec<&str> = ["n1", "n2", "n3"].into_iter().filter(|name| *name != leader).collect();
@@ -139,10 +133,8 @@ fn a_removal_waits_until_the_vote_is_dispensable() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn the_last_voter_cannot_be_demoted() {
-    if !can_create_namespaces() {
-        return;
-    }
     let lab = Lab::cluster(3);
     for name in ["n2", "n3"] {
         lab.eccfg_ok(&["node", "demote", name]);

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use cluster::api::{NodeHealth, NodeInfo};
 use cluster::http_client::ApiClient;
-
-use crate::lab::{Lab, can_create_namespaces};
-use crate::support::{assert_success, eventually};
+use lab::servers::Lab;
+use lab::{assert_success, eventually};
 
 struct Agent(Child);
 
@@ -35,10 +34,8 @@ fn enroll(lab: &Lab, servers: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn machines_without_power_are_noticed_in_time() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     lab.add("web1");
     let leader = lab.leader();

@@ -2,12 +2,12 @@
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse};
 use cluster::http_client::{Call, Payload};
+use lab::servers::{Lab, retry};
+use lab::{eventually, ok};
 use nix::sys::signal::Signal;
 use repos::protocol::client::{FetchRequest, fetch_request};
 
-use crate::commits::{COMMITS, commit, wait_for_head};
-use crate::lab::{Lab, can_create_namespaces, retry};
-use crate::support::{eventually, ok};
+use crate::cluster::commits::{COMMITS, commit, wait_for_head};
 
 /// The response to a fetch of a commit, as agents send it.
 fn fetch(lab: &Lab, name: &str, commit: &str) -> Vec<u8> {
@@ -19,10 +19,8 @@ fn fetch(lab: &Lab, name: &str, commit: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn writes_survive_the_loss_of_a_minority() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let names = ["n1", "n2", "n3"];
     for name in names {
@@ -79,10 +77,8 @@ fn writes_survive_the_loss_of_a_minority() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn every_server_has_a_copy_with_history() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     for number in 0..5 {
         commit(&lab, &["n2"], &format!("number {number}"));

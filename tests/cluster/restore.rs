@@ -7,11 +7,11 @@ use std::process::{Child, Stdio};
 use cluster::api::{Head, NodeHealth, NodeInfo, WatchEvent, Whoami};
 use cluster::http_client::{ApiClient, ClientError};
 use cluster::identity::ReloadingIdentity;
+use lab::servers::Lab;
+use lab::{assert_success, eventually, git, ok};
 
-use crate::commits::{commit, wait_for_head};
-use crate::lab::{Lab, can_create_namespaces};
-use crate::load::Load;
-use crate::support::{assert_success, eventually, git, ok};
+use crate::cluster::commits::{commit, wait_for_head};
+use crate::cluster::load::Load;
 
 /// A machine without a server, with its agent.
 struct Node {
@@ -114,10 +114,8 @@ fn save_last_server(lab: &mut Lab, recipient: &str, key: &str, newest: &Head) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn lost_cluster_returns_from_a_backup() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(2);
     let mut web = Node::enroll(&lab, "web1");
     web.start_agent(&lab);

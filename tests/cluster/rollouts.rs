@@ -3,17 +3,14 @@
 use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, LogEntry};
-
-use crate::lab::{Lab, can_create_namespaces};
-use crate::support::eventually;
+use lab::eventually;
+use lab::servers::Lab;
 
 /// The change may have taken the leader down, and its author cannot reach the cluster any more.
 #[test]
+#[ignore = "system tier"]
 fn next_leader_reverts_what_is_not_confirmed() {
     const WITHIN: Duration = Duration::from_secs(4);
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     let leader = lab.leader();
     let other = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader).unwrap();

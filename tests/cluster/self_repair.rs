@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use cluster::api::ClusterInfo;
+use lab::servers::Lab;
+use lab::{assert_success, eventually, ok};
 use nix::sys::signal::Signal;
 
-use crate::commits::{commit, wait_for_head};
-use crate::lab::{Lab, can_create_namespaces};
-use crate::support::{assert_success, eventually, ok};
+use crate::cluster::commits::{commit, wait_for_head};
 
 const OUT_OF_SERVICE: &str = "this node is out of service";
 
@@ -49,10 +49,8 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_server_with_damaged_files_repairs_itself() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     (0..5).for_each(|number| drop(commit(&lab, &["n1"], &format!("number {number}"))));
     wait_for_head(&lab, "n3", &commit(&lab, &["n2"], "the last"));

@@ -1,13 +1,15 @@
-//! Upgrades from the former release, one server at a time, and the way back.
+//! Upgrades from the releases, one server at a time, and the way back.
 //!
-//! `ECCLUSTER_FORMER` names the program of a release; without it this build behaves like the former one.
+//! In the system tier this build behaves like a release. The release tier runs the real programs.
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head};
 use cluster::http_client::ClientError;
+use cluster::version::NEWEST;
+use lab::eventually;
+use lab::released;
+use lab::servers::{Former, Lab};
 
-use crate::lab::{Lab, can_create_namespaces};
-use crate::load::Load;
-use crate::support::eventually;
+use crate::cluster::load::Load;
 
 /// A document with a key that the former release does not know.
 fn commit_new_key(lab: &Lab) -> Result<CommitResponse, ClientError> {
@@ -29,59 +31,95 @@ fn refusal(lab: &Lab) -> String {
 }
 
 #[test]
-fn servers_are_upgraded_and_downgraded_under_load() {
-    if !can_create_namespaces() {
-        return;
-    }
-    let mut lab = Lab::former_cluster(3);
-    // Also works while all servers are of the former release.
-    let held = lab.eccfg_ok(&["cluster", "version", "--hold"]);
-    assert!(held.contains("former releases can run again"), "{held}");
-    let load = Load::start(&lab, 2);
-    for name in ["n1", "n2"] {
-        lab.install(name, false);
-    }
-    refusal(&lab);
-    lab.install("n3", false);
-    eventually("all servers know that the version is held back", || {
-        let held = |name| lab.cluster_info_of(name).ok()?.cluster_version.filter(|version| version.held);
-        ["n1", "n2", "n3"].into_iter().map(held).all(|version| version.is_some_and(|v| v.reached == 1)).then_some(())
-    });
-    let refused = refusal(&lab);
+#[ignore = "system tier"]
+fn servers_are_upgraded_from_version_1_and_back() {
+    upgrade(&Former::Simulated(1), 1);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn servers_are_upgraded_from_version_2_and_back() {
+    upgrade(&Former::Simulated(2), 2);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn servers_are_upgraded_from_first_release_and_back() {
+    upgrade(&Former::Program(released::FIRST.program()), released::FIRST.cluster_version);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn servers_are_upgraded_from_second_release_and_back() {
+    upgrade(&Former::Program(released::SECOND.program()), released::SECOND.cluster_version);
+}
+
+/// What needs version 2 is refused, with the reason.
+fn check_held_at_version_1(lab: &Lab) {
+    let refused = refusal(lab);
     assert!(refused.contains("needs cluster version 2") && refused.contains("held back"), "{refused}");
     // Commands to nodes are recorded if they change something.
     lab.eccfg_ok(&["broadcast", "--timeout", "60s", "version"]);
     let changing = lab.eccfg(&["broadcast", "agent", "update"]);
     let message = String::from_utf8_lossy(&changing.stderr);
     assert!(message.contains("need cluster version 2") && message.contains("held back"), "{message}");
+}
+
+/// Upgrades servers that know the cluster version `from`, under load.
+fn upgrade(former: &Former, from: u32) {
+    let mut lab = Lab::former_cluster(3, former);
+    // Also works while all servers are of the former release.
+    let held = lab.eccfg_ok(&["cluster", "version", "--hold"]);
+    assert!(held.contains("former releases can run again"), "{held}");
+    let load = Load::start(&lab, 2);
+    for name in ["n1", "n2"] {
+        lab.install(name, None);
+    }
+    if from == 1 {
+        refusal(&lab);
+    }
+    lab.install("n3", None);
+    eventually("all servers know that the version is held back", || {
+        let held = |name| lab.cluster_info_of(name).ok()?.cluster_version.filter(|version| version.held);
+        ["n1", "n2", "n3"].into_iter().map(held).all(|version| version.is_some_and(|v| v.reached == from)).then_some(())
+    });
+    if from == 1 {
+        check_held_at_version_1(&lab);
+    }
 
     for name in ["n3", "n2", "n1"] {
-        lab.install(name, true);
+        lab.install(name, Some(former));
     }
     for name in ["n1", "n2"] {
-        lab.install(name, false);
+        lab.install(name, None);
     }
     lab.eccfg_ok(&["cluster", "version", "--release"]);
     eventually("n1 names the server that is missing", || {
         let version = lab.cluster_info_of("n1").ok()?.cluster_version?;
-        (version.reached == 1 && version.older == ["ecconfigd of n3"]).then_some(())
+        (version.reached == from && version.older == ["ecconfigd of n3"]).then_some(())
     });
-    lab.install("n3", false);
-    eventually("version 2 on all servers", || {
+    lab.install("n3", None);
+    eventually("the newest version on all servers", || {
         let reached = |name| Some(lab.cluster_info_of(name).ok()?.cluster_version?.reached);
-        ["n1", "n2", "n3"].into_iter().all(|name| reached(name) == Some(2)).then_some(())
+        ["n1", "n2", "n3"].into_iter().all(|name| reached(name) == Some(NEWEST)).then_some(())
     });
     eventually("the new key is accepted", || commit_new_key(&lab).ok());
     load.verify(&lab);
 
     // From here on there is no way back.
     lab.terminate("n3");
-    lab.machine_mut("n3").is_former = true;
+    lab.machine_mut("n3").former = Some(former.clone());
     let ended = lab.run_to_end("n3");
     let message = String::from_utf8_lossy(&ended.stderr);
     assert!(!ended.status.success() && message.contains("written by a newer ecconfigd"), "{message}");
     lab.add("n4");
     let refused = lab.try_join("n4", &lab.join_token(), &[]);
     let message = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && message.contains("the cluster is at version 2"), "{message}");
+    assert!(!refused.status.success() && message.contains(&format!("the cluster is at version {NEWEST}")), "{message}");
+
+    // A machine without a server reads no log. It has to know only the keys that its enrolment writes.
+    let mut enroll = lab.machine("n4").command(&["eccfg", "node", "enroll", "--node", "n4", "--server"]);
+    enroll.arg(lab.machine("n1").url()).args(["--token", &lab.join_token(), "--identity"]).arg(lab.path("n4"));
+    let enrolled = enroll.output().unwrap();
+    assert_eq!(enrolled.status.success(), from >= 2, "{}", String::from_utf8_lossy(&enrolled.stderr));
 }

@@ -2,15 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::commits::{commit_request, send_commit};
-use crate::lab::{Lab, can_create_namespaces, is_temporary, retry};
-use crate::support::eventually;
+use lab::eventually;
+use lab::servers::{Lab, is_temporary, retry};
+
+use crate::cluster::commits::{commit_request, send_commit};
 
 #[test]
+#[ignore = "system tier"]
 fn wrong_clocks_do_not_affect_keys_and_tokens() {
-    if !can_create_namespaces() {
-        return;
-    }
     // One clock is correct, one a month ahead, and one twenty hours behind: certificates are still valid.
     let mut lab = Lab::cluster(1);
     for (name, offset) in [("n2", "+30d"), ("n3", "-20h")] {
@@ -60,10 +59,8 @@ fn wrong_clocks_do_not_affect_keys_and_tokens() {
 /// Its clock was ahead when it renewed its certificate. The others refuse that, so it cannot ask them for
 /// another.
 #[test]
+#[ignore = "system tier"]
 fn voter_returns_with_certificate_of_the_future() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::cluster(3);
     lab.terminate("n3");
     lab.machine_mut("n3").clock_offset = Some("+70d");

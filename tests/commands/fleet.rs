@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 use cluster::api::NodeInfo;
 use cluster::control::Router;
 use cluster::delegation::programs;
+use lab::agents::{Servers, execute_commands};
+use lab::voters::Ecconfigd;
+use lab::{DEADLINE, assert_success, eventually, fails, ok};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
-
-use crate::agents::{Servers, execute_commands};
-use crate::ecconfigd_cluster::Ecconfigd;
-use crate::support::{DEADLINE, assert_success, eventually, fails, ok};
 
 const AGENTS: usize = 50;
 /// The nodes whose agents are dead, and the one whose program hangs.
@@ -43,6 +42,7 @@ fn router(number: usize, updates: &Arc<AtomicU32>, gate: &Arc<Semaphore>) -> Rou
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier"]
 async fn answers_arrive_from_all_living_nodes() {
     let mut cluster = Ecconfigd::start().await;
     let leader = cluster.leader().await;
@@ -91,14 +91,8 @@ async fn answers_arrive_from_all_living_nodes() {
         let answers = lines.iter().filter(|line| line["ok"].is_object()).count();
         (silent, answers, err)
     };
-    let mut heard = broadcast("2s");
-    for timeout in ["15s", "2m"] {
-        // On a busy machine the others need longer.
-        if heard.0.len() > DEAD.len() + 1 {
-            heard = broadcast(timeout);
-        }
-    }
-    let (silent, answers, err) = heard;
+    // Long enough for all others on a machine that stalls.
+    let (silent, answers, err) = broadcast("20s");
     assert_eq!(silent, BTreeSet::from(["agent17", "agent21", "agent3", "agent40"].map(str::to_owned)), "{err}");
     assert_eq!(answers, AGENTS - 4 + 3, "{err}");
     assert!(err.contains("4 of 53 nodes failed: agent17, agent21, agent3, agent40"), "{err}");

@@ -2,10 +2,9 @@
 
 use std::os::unix::net::UnixDatagram;
 
+use lab::{DEADLINE, eccluster, eventually};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-
-use crate::support::{DEADLINE, eccluster, eventually};
 
 #[test]
 fn service_manager_follows_a_daemon() {

@@ -8,11 +8,11 @@ use cluster::api::ReportState;
 use cluster::control::Client;
 use cluster::delegation::PROGRAMS;
 use cluster::http_client::Call;
+use lab::Need::Root;
+use lab::{Agent, Server, eccluster, eventually, fails, needs, ok};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-
-use crate::support::{Agent, Server, eccluster, eventually, fails, ok};
 
 /// A daemon of the node `n1`, which ends with the test.
 struct Daemon(Child);
@@ -44,11 +44,9 @@ fn commands(server: &Server, program: &str, socket: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn every_program_answers_over_the_agent() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: a network namespace needs root");
-        return;
-    }
+    needs(&[Root]);
     let server = Server::start();
     let fifo = server.dir.path().join("fifo");
     let logd = format!(
@@ -76,7 +74,7 @@ fn every_program_answers_over_the_agent() {
     std::fs::write(conf.join("default/duravip.toml"), "no_quorum = \"stop\"\n").unwrap();
     std::fs::write(agent.dir().join("key"), "ab".repeat(32)).unwrap();
     let mut duravip = Command::new("unshare");
-    duravip.args(["--net", crate::support::ECCLUSTER, "duravip", "run", "--node", "n1", "--conf"]).arg(&conf);
+    duravip.args(["--net", lab::binary(), "duravip", "run", "--node", "n1", "--conf"]).arg(&conf);
     duravip.arg("--cluster-key").arg(agent.dir().join("key")).arg("--data").arg(agent.dir().join("duravip"));
     let _duravip = Daemon::start(&mut duravip, &agent);
 

@@ -6,10 +6,10 @@ use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use lab::Need::Tool;
+use lab::{clean, eventually, needs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use super::support::{clean, eventually};
 
 /// The longest time for an answer of the driver.
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -39,6 +39,7 @@ pub struct Browser {
 
 impl Browser {
     pub fn start() -> Browser {
+        needs(&[Tool("chromium"), Tool("chromedriver")]);
         let home = tempfile::tempdir().unwrap();
         // The driver is the init process of a PID namespace: Chromium ends with it, and both with this thread.
         let mut driver = Command::new("setpriv");
@@ -231,5 +232,9 @@ impl Drop for Browser {
     fn drop(&mut self) {
         let _ = self.driver.kill();
         let _ = self.driver.wait();
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(self.home.path().join("driver.log")).unwrap_or_default();
+            eprintln!("--- chromedriver\n{log}");
+        }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use lab::eventually;
+use lab::network::in_own_network;
+use lab::up::Cluster;
 use serde_json::json;
 
 use super::browser::{Browser, DESK, PHONE, Screen};
-use super::cluster::Cluster;
-use super::in_own_network;
-use super::support::eventually;
 
 /// Pages that show a cluster after its first commits.
 const PAGES: [&str; 23] = [
@@ -38,11 +38,8 @@ const PAGES: [&str; 23] = [
 
 /// Runs axe-core on the page. Its file is that of the npm package.
 fn check_accessibility(browser: &Browser, screen: Screen) {
-    let Some(axe) = std::env::var_os("EC_TEST_AXE") else {
-        eprintln!("skipped: EC_TEST_AXE does not name axe.min.js of the npm package axe-core");
-        return;
-    };
-    browser.run(&std::fs::read_to_string(Path::new(&axe)).unwrap(), &[]);
+    let axe = lab::node_modules().join("axe-core/axe.min.js");
+    browser.run(&std::fs::read_to_string(axe).unwrap(), &[]);
     let found = browser.run(
         "return axe.run().then(results => results.violations.map(rule => [rule.id, rule.nodes.map(node => node.html + ' ' + node.failureSummary)]))",
         &[],
@@ -57,6 +54,7 @@ fn check_width(browser: &Browser, screen: Screen) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn tour_by_keyboard_on_a_cluster() {
     in_own_network(|| {
         let (cluster, browser) = (Cluster::start(), Browser::start());
@@ -196,9 +194,9 @@ fn take_screenshots_of_readme(cluster: &Cluster, browser: &Browser, directory: &
     save(browser, directory, "address");
 }
 
+/// `EC_SCREENSHOTS=target/screenshots cargo test --test main screenshots -- --ignored`
 #[test]
-#[ignore = "writes files: EC_SCREENSHOTS=target/screenshots cargo test --test console -- --ignored; \
-            cp target/screenshots/*.png docs/screenshots"]
+#[ignore = "by hand: writes the pictures of docs/screenshots"]
 fn screenshots_of_the_main_pages() {
     let directory = std::env::var_os("EC_SCREENSHOTS").expect("EC_SCREENSHOTS names a directory");
     let (directory, all) = (Path::new(&directory), Path::new(&directory).join("all"));

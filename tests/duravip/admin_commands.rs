@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use crate::lab::{Lab, can_create_namespaces, ip};
-use crate::prober::Prober;
-use crate::{NONE, PATIENT, owned_by, unnecessary_moves, v4_address, vips};
+use lab::addresses::Lab;
+use lab::network::ip;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{NONE, PATIENT, owned_by, unnecessary_moves, v4_address, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn planned_operations_keep_exactly_one_owner() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{PATIENT}{}", vips(5, 2)));
     let log = lab.file("n1", "hooks");
     let hook = |event: &str| {

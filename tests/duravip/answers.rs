@@ -7,13 +7,15 @@ use std::process::{Child, Command, Stdio};
 use duravip::effects::address_manager::AddressManager;
 use duravip::effects::announce::{Sender, frames};
 use duravip::effects::fence::Fence;
+use lab::addresses::Lab;
+use lab::eventually;
+use lab::network::{ip, within};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::client::Client;
-use crate::lab::{Lab, can_create_namespaces, eventually, ip, within};
-use crate::{PATIENT, SETTINGS, owned_by, vips};
+use crate::duravip::client::Client;
+use crate::duravip::{PATIENT, SETTINGS, owned_by, vips};
 
 const V4: &str = "10.78.1.1";
 const V6: &str = "fd78::1:1";
@@ -39,10 +41,8 @@ fn inspect_arp(lab: &Lab, address: &str, ports: &[&str]) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn addresses_go_where_clients_get_an_answer() {
-    if !can_create_namespaces() {
-        return;
-    }
     let segment = |interface: &str| {
         format!(
             "[topology.\"10.78.0.0/16\"]\ninterface = \"{interface}\"\n[topology.\"fd78::/64\"]\ninterface = \"{interface}\"\n"
@@ -51,7 +51,7 @@ fn addresses_go_where_clients_get_an_answer() {
     let addresses = format!("[vip.\"{V4}\"]\npreference = \"n1\"\n[vip.\"{V6}\"]\nfollow = \"{V4}\"\n");
     let mut lab = Lab::new(3, "");
     lab.add_segment();
-    lab.configure(&format!("{SETTINGS}\n{}{addresses}", segment("eth1")));
+    lab.configure(&format!("{PATIENT}\n{}{addresses}", segment("eth1")));
     lab.start_all();
     lab.wait_settled_with("everything on n1", |owners| owned_by(owners, "n1").len() == 2);
 
@@ -115,10 +115,8 @@ fn addresses_go_where_clients_get_an_answer() {
 
 /// The machine of a dead owner still has the address, and ignores questions from it.
 #[test]
+#[ignore = "system tier"]
 fn a_dead_owner_makes_no_address_unreachable() {
-    if !can_create_namespaces() {
-        return;
-    }
     let address = "10.77.1.1";
     let mut lab = Lab::new(3, &format!("{SETTINGS}[vip.\"{address}\"]\npreference = \"n1\"\n"));
     lab.start_all();
@@ -139,10 +137,8 @@ fn a_dead_owner_makes_no_address_unreachable() {
 
 /// All nodes lose the same gateway, one after the other. None of them can do better than the owners.
 #[test]
+#[ignore = "system tier"]
 fn a_gateway_outage_moves_no_address() {
-    if !can_create_namespaces() {
-        return;
-    }
     let addresses = ["10.78.1.1", "10.78.1.2", "10.78.1.3"];
     let vips: String = addresses.iter().map(|address| format!("[vip.\"{address}\"]\n")).collect();
     let mut lab = Lab::new(3, "");
@@ -173,6 +169,7 @@ struct Keepalived(Child);
 impl Keepalived {
     fn start(lab: &Lab, address: &str) -> Keepalived {
         let path = |name: &str| lab.file("n1", name);
+        lab::needs(&[lab::Need::Tool("keepalived")]);
         let instance = format!(
             "vrrp_instance V {{\n interface eth0\n virtual_router_id 51\n priority 100\n virtual_ipaddress {{\n {address}\n }}\n}}\n"
         );
@@ -209,10 +206,8 @@ fn take_from_outside(lab: &Lab, address: &str) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn states_explain_conflicts_majorities_and_configurations() {
-    if !can_create_namespaces() {
-        return;
-    }
     let (taken, free) = ("10.77.1.1", "10.77.1.2");
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(2, 0)));
     let mut keepalived = Keepalived::start(&lab, taken);

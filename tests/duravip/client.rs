@@ -1,9 +1,7 @@
 //! A client outside the cluster with a warm neighbour cache: it connects to the addresses through its kernel,
 //! again and again. A refused connection is an answer.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,10 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use nix::sched::{CloneFlags, setns};
-
-use crate::lab::{Lab, eventually};
-use crate::stalls::Stalls;
+use lab::addresses::Lab;
+use lab::eventually;
 
 /// No service listens there.
 const PORT: u16 = 7;
@@ -35,7 +31,6 @@ pub struct Client {
     seen: Arc<Mutex<BTreeMap<IpAddr, Seen>>>,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
-    stalls: Stalls,
 }
 
 impl Client {
@@ -45,10 +40,10 @@ impl Client {
         let stop = Arc::new(AtomicBool::new(false));
         let start = |address: &&str| {
             let address: IpAddr = address.parse().unwrap();
-            let namespace = File::open(format!("/var/run/netns/{}", lab.outside())).unwrap();
+            let namespace = lab.outside();
             let (seen, stop) = (seen.clone(), stop.clone());
             std::thread::spawn(move || {
-                setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
+                lab::network::enter(&namespace);
                 while !stop.load(Ordering::Relaxed) {
                     let begun = Instant::now();
                     let answered = connect(address);
@@ -64,7 +59,7 @@ impl Client {
             })
         };
         let threads = addresses.iter().map(start).collect();
-        Client { seen, stop, threads, stalls: Stalls::start() }
+        Client { seen, stop, threads }
     }
 
     /// Waits until every address has answered after this call.
@@ -82,10 +77,10 @@ impl Client {
     pub fn reset(&self) {
         self.wait_for_answers("answers before the next step");
         self.seen.lock().unwrap().values_mut().for_each(|seen| seen.lost.clear());
-        self.stalls.reset();
     }
 
-    /// Fails if a connection got no answer since the last reset.
+    /// Fails if a connection got no answer since the last reset. For virtual addresses this needs the lease of
+    /// [`PATIENT`](super::PATIENT), which does not expire when the machine stalls.
     #[track_caller]
     pub fn assert_nothing_lost(&self, what: &str) {
         self.wait_for_answers(what);
@@ -95,7 +90,7 @@ impl Client {
             .filter(|(_, seen)| !seen.lost.is_empty())
             .map(|(address, seen)| (address, &seen.lost))
             .collect();
-        assert!(lost.is_empty() || self.stalls.are_long(), "{what}: connections without an answer: {lost:?}");
+        assert!(lost.is_empty(), "{what}: connections without an answer: {lost:?}");
     }
 }
 

@@ -1,16 +1,15 @@
 //! Daemons that die, hang, and return.
 
+use lab::addresses::Lab;
+use lab::eventually;
 use nix::sys::signal::Signal;
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::prober::Prober;
-use crate::{NONE, SETTINGS, owned_by, unnecessary_moves, vips};
+use crate::duravip::prober::Prober;
+use crate::duravip::{NONE, SETTINGS, owned_by, unnecessary_moves, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn only_a_failed_owners_addresses_move() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}rebalance = \"manual\"\n{}", vips(6, 3)));
     let owners = lab.start_all_with(2);
     let prober = Prober::start(&lab, owners.keys().copied());

@@ -7,20 +7,20 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 
 use duravip::effects::fence::Fence;
+use lab::addresses::{Lab, Owners};
+use lab::eventually;
+use lab::network::ip;
 
-use crate::lab::{Lab, Owners, can_create_namespaces, eventually, ip};
-use crate::prober::Prober;
-use crate::{PATIENT, SETTINGS, owned_by, vips};
+use crate::duravip::prober::Prober;
+use crate::duravip::{PATIENT, SETTINGS, owned_by, vips};
 
 fn all_have_some(after: &Owners) -> bool {
     ["n1", "n2", "n3"].iter().all(|name| !owned_by(after, name).is_empty())
 }
 
 #[test]
+#[ignore = "system tier"]
 fn external_changes_are_detected_and_repaired() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(4, 2)));
     lab.start_all();
     let prober = Prober::start(&lab, lab.wait_settled().keys().copied());
@@ -76,10 +76,8 @@ fn external_changes_are_detected_and_repaired() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_blocked_log_does_not_delay_failover() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{PATIENT}{}", vips(4, 2)));
     let (_unread, log) = std::io::pipe().unwrap();
     lab.start_with_log("n1", log.try_clone().unwrap().into());

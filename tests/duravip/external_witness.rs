@@ -3,19 +3,19 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::prober::Prober;
-use crate::{SETTINGS, owned_by, vips};
+use lab::addresses::Lab;
+use lab::eventually;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{SETTINGS, owned_by, vips};
 
 /// On its first start such a witness is quiet for a minute, since it cannot know the others' lease duration.
 /// This limit is far longer.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
 #[test]
+#[ignore = "system tier"]
 fn an_external_witness_provides_the_quorum() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(4, &format!("{SETTINGS}{}", vips(3, 1)));
     lab.external_witness("n3");
     lab.issue_identities(&["n1", "n2", "n3", "n4"]);
@@ -27,10 +27,10 @@ fn an_external_witness_provides_the_quorum() {
     }
     let start = Instant::now();
     while !is_present(&lab, "n3") {
-        assert!(start.elapsed() < TIMEOUT, "the witness is not there\n{}", lab.logs());
+        assert!(start.elapsed() < TIMEOUT, "the witness is not there");
         std::thread::sleep(Duration::from_millis(200));
     }
-    let both = |after: &crate::lab::Owners| ["n1", "n2"].iter().all(|name| !owned_by(after, name).is_empty());
+    let both = |after: &lab::addresses::Owners| ["n1", "n2"].iter().all(|name| !owned_by(after, name).is_empty());
     let prober = Prober::start(&lab, lab.wait_settled().keys().copied());
     prober.wait_settled(&lab, "all three", both);
 

@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::lab::{Lab, can_create_namespaces};
-use crate::{SETTINGS, owned_by, vips};
+use lab::addresses::Lab;
+
+use crate::duravip::{SETTINGS, owned_by, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn a_flapping_member_gets_addresses_back_later() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(4, 0)));
     lab.start_all();
     let victim = lab.names().into_iter().find(|name| *name != lab.leader()).unwrap();

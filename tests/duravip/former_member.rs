@@ -1,14 +1,14 @@
 //! A member that is removed from the configuration.
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::prober::Prober;
-use crate::{NONE, PATIENT, owned_by, unnecessary_moves, vips};
+use lab::addresses::Lab;
+use lab::eventually;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{NONE, PATIENT, owned_by, unnecessary_moves, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn a_removed_member_hands_over_its_addresses() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(4, &format!("{PATIENT}rebalance = \"manual\"\n{}", vips(6, 2)));
     lab.start_all_with(1);
     let prober = Prober::start(&lab, lab.wait_settled().keys().copied());

@@ -1,14 +1,14 @@
 //! Members that authenticate each other with their nodes' certificates instead of a shared key.
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::prober::Prober;
-use crate::{SETTINGS, owned_by, vips};
+use lab::addresses::Lab;
+use lab::eventually;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{SETTINGS, owned_by, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn members_reject_certificates_of_another_cluster() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(4, 2)));
     lab.issue_identities(&["n1", "n2", "n3"]);
     lab.start_all();

@@ -1,14 +1,13 @@
 //! Configuration layers: members that manage different, overlapping sets of addresses.
 
-use crate::lab::{Lab, can_create_namespaces};
-use crate::prober::Prober;
-use crate::{SETTINGS, owned_by, v4_address, vips};
+use lab::addresses::Lab;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{SETTINGS, owned_by, v4_address, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn partly_configured_addresses_are_owned_by_configured_members() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(2, 1)));
     let (some, one) = (v4_address(10), v4_address(11));
     for name in ["n1", "n2"] {
@@ -16,7 +15,7 @@ fn partly_configured_addresses_are_owned_by_configured_members() {
     }
     lab.layer("n3", &format!("[vip.\"{one}\"]\n"));
     lab.start_all();
-    let placed = |owners: &crate::lab::Owners| {
+    let placed = |owners: &lab::addresses::Owners| {
         owners.len() == 5 && owners[&one] == "n3" && ["n1", "n2"].contains(&owners[&some].as_str())
     };
     let prober = Prober::start(&lab, lab.wait_settled_with("all configured addresses", placed).keys().copied());

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use crate::lab::{Lab, can_create_namespaces};
-use crate::prober::Prober;
-use crate::stalls::Stalls;
-use crate::{NONE, SETTINGS, owned_by, unnecessary_moves, v4_address};
+use lab::addresses::Lab;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{HASTY, NONE, PATIENT, owned_by, unnecessary_moves, v4_address};
 
 /// The maximum number of addresses.
 const MAX_ADDRESSES: usize = 10_240;
@@ -16,27 +16,44 @@ const MAX_IPV6_ADDRESSES: usize = 4096;
 const PROBE_STEP: usize = 320;
 
 #[test]
+#[ignore = "system tier"]
 fn ten_thousand_routes_fail_over_without_lease_expiry() {
-    fails_over("route", MAX_ADDRESSES, v4_address);
+    fails_over(PATIENT, "route", MAX_ADDRESSES, v4_address);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn ten_thousand_spread_addresses_fail_over_without_lease_expiry() {
-    fails_over("spread", MAX_ADDRESSES, v4_address);
+    fails_over(PATIENT, "spread", MAX_ADDRESSES, v4_address);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn thousands_of_ipv6_addresses_fail_over_without_lease_expiry() {
     // All have the same last 24 bits, as docs/duravip.md recommends: one multicast group to join.
-    fails_over("auto", MAX_IPV6_ADDRESSES, |number| IpAddr::from([0xFD77, 0, 0, 0, 1, number as u16, 1, 1]));
+    fails_over(PATIENT, "auto", MAX_IPV6_ADDRESSES, |number| IpAddr::from([0xFD77, 0, 0, 0, 1, number as u16, 1, 1]));
 }
 
-fn fails_over(plumb: &str, many: usize, address: impl Fn(usize) -> IpAddr) {
-    if !can_create_namespaces() {
-        return;
-    }
-    let stalls = Stalls::start();
-    let settings = format!("{SETTINGS}plumb = \"{plumb}\"\nrebalance = \"manual\"\n");
+#[test]
+#[ignore = "release tier, alone"]
+fn ten_thousand_routes_keep_leases_of_300_ms() {
+    fails_over(HASTY, "route", MAX_ADDRESSES, v4_address);
+}
+
+#[test]
+#[ignore = "release tier, alone"]
+fn ten_thousand_spread_addresses_keep_leases_of_300_ms() {
+    fails_over(HASTY, "spread", MAX_ADDRESSES, v4_address);
+}
+
+#[test]
+#[ignore = "release tier, alone"]
+fn hundreds_of_addresses_keep_leases_of_300_ms() {
+    fails_over(HASTY, "address", 600, v4_address);
+}
+
+fn fails_over(lease: &str, plumb: &str, many: usize, address: impl Fn(usize) -> IpAddr) {
+    let settings = format!("{lease}plumb = \"{plumb}\"\nrebalance = \"manual\"\n");
     let vips: String = (0..many).map(|number| format!("[vip.\"{}\"]\n", address(number))).collect();
     let mut lab = Lab::new(3, &format!("{settings}{vips}"));
     let owners = lab.start_all_with(many / 3 - 1);
@@ -49,13 +66,13 @@ fn fails_over(plumb: &str, many: usize, address: impl Fn(usize) -> IpAddr) {
     lab.kill(&victim);
     let after = prober.wait_settled(&lab, "everything on two", |after| owned_by(after, &victim).is_empty());
     let moved = unnecessary_moves(&owners, &after, &victim);
-    assert!(moved == NONE || stalls.are_long(), "{moved:?} moved");
+    assert_eq!(moved, NONE);
     lab.start(&victim);
     lab.wait_settled();
     lab.rebalance_to(&victim, many / 3 - 1);
     prober.wait_settled(&lab, "many addresses", |_| true);
     let is_same_term = lab.json(&lab.leader(), "members").unwrap()["term"] == term;
     let lapsed: Vec<&String> = survivors.iter().filter(|name| lab.lapses(name) > 0).collect();
-    assert!(is_same_term || stalls.are_long(), "the work deposed the leader");
-    assert!(lapsed.is_empty() || stalls.are_long(), "the work expired the leases of {lapsed:?}");
+    assert!(is_same_term, "the work deposed the leader");
+    assert!(lapsed.is_empty(), "the work expired the leases of {lapsed:?}");
 }

@@ -7,8 +7,11 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use crate::lab::{Lab, can_create_namespaces, eventually, ip};
-use crate::{PATIENT, owned_by, v4_address, vips};
+use lab::addresses::Lab;
+use lab::eventually;
+use lab::network::ip;
+
+use crate::duravip::{PATIENT, owned_by, v4_address, vips};
 
 /// `ip monitor address` on a node.
 struct Monitor {
@@ -79,12 +82,10 @@ impl Drop for Monitor {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn changes_and_failovers_touch_only_affected_addresses() {
     const ALL: usize = 1_000;
     const CHANGED: usize = 100;
-    if !can_create_namespaces() {
-        return;
-    }
     let settings = format!("{PATIENT}rebalance = \"manual\"\nplumb = \"address\"\n");
     let mut lab = Lab::new(3, &format!("{settings}{}", vips(ALL, 6)));
     let owners = lab.start_all_with(ALL / 4);

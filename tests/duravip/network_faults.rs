@@ -1,14 +1,14 @@
 //! Network faults: broken links, partitions, and links that fail in one direction.
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::prober::Prober;
-use crate::{SETTINGS, owned_by, vips};
+use lab::addresses::Lab;
+use lab::eventually;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{SETTINGS, owned_by, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn an_isolated_member_stops_answering_until_healed() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(5, 2)));
     lab.start_all();
     let prober = Prober::start(&lab, lab.wait_settled().keys().copied());
@@ -49,14 +49,12 @@ fn an_isolated_member_stops_answering_until_healed() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_witness_provides_the_quorum_for_two_members() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(3, 1)));
     lab.witness("n3");
-    let taken = crate::v4_address(1);
-    crate::lab::ip(&format!("-n {} addr add {taken}/32 dev eth0", lab.outside()));
+    let taken = crate::duravip::v4_address(1);
+    lab::network::ip(&format!("-n {} addr add {taken}/32 dev eth0", lab.outside()));
     for name in lab.names() {
         lab.start(&name);
     }
@@ -67,7 +65,7 @@ fn a_witness_provides_the_quorum_for_two_members() {
     };
     let vip = eventually("the conflict", || state(&lab));
     assert!(vip["owner"].is_null(), "{vip}");
-    crate::lab::ip(&format!("-n {} addr del {taken}/32 dev eth0", lab.outside()));
+    lab::network::ip(&format!("-n {} addr del {taken}/32 dev eth0", lab.outside()));
     lab.run_command("n1", &format!("take {taken}"));
     let owners = lab.wait_settled();
     assert!(owned_by(&owners, "n3").is_empty(), "a witness owns nothing: {owners:?}");

@@ -4,9 +4,12 @@
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
 
-use crate::client::Client;
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::{SETTINGS, owned_by};
+use lab::Need::Tool;
+use lab::addresses::Lab;
+use lab::{eventually, needs};
+
+use crate::duravip::client::Client;
+use crate::duravip::{SETTINGS, owned_by};
 
 const V4: &str = "10.77.1.1";
 const V6: &str = "fd77::1:1";
@@ -20,10 +23,13 @@ struct Booted {
     nspawn: Child,
     /// Its systemd.
     leader: String,
+    /// The file with what it prints.
+    console: String,
 }
 
 impl Booted {
     fn start(lab: &Lab, name: &str) -> Booted {
+        needs(&[Tool("systemd-nspawn"), Tool("ifup")]);
         let path = |file: &str| lab.file(name, file).display().to_string();
         fs::create_dir(path("root")).unwrap();
         fs::write(path("networkd"), NETWORKD).unwrap();
@@ -45,14 +51,8 @@ impl Booted {
         command.args(["--boot", "--", "--unit=basic.target"]);
         let log = File::create(path("console")).unwrap();
         let nspawn = command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
-        let children = format!("/proc/{0}/task/{0}/children", nspawn.id());
-        let leader = eventually("a systemd in the container", || {
-            let children = fs::read_to_string(&children).ok()?;
-            let is_systemd =
-                |pid: &&str| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm == "systemd\n");
-            children.split_whitespace().find(is_systemd).map(str::to_owned)
-        });
-        let booted = Booted { nspawn, leader };
+        let leader = eventually("a systemd in the container", || lab::systemd_below(nspawn.id())).to_string();
+        let booted = Booted { nspawn, leader, console: path("console") };
         eventually("a booted container", || booted.run("systemctl is-active --quiet basic.target").then_some(()));
         booted
     }
@@ -83,14 +83,15 @@ impl Drop for Booted {
         // The whole container ends with its first process, and nspawn after it.
         let _ = Command::new("kill").args(["-KILL", &self.leader]).status();
         let _ = self.nspawn.wait();
+        if std::thread::panicking() {
+            eprintln!("--- console\n{}", fs::read_to_string(&self.console).unwrap_or_default());
+        }
     }
 }
 
 #[test]
+#[ignore = "system tier"]
 fn restarted_networks_keep_own_and_virtual_addresses() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, "");
     lab.topology_lines = "prefix_length = 16\n";
     lab.configure(&format!("{SETTINGS}[vip.\"{V4}\"]\npreference = \"n1\"\n[vip.\"{V6}\"]\nfollow = \"{V4}\"\n"));

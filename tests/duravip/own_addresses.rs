@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 
 use duravip::effects::announce::{ARP, Arp, Sender};
 use duravip::sys::packet_socket;
+use lab::addresses::Lab;
+use lab::eventually;
+use lab::network::{ip, within};
 use nix::sys::socket::{MsgFlags, recv};
 
-use crate::client::Client;
-use crate::lab::{Lab, can_create_namespaces, eventually, ip, within};
-use crate::{PATIENT, SETTINGS, owned_by};
+use crate::duravip::client::Client;
+use crate::duravip::{PATIENT, SETTINGS, owned_by};
 
 const V4: &str = "10.78.1.1";
 const V6: &str = "fd78::1:1";
@@ -38,10 +40,8 @@ fn reload(lab: &mut Lab, duravip: &str, count: usize) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn own_addresses_survive_network_restarts_and_moves() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, "");
     lab.add_segment();
     let node = lab.machine("n1").namespace.clone();
@@ -84,10 +84,8 @@ fn own_addresses_survive_network_restarts_and_moves() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_reload_relocates_addresses_without_a_gap() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, "");
     lab.add_segment();
     let steps = [
@@ -144,10 +142,8 @@ fn answering(lab: &Lab, target: Ipv4Addr) -> BTreeSet<[u8; 6]> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn the_fence_covers_a_second_interface() {
-    if !can_create_namespaces() {
-        return;
-    }
     let address = Ipv4Addr::new(10, 77, 1, 1);
     let mut lab = Lab::new(3, &format!("{SETTINGS}[vip.\"{address}\"]\npreference = \"n1\"\n"));
     for (machine, number) in lab.machines.iter().zip(11..) {

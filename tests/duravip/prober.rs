@@ -3,7 +3,6 @@
 //!
 //! Every probe reaches all nodes, so two answers to one probe indicate two owners. A single such round may be
 //! caused by a frame that was queued while the address moved; two in a row are a violation.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -17,10 +16,9 @@ use std::time::Duration;
 use duravip::effects::address_manager::AddressManager;
 use duravip::effects::announce::{ARP, Arp, IPV6, Sender, icmpv6_frame, multicast_mac};
 use duravip::sys::packet_socket;
+use lab::addresses::{Lab, Owners};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{MsgFlags, recv};
-
-use crate::lab::{Lab, Owners};
 
 /// Interval between probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);

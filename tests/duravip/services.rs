@@ -7,10 +7,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use lab::addresses::Lab;
+use lab::eventually;
 use nix::sched::{CloneFlags, setns};
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::{SETTINGS, owned_by, v4_address};
+use crate::duravip::{SETTINGS, owned_by, v4_address};
 
 struct Nginx(Child);
 
@@ -32,7 +33,8 @@ fn nginx(lab: &Lab, name: &str) -> Nginx {
          scgi_temp_path {dir_text}/s;\nserver {{ listen 80; return 200 '{name}'; }} }}\n"
     );
     fs::write(dir.join("nginx.conf"), conf).unwrap();
-    let program = if std::path::Path::new("/usr/sbin/nginx").exists() { "/usr/sbin/nginx" } else { "nginx" };
+    lab::needs(&[lab::Need::Tool("nginx")]);
+    let program = "/usr/sbin/nginx";
     let child = Command::new("ip")
         .args(["netns", "exec", &lab.machine(name).namespace, program, "-c"])
         .arg(dir.join("nginx.conf"))
@@ -61,10 +63,8 @@ fn answering_node(lab: &Lab) -> Option<String> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_service_stays_reachable_and_leaves_failing_nodes() {
-    if !can_create_namespaces() {
-        return;
-    }
     let vip = v4_address(0);
     let check = "[check.web]\nhttp = \"http://127.0.0.1/\"\ninterval = \"50ms\"\ntimeout = \"2s\"\n";
     let mut lab = Lab::new(

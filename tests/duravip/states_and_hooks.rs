@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::{SETTINGS, v4_address};
+use lab::addresses::Lab;
+use lab::eventually;
+
+use crate::duravip::{SETTINGS, v4_address};
 
 /// The states of all addresses as shown by a node.
 fn states(lab: &Lab, name: &str) -> Option<BTreeMap<String, String>> {
@@ -15,10 +17,8 @@ fn states(lab: &Lab, name: &str) -> Option<BTreeMap<String, String>> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn differing_configurations_are_reported_to_hooks_and_history() {
-    if !can_create_namespaces() {
-        return;
-    }
     let [services, name, preference, agreed] = [0, 1, 2, 3].map(|number| v4_address(number).to_string());
     let mut lab = Lab::new(3, SETTINGS);
     let log = lab.file("n1", "hooks");

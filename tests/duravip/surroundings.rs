@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use duravip::daemon::store::Store;
+use lab::addresses::Lab;
+use lab::eventually;
+use lab::network::ip;
 
-use crate::client::Client;
-use crate::lab::{Lab, can_create_namespaces, eventually, ip};
-use crate::{SETTINGS, owned_by, vips};
+use crate::duravip::client::Client;
+use crate::duravip::{SETTINGS, owned_by, vips};
 
 const V4: &str = "10.77.1.1";
 const V6: &str = "fd77::1:1";
@@ -50,10 +52,8 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn full_disks_end_no_daemon_and_no_service() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{SETTINGS}{}", vips(2, 1)));
     let disks: Vec<SmallDisk> = lab.names().iter().map(|name| SmallDisk::mount(lab.file(name, "data"))).collect();
     lab.start_all();
@@ -70,10 +70,8 @@ fn full_disks_end_no_daemon_and_no_service() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn late_names_are_waited_for_and_remembered() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, "");
     lab.by_name = true;
     lab.configure(&format!("{SETTINGS}{}", vips(1, 1)));
@@ -126,10 +124,8 @@ fn late_names_are_waited_for_and_remembered() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_narrow_link_and_a_wrong_key_harm_one_member() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(4, &format!("{SETTINGS}{}", vips(400, 0)));
     // The way to n3 carries 1200 bytes, as with a VPN in between.
     ip(&format!("-n {} link set p3 mtu 1200", lab.switch()));
@@ -183,10 +179,8 @@ fn a_narrow_link_and_a_wrong_key_harm_one_member() {
 /// Only n3 can serve an address, and on the way to it no datagram passes that is much longer than a
 /// heartbeat.
 #[test]
+#[ignore = "system tier"]
 fn the_only_candidate_keeps_its_address_without_long_datagrams() {
-    if !can_create_namespaces() {
-        return;
-    }
     let only = "10.78.1.1";
     let segment = "[topology.\"10.78.0.0/16\"]\ninterface = \"eth1\"\n";
     let mut lab = Lab::new(3, &format!("{SETTINGS}{segment}[vip.\"{only}\"]\n{}", vips(3, 0)));
@@ -211,10 +205,8 @@ fn the_only_candidate_keeps_its_address_without_long_datagrams() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn an_old_kernel_and_a_missing_privilege_are_bridged() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab =
         Lab::new(3, &format!("{SETTINGS}[vip.\"{V4}\"]\npreference = \"n1\"\n[vip.\"{V6}\"]\nfollow = \"{V4}\"\n"));
     lab.wrap("n1", "env ECCLUSTER_AS_LINUX_4_18=1");

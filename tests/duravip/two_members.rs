@@ -1,8 +1,11 @@
 //! Two members without a witness: what each `no_quorum` policy guarantees.
 
-use crate::lab::{Lab, can_create_namespaces, eventually, ip};
-use crate::prober::Prober;
-use crate::{SETTINGS, owned_by, vips};
+use lab::addresses::Lab;
+use lab::eventually;
+use lab::network::ip;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{SETTINGS, owned_by, vips};
 
 /// Two nodes with a gateway, which is the host outside the cluster.
 fn two_nodes(no_quorum: &str) -> Lab {
@@ -22,14 +25,12 @@ fn wait_without_quorum(lab: &Lab, name: &str) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn with_probe_the_survivor_acquires_only_unanswered_addresses() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = two_nodes("probe");
     let both = |lab: &Lab| {
         let names = lab.names();
-        move |after: &crate::lab::Owners| names.iter().all(|name| !owned_by(after, name).is_empty())
+        move |after: &lab::addresses::Owners| names.iter().all(|name| !owned_by(after, name).is_empty())
     };
     let prober = Prober::start(&lab, lab.wait_settled().keys().copied());
     let before = prober.wait_settled(&lab, "the start", both(&lab));
@@ -70,10 +71,8 @@ fn with_probe_the_survivor_acquires_only_unanswered_addresses() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn with_serve_both_partitions_serve_until_healed() {
-    if !can_create_namespaces() {
-        return;
-    }
     let lab = two_nodes("serve");
     let many = lab.wait_settled().len();
     lab.isolate(&["n1", "n2"], true);

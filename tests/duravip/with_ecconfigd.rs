@@ -1,19 +1,19 @@
 //! The configuration comes from a real ecconfigd, and stays in use while ecconfigd is down.
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::prober::Prober;
-use crate::{NONE, PATIENT, owned_by, unnecessary_moves, v4_address, vips};
+use lab::addresses::Lab;
+use lab::eventually;
+
+use crate::duravip::prober::Prober;
+use crate::duravip::{NONE, PATIENT, owned_by, unnecessary_moves, v4_address, vips};
 
 #[test]
+#[ignore = "system tier"]
 fn failover_and_restart_work_without_ecconfigd() {
-    if !can_create_namespaces() {
-        return;
-    }
     let mut lab = Lab::new(3, &format!("{PATIENT}{}", vips(4, 2)));
     lab.start_ecconfigd();
     lab.start_all();
     let all_have_some =
-        |after: &crate::lab::Owners| ["n1", "n2", "n3"].iter().all(|name| !owned_by(after, name).is_empty());
+        |after: &lab::addresses::Owners| ["n1", "n2", "n3"].iter().all(|name| !owned_by(after, name).is_empty());
     let prober = Prober::start(&lab, lab.wait_settled().keys().copied());
     let before = prober.wait_settled(&lab, "the start", all_have_some);
     let initial_config = config_of(&lab, "n1");

@@ -2,13 +2,13 @@
 //! the last resort.
 
 use duravip::effects::netlink::{Batch, CREATE, REQUEST, Socket};
+use lab::addresses::Lab;
+use lab::{check_metrics, eventually};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::SockProtocol;
 
-use crate::lab::{Lab, can_create_namespaces, eventually};
-use crate::prober::Prober;
-use crate::promtool::check_metrics;
-use crate::{owned_by, vips};
+use crate::duravip::prober::Prober;
+use crate::duravip::{owned_by, vips};
 
 /// Creates a table with the fence's name that only its owner can change, so that this node cannot have a
 /// fence. It exists as long as the returned connection.
@@ -28,10 +28,8 @@ fn block_fence(lab: &Lab, name: &str) -> Socket {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn without_a_fence_addresses_expire_with_their_lifetime() {
-    if !can_create_namespaces() {
-        return;
-    }
     // On a machine that stands still for longer, the guard removes the addresses too early.
     let settings = "dead_after = \"3500ms\"\nmature = \"500ms\"\nrebalance = \"manual\"\n";
     let mut lab = Lab::new(3, &format!("{settings}{}", vips(6, 3)));

@@ -3,8 +3,9 @@
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
-use crate::session::{Server, Session};
-use crate::support::{eccluster, ok};
+use lab::{eccluster, ok};
+
+use crate::eccfg::session::{Server, Session};
 
 /// Runs a command with this standard input.
 fn pipe(command: &mut Command, input: &str) -> Output {

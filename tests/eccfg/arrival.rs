@@ -2,10 +2,10 @@
 //! nodes that are not healthy.
 
 use cluster::api::{NodeHealth, NodeInfo, ReportState};
+use lab::agents::Servers;
+use lab::{Agent, eventually, ok};
 
-use crate::agents::Servers;
-use crate::session::{Server, Session};
-use crate::support::{Agent, eventually, ok};
+use crate::eccfg::session::{Server, Session};
 
 /// The agent of a node whose service accepts a revision unless the file `broken` exists, and takes its time
 /// while `slow` does.
@@ -61,10 +61,11 @@ fn failed_node_is_named_until_a_retry_succeeds() {
     session.run("", &["wait", "3"]);
     session.run("", &["node", "retry", "n1"]);
 
-    insta::assert_snapshot!(crate::nodes::without_durations(&session.transcript()));
+    insta::assert_snapshot!(crate::eccfg::nodes::without_durations(&session.transcript()));
 }
 
 #[test]
+#[ignore = "system tier"]
 fn unfinished_node_is_named_at_the_timeout() {
     let server = Server::start();
     let session = Session::new(&server);
@@ -74,24 +75,17 @@ fn unfinished_node_is_named_at_the_timeout() {
     server.report(1, ReportState::Healthy);
     touch(&session, "slow");
     std::fs::create_dir_all(session.dir().join("a/default/web")).expect("a directory");
-    let commit = |attempt: u32| {
-        std::fs::write(session.dir().join("a/default/web/page"), attempt.to_string()).expect("a file");
-        std::fs::write(session.dir().join("a/global/motd"), attempt.to_string()).expect("a file");
-        let mut commit = session.command(&["commit", "--add-all", "-m", "one", "--wait", "--timeout", "3s"]);
-        let begun = std::time::Instant::now();
-        let output = commit.current_dir(session.dir().join("a")).output().expect("eccfg runs");
-        let seconds = begun.elapsed().as_secs();
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{error}");
-        if error.contains("no server has answered in time") {
-            return false;
-        }
-        assert!(error.contains("not healthy on 1 of 1 node") && error.contains("n1  pending: "), "{error}");
-        assert!(seconds >= 3, "it has not waited: {seconds} s");
-        seconds < 6
-    };
-    // A busy machine may need as long for the commit itself or for the first answer, but not every time.
-    assert!((1..=5).any(commit), "both repositories share the timeout");
+    std::fs::write(session.dir().join("a/default/web/page"), "one").expect("a file");
+    std::fs::write(session.dir().join("a/global/motd"), "one").expect("a file");
+    // Long enough for the commit itself and for the first answer on a machine that stalls.
+    let mut commit = session.command(&["commit", "--add-all", "-m", "one", "--wait", "--timeout", "15s"]);
+    let begun = std::time::Instant::now();
+    let output = commit.current_dir(session.dir().join("a")).output().expect("eccfg runs");
+    let seconds = begun.elapsed().as_secs();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{error}");
+    assert!(error.contains("not healthy on 1 of 1 node") && error.contains("n1  pending: "), "{error}");
+    assert!((15..30).contains(&seconds), "both repositories share the timeout: {seconds} s");
     delete(&session, "slow");
     ok(&mut session.command(&["wait", "2"]));
 }
@@ -116,6 +110,7 @@ fn commit_prints_one_document_with_its_rollouts() {
 
 /// A stopped agent leaves a good report behind, and the node is not healthy all the same.
 #[test]
+#[ignore = "system tier"]
 fn stopped_agent_makes_its_node_silent() {
     let server = Server::start();
     let session = Session::new(&server);
@@ -207,6 +202,7 @@ fn node_updated_by_hand_is_not_waited_for() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn many_nodes_report_in_few_log_entries() {
     let server = Server::start();
     let session = Session::new(&server);

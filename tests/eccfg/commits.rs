@@ -6,8 +6,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::session::{Server, Session};
-use crate::support::ok;
+use lab::ok;
+
+use crate::eccfg::session::{Server, Session};
 
 const SITE: &str = "server {\n    listen 80;\n    server_name one;\n    root /srv/one;\n    index index.html;\n    access_log off;\n}\n";
 

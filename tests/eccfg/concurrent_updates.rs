@@ -2,10 +2,10 @@
 
 use std::process::Stdio;
 
+use lab::{eventually, ok};
 use repos::worktree::{StageOptions, Target, Targets, WorkingCopy};
 
-use crate::session::{Server, Session};
-use crate::support::{eventually, ok};
+use crate::eccfg::session::{Server, Session};
 
 /// An update exchanges the whole tree. A shell that was in the old one stays there, and so do the files that
 /// it writes.

@@ -6,8 +6,9 @@ use std::fs::Permissions;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::session::{Server, Session};
-use crate::support::{fails, git, ok};
+use lab::{fails, git, ok};
+
+use crate::eccfg::session::{Server, Session};
 
 fn write(dir: &Path, path: &str, data: impl AsRef<[u8]>) {
     let file = dir.join(path);

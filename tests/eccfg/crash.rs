@@ -5,10 +5,10 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
 
+use lab::ok;
 use repos::worktree::fault::POINTS;
 
-use crate::session::{Server, Session};
-use crate::support::ok;
+use crate::eccfg::session::{Server, Session};
 
 const FILES: usize = 12;
 

@@ -1,6 +1,6 @@
 //! `eccfg doctor`.
 
-use crate::session::{Server, Session};
+use crate::eccfg::session::{Server, Session};
 
 #[test]
 fn doctor_finds_no_error_in_healthy_cluster() {

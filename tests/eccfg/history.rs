@@ -1,6 +1,6 @@
 //! Reading the configuration: log, show, diff between revisions, effective documents.
 
-use crate::session::{Server, Session};
+use crate::eccfg::session::{Server, Session};
 
 #[test]
 fn log_show_and_diff_read_revisions() {

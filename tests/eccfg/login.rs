@@ -1,7 +1,8 @@
 //! Authentication: the client's credentials, and its trust in the servers.
 
-use crate::session::{Server, Session};
-use crate::support::{eccluster, ok};
+use lab::{eccluster, ok};
+
+use crate::eccfg::session::{Server, Session};
 
 #[test]
 fn missing_or_wrong_login_is_refused() {

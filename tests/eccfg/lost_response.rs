@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use cluster::api::Head;
 use cluster::http_client::ApiClient;
 
-use crate::session::{DEADLINE, Server, Session};
+use crate::eccfg::session::{DEADLINE, Server, Session};
 
 /// A TCP proxy between `eccfg` and the server. It forwards everything but the first response to a commit.
 /// That one it withholds, and closes the connection when the test says so.

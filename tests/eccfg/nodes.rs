@@ -1,9 +1,9 @@
 //! Enrolling machines as nodes, acting as a node, and the reports of nodes.
 
 use cluster::api::ReportState;
+use lab::{eventually, ok};
 
-use crate::session::{Server, Session};
-use crate::support::{eventually, ok};
+use crate::eccfg::session::{Server, Session};
 
 #[test]
 fn token_enrolls_one_node() {

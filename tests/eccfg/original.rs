@@ -1,6 +1,6 @@
 //! Commands and options of the original, as its administrators' scripts write them.
 
-use crate::session::{Server, Session};
+use crate::eccfg::session::{Server, Session};
 
 #[test]
 fn directories_are_copied_in_the_repository() {

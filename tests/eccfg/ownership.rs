@@ -4,8 +4,10 @@ use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use crate::session::{Server, Session};
-use crate::support::{self, Agent, eventually, ok};
+use lab::Need::Root;
+use lab::{Agent, eventually, needs, ok};
+
+use crate::eccfg::session::{Server, Session};
 
 /// User, group and permissions of a file.
 fn ownership(path: &Path) -> (u32, u32, u32) {
@@ -14,20 +16,30 @@ fn ownership(path: &Path) -> (u32, u32, u32) {
 }
 
 #[test]
+fn bootstrap_sets_the_umask() {
+    insta::assert_snapshot!("bootstrap_sets_owner_and_umask", bootstrap(false));
+}
+
+#[test]
+#[ignore = "system tier"]
 fn bootstrap_sets_owner_and_umask() {
+    needs(&[Root]);
+    insta::assert_snapshot!(bootstrap(true));
+}
+
+/// Returns the transcript. Only root may change the owner.
+fn bootstrap(changes_owner: bool) -> String {
     let server = Server::start();
     let mut session = Session::new(&server);
     for (option, value) in [("--umask", "700"), ("--umask", "rw"), ("--owner", ":"), ("--owner", "no-such-user")] {
         session.run("", &["bootstrap", "--clustername", "default", "--wc", "a", option, value]);
     }
     let mut args = vec!["bootstrap", "--clustername", "default", "--wc", "a", "--umask", "027"];
-    // Only root may change the owner.
-    let is_root = nix::unistd::Uid::effective().is_root();
-    if is_root {
+    if changes_owner {
         args.extend(["--owner", "65534:65534"]);
     }
     ok(&mut session.command(&args));
-    let (uid, gid, _) = if is_root { (65534, 65534, 0) } else { ownership(session.dir()) };
+    let (uid, gid, _) = if changes_owner { (65534, 65534, 0) } else { ownership(session.dir()) };
     let a = session.dir().join("a");
     let check = |file: &str, mode: u32| assert_eq!(ownership(&a.join(file)), (uid, gid, mode), "{file}");
     check("README.md", 0o640);
@@ -43,12 +55,23 @@ fn bootstrap_sets_owner_and_umask() {
     ok(&mut session.command(&["pull", "--wc", "a"]));
     check("default/new", 0o750);
     check("default/new/hook", 0o750);
-    insta::assert_snapshot!(session.transcript());
+    session.transcript()
 }
 
 #[test]
+fn agent_uses_umask_of_boot_toml() {
+    start_agent(false);
+}
+
+#[test]
+#[ignore = "system tier"]
 fn agent_uses_owner_and_umask_of_boot_toml() {
-    let server = support::Server::start();
+    needs(&[Root]);
+    start_agent(true);
+}
+
+fn start_agent(changes_owner: bool) {
+    let server = lab::Server::start();
     let mut agent = Agent::new(&server, "");
     let boot = agent.config.join("boot.toml");
     std::fs::write(&boot, "owner = \"no-such-user\"\n").expect("a file");
@@ -56,8 +79,7 @@ fn agent_uses_owner_and_umask_of_boot_toml() {
     assert!(!agent.wait().success());
     assert!(agent.log().contains("boot.toml: owner: there is no user \"no-such-user\""), "{}", agent.log());
 
-    // Only root may change the owner.
-    let (text, uid, gid) = if nix::unistd::Uid::effective().is_root() {
+    let (text, uid, gid) = if changes_owner {
         ("umask = \"077\"\nowner = \"65534:65534\"\n", 65534, 65534)
     } else {
         let (uid, gid, _) = ownership(server.dir.path());

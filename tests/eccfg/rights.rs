@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use crate::session::{Server, Session};
-use crate::support::ok;
+use lab::ok;
+
+use crate::eccfg::session::{Server, Session};
 
 /// A command that reads this file as its standard input.
 fn with_input(session: &Session<'_>, args: &[&str], file: &str) -> Command {

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use cluster::api::{Head, LogEntry, NodeReport, ReportState, Target};
 use cluster::http_client::ApiClient;
+use lab::agents::{Servers, send_report};
+use lab::{eventually, fails, ok};
 
-use crate::agents::{Servers, send_report};
-use crate::session::{Server, Session};
-use crate::support::{eventually, fails, ok};
+use crate::eccfg::session::{Server, Session};
 
 /// The revisions of `default` that the reporting nodes have got.
 type Seen = Arc<Mutex<BTreeSet<u64>>>;
@@ -76,7 +76,9 @@ impl World<'_> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn bad_nginx_configuration_stops_in_the_first_ring() {
+    lab::needs(&[lab::Need::Tool("nginx")]);
     let server = Server::start();
     let session = Session::new(&server);
     session.checkout("a");

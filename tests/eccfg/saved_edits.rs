@@ -1,6 +1,6 @@
 //! Local edits that an update could not merge are saved outside the tree until the user drops them.
 
-use crate::session::{Server, Session};
+use crate::eccfg::session::{Server, Session};
 
 /// In `b`, the file `default/note` has a local edit, and `a` has committed its deletion.
 fn edited_and_deleted_note(server: &Server) -> Session<'_> {

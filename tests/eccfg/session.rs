@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::rc::Rc;
 
+use lab::transcript::{self, quoted, redacted};
+use lab::{eccluster, ok};
 use tempfile::TempDir;
 
-pub use crate::support::DEADLINE;
-use crate::support::transcript::{self, quoted, redacted};
-use crate::support::{self, eccluster, ok};
+pub use lab::DEADLINE;
 
 /// An ecconfigd that can be killed and restarted through a shared reference, because sessions borrow it.
 pub struct Server {
-    inner: RefCell<support::Server>,
+    inner: RefCell<lab::Server>,
     url: String,
     pub port: u16,
 }
@@ -22,7 +22,7 @@ pub struct Server {
 impl Server {
     /// Initialises a new cluster and starts its server.
     pub fn start() -> Server {
-        let inner = support::Server::start();
+        let inner = lab::Server::start();
         Server { url: inner.url(), port: inner.address().port(), inner: RefCell::new(inner) }
     }
 
@@ -54,8 +54,8 @@ impl Server {
     }
 
     /// The agent of node n1, not started yet.
-    pub fn agent(&self, agent_toml: &str) -> support::Agent {
-        support::Agent::new(&self.inner.borrow(), agent_toml)
+    pub fn agent(&self, agent_toml: &str) -> lab::Agent {
+        lab::Agent::new(&self.inner.borrow(), agent_toml)
     }
 
     /// Waits until the agent reports `state` for this revision of `default`.

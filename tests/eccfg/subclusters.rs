@@ -1,7 +1,8 @@
 //! `eccfg subcluster`: creating, copying and freezing subclusters, and the leader of the servers.
 
-use crate::session::{Server, Session};
-use crate::support::ok;
+use lab::ok;
+
+use crate::eccfg::session::{Server, Session};
 
 #[test]
 fn subclusters_are_created_and_copied() {

@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
-use crate::session::{Server, Session};
-use crate::support::ok;
+use lab::ok;
+
+use crate::eccfg::session::{Server, Session};
 
 /// Starts `command` on a pseudoterminal. Returns the terminal's master side, too.
 fn spawn_on_terminal(command: &mut Command) -> (Child, File) {

@@ -4,8 +4,9 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-use crate::session::{DEADLINE, Server, Session};
-use crate::support::{eventually, ok};
+use lab::{eventually, ok};
+
+use crate::eccfg::session::{DEADLINE, Server, Session};
 
 /// A running watch. Its output arrives line by line through a channel.
 struct Watch {

@@ -41,6 +41,8 @@ const OTHER_TESTS: &[&str] = &["tests/services.rs", "tests/first_steps/packages.
 const NOT_PLAYED: &[(&str, &str)] = &[
     ("cargo", "builds take minutes"),
     ("tests/run", "CI runs it"),
+    ("sample upgrading.md rm", "the release tier: tests/first_steps/packages.rs"),
+    ("sample testing.md", "the output of tests/run, and a line of a test"),
     ("packaging/build rpm image", "needs rpmbuild, buildah and a registry"),
     ("apt-get install nginx", "the machines reach no mirror; they have it"),
     ("eccluster up", "tests/up.rs"),

@@ -1,9 +1,6 @@
-//! Machines that live from a package: crashes, reboots, removal, and an upgrade under load:
+//! Machines that live from a package: crashes, reboots, removal, and an upgrade from each release under load.
 //!
-//!     EC_RELEASED=PROGRAM cargo test --test first_steps packages -- --ignored
-//!
-//! `PROGRAM` is the `eccluster` of the state that was released last, where the upgrade begins. `EC_PACKAGE`
-//! can name a package of `packaging/build`.
+//! `EC_PACKAGE` can name a package of `packaging/build`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,8 +8,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::machines::{Machines, PACKAGES};
-use crate::support::{ECCLUSTER, eventually};
+use lab::machines::{Machines, PACKAGES};
+use lab::released::{self, Release};
+use lab::{binary, eventually};
 
 /// The units of the released state, as its documentation has them.
 const FORMER_UNITS: [(&str, &str); 4] = [
@@ -71,11 +69,6 @@ seq -f 'line %.0f' $(cat /root/sent) > /root/expected
 until logd cat counted | cmp - /root/expected; do sleep 0.5; done
 "#;
 
-fn output(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
 /// The package of the program under test, or the one that `EC_PACKAGE` names.
 pub fn package() -> PathBuf {
     if let Some(package) = std::env::var_os("EC_PACKAGE") {
@@ -84,15 +77,15 @@ pub fn package() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let package = root.join("target/package/eccluster-quick.deb");
     // Tests that run at the same time use the same one.
-    let lock = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("package.lock")).unwrap();
+    let lock = File::create(lab::kept_dir().join("package.lock")).unwrap();
     lock.lock().unwrap();
     let sources = ["packaging/build", "packaging/debian/postinst", "packaging/debian/prerm", "packaging/debian/postrm"];
     // Situations take samples from the installed pages.
     let pages = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let mut sources = sources.map(|name| root.join(name)).into_iter().chain([ECCLUSTER.into()]).chain(pages);
+    let mut sources = sources.map(|name| root.join(name)).into_iter().chain([binary().into()]).chain(pages);
     if !sources.all(|source| changed(&source) < changed(&package)) {
         // Machines have the program there.
-        output(Command::new(root.join("packaging/build")).args(["--binary", ECCLUSTER, "--quick", "/opt/eccluster"]));
+        lab::ok(Command::new(root.join("packaging/build")).args(["--binary", binary(), "--quick", "/opt/eccluster"]));
     }
     package
 }
@@ -102,32 +95,29 @@ fn changed(path: &Path) -> Option<SystemTime> {
     std::fs::metadata(path).and_then(|found| found.modified()).ok()
 }
 
-/// A package with the released program, set up as its documentation says.
-fn former_package(dir: &Path) -> Option<PathBuf> {
-    let Some(program) = std::env::var_os("EC_RELEASED") else {
-        eprintln!("skipped: EC_RELEASED does not name the program of the released state");
-        return None;
-    };
+/// The program of a release with units of its documentation, below `prefix` and in the directory `units`.
+fn former_package(release: Release, prefix: &str, units: &str, dir: &Path) -> PathBuf {
     let root = dir.join("root");
-    for part in ["DEBIAN", "usr/bin", "usr/lib/systemd/system"] {
+    let bin = format!("{prefix}/bin");
+    for part in ["DEBIAN", &bin, units] {
         std::fs::create_dir_all(root.join(part)).unwrap();
     }
-    std::fs::copy(program, root.join("usr/bin/eccluster")).unwrap();
+    std::fs::copy(release.program(), root.join(&bin).join("eccluster")).unwrap();
     for link in ["ecconfigd", "eccfg", "duravip", "logd", "jlogctl", "cidr"] {
-        std::os::unix::fs::symlink("eccluster", root.join("usr/bin").join(link)).unwrap();
+        std::os::unix::fs::symlink("eccluster", root.join(&bin).join(link)).unwrap();
     }
     for (unit, command) in FORMER_UNITS {
         let text = format!(
-            "[Unit]\nAfter=network-online.target\n[Service]\nExecStart=/usr/bin/{command}\n\
+            "[Unit]\nAfter=network-online.target\n[Service]\nExecStart=/{bin}/{command}\n\
              Restart=always\nRuntimeDirectory=eccluster\nKillMode=mixed\n[Install]\nWantedBy=multi-user.target\n"
         );
-        std::fs::write(root.join(format!("usr/lib/systemd/system/{unit}.service")), text).unwrap();
+        std::fs::write(root.join(format!("{units}/{unit}.service")), text).unwrap();
     }
-    let control = "Package: eccluster\nVersion: 0.0.9\nArchitecture: all\nMaintainer: x\nDescription: x\n";
+    let control = "Package: eccluster\nVersion: 0.1.0\nArchitecture: all\nMaintainer: x\nDescription: x\n";
     std::fs::write(root.join("DEBIAN/control"), control).unwrap();
     let package = dir.join("former.deb");
-    output(Command::new("dpkg-deb").args(["--root-owner-group", "-Znone", "--build"]).arg(&root).arg(&package));
-    Some(package)
+    lab::ok(Command::new("dpkg-deb").args(["--root-owner-group", "-Znone", "--build"]).arg(&root).arg(&package));
+    package
 }
 
 fn install(machines: &Machines, names: &[&str], package: &Path) {
@@ -245,15 +235,33 @@ const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
 const LONGEST_SILENCE: Duration = Duration::from_secs(5);
 
 #[test]
-#[ignore = "takes minutes, and needs the released program"]
-fn upgrade_under_load_keeps_commits_logs_and_addresses() {
-    let dir = tempfile::tempdir().unwrap();
-    let Some(former) = former_package(dir.path()) else { return };
-    let Some(machines) = Machines::boot(&SERVERS, PACKAGES) else { return };
+#[ignore = "release tier"]
+fn upgrade_from_first_release_loses_nothing() {
+    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
+    let files = former_package(released::FIRST, "usr/local", "etc/systemd/system", dir.path());
+    for name in SERVERS {
+        // Only the files: this release had no package.
+        machines.copy(name, &files, "/root/files.deb");
+        machines.run(name, "dpkg-deb --extract files.deb /");
+    }
+    let page = super::manual::page("docs/upgrading.md");
+    let removals: Vec<&str> = page.lines().filter(|line| line.starts_with("    rm -f ")).collect();
+    upgrade_under_load(&machines, &removals.join("\n"));
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgrade_from_second_release_loses_nothing() {
+    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
+    install(&machines, &SERVERS, &former_package(released::SECOND, "usr", "usr/lib/systemd/system", dir.path()));
+    upgrade_under_load(&machines, "");
+}
+
+/// Commits, log lines and the virtual address survive. Each machine runs the script `before` its upgrade.
+fn upgrade_under_load(machines: &Machines, before: &str) {
     let package = package();
-    install(&machines, &SERVERS, &former);
-    configure_former(&machines);
-    eventually("the address answers", || answers(&machines).then_some(()));
+    configure_former(machines);
+    eventually("the address answers", || answers(machines).then_some(()));
     machines.run("n1", LOAD);
 
     let is_done = AtomicBool::new(false);
@@ -261,7 +269,7 @@ fn upgrade_under_load_keeps_commits_logs_and_addresses() {
         let client = scope.spawn(|| {
             let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
             while !is_done.load(Ordering::Relaxed) {
-                if answers(&machines) {
+                if answers(machines) {
                     longest = longest.max(last.elapsed());
                     last = Instant::now();
                 }
@@ -269,13 +277,17 @@ fn upgrade_under_load_keeps_commits_logs_and_addresses() {
             longest.max(last.elapsed())
         });
         for name in SERVERS {
-            install(&machines, &[name], &package);
+            machines.run(name, before);
+            install(machines, &[name], &package);
             machines.run(name, "systemctl is-active ecconfigd eccfg-agent logd duravip");
+            machines.run(name, "test $(systemctl is-enabled ecconfigd eccfg-agent logd duravip | grep -c enabled) = 4");
         }
         is_done.store(true, Ordering::Relaxed);
         client.join().unwrap()
     });
     assert!(silence < LONGEST_SILENCE, "the address was silent for {silence:?}");
     machines.run("n1", NOTHING_LOST);
+    let reached = format!("eccfg --json cluster version | grep '\"reached\": {}'", cluster::version::NEWEST);
+    machines.wait("n1", &reached);
     machines.run("n1", "test $(stat -c %U /var/lib/eccluster/ecconfigd/ca-key.pem) = eccluster");
 }

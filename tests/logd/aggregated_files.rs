@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::lab::{Client, DEADLINE, Lab, check_exactly_once, eventually, text};
+use lab::logs::{Client, Lab, check_exactly_once, text};
+use lab::{DEADLINE, eventually};
 
 #[test]
 fn late_lines_go_beside_the_compressed_file() {

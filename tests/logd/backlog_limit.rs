@@ -1,7 +1,7 @@
 //! Subscribers that never read: the node warns when their backlog reaches half of `max_backlog`, and drops
 //! their records at the limit.
 
-use crate::lab::{Client, Lab, text};
+use lab::logs::{Client, Lab, text};
 
 #[test]
 fn a_subscriber_that_never_reads_is_reported() {

@@ -5,8 +5,8 @@ use std::fs;
 use std::process::Command;
 
 use cluster::identity::Ca;
-
-use crate::lab::{Client, Lab, Program, check_at_least_once, check_exactly_once, eventually, free_port, text};
+use lab::logs::{Client, Lab, check_at_least_once, check_exactly_once, free_port, text};
+use lab::{Program, eventually};
 
 const TWO_MANAGERS: &str = r#"
 [log.mainlog]
@@ -72,6 +72,7 @@ fn only_managers_with_cluster_certificates_read_logs() {
 
 /// The senders are a sink of another node, which waits for its connection to be closed, and rsyslog.
 #[test]
+#[ignore = "system tier"]
 fn syslog_over_tls_accepts_nodes_and_rsyslog() {
     let mut lab = Lab::new(&["n1", "n2"], "");
     lab.issue_identities();
@@ -122,7 +123,7 @@ fn syslog_over_tls_accepts_nodes_and_rsyslog() {
     fs::write(lab.path("rsyslog.conf"), settings).unwrap();
     let mut command = Command::new("/usr/sbin/rsyslogd");
     command.args(["-n", "-i", "NONE", "-f"]).arg(lab.path("rsyslog.conf"));
-    let Some(_rsyslog) = Program::start(&mut command) else { return };
+    let _rsyslog = Program::start(&mut command);
     eventually("every line of rsyslog", || (received("two ").len() >= 200).then_some(()));
     check_exactly_once(&received("two "), &BTreeMap::from([("two".into(), 200)]));
 }

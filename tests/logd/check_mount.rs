@@ -4,8 +4,8 @@ use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::lab::{Client, ECCLUSTER, Lab, eventually, text};
-use crate::tmpfs::Tmpfs;
+use lab::logs::{Client, Lab, text};
+use lab::{Tmpfs, binary, eventually};
 
 /// Grants every lock, like a network mount without a lock service.
 const NO_LOCKS: &str = "
@@ -41,10 +41,11 @@ fn compile_shim(dir: &Path, source: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn mounts_without_working_locks_are_rejected() {
     let mut lab = Lab::new(&["n1"], "[log.a]\n");
     let check = |dir: &Path, shim: Option<&Path>| {
-        let mut command = Command::new(ECCLUSTER);
+        let mut command = Command::new(binary());
         command.args(["logd", "check-mount"]).arg(dir);
         if let Some(shim) = shim {
             command.env("LD_PRELOAD", shim);

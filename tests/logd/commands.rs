@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 
-use crate::lab::{Lab, eventually, text};
-use crate::support::check_metrics;
+use lab::logs::{Lab, text};
+use lab::{check_metrics, eventually};
 
 const CONF: &str = r#"
 [log.mainlog]
@@ -16,6 +16,16 @@ max_idle = "1s"
 
 #[test]
 fn sent_lines_are_stored_and_read_back() {
+    play_commands(|_| {});
+}
+
+#[test]
+#[ignore = "system tier"]
+fn metrics_pass_promtool() {
+    play_commands(check_metrics);
+}
+
+fn play_commands(inspect_metrics: fn(&str)) {
     let mut lab = Lab::new(&["n1", "m1"], CONF);
     // `logd send` waits for the daemon.
     let mut sender = lab.spawn_send("n1", "mainlog");
@@ -73,7 +83,7 @@ fn sent_lines_are_stored_and_read_back() {
     assert_eq!(n1["logs"][0]["subscribers"][1]["records"], 4, "no manager reads as master: {n1}");
     let metrics = text(&lab.run("m1", &["metrics"]));
     assert!(metrics.contains("logd_manager_lines_total{} 4\n"), "{metrics}");
-    check_metrics(&metrics);
+    inspect_metrics(&metrics);
 
     let drained = lab.run("m1", &["subscriber", "drain", "m1", "--timeout", "50s"]);
     assert!(drained.status.success(), "{}", text(&drained));

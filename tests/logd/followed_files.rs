@@ -9,12 +9,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use lab::logs::{Lab, text};
+use lab::{Random, eventually, faketime};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
-
-use crate::lab::{Lab, Random, eventually, text};
-use crate::support::faketime;
 
 /// The `logd.toml` of logs that follow `{dir}/NAME/PATTERN`, with more keys for each.
 fn conf(logs: &[(&str, &str, &str)]) -> String {
@@ -105,6 +104,7 @@ const ROTATIONS: [Case; 11] = [
 ];
 
 #[test]
+#[ignore = "system tier"]
 fn rotation_while_stopped_loses_no_line() {
     let pattern = |name: &str| if name == "dateext" { "*.log" } else { "app.log" };
     let mut logs: Vec<_> = ROTATIONS.iter().map(|(name, _)| (*name, pattern(name), "")).collect();
@@ -427,7 +427,7 @@ impl Service {
 }
 
 fn steps() -> u64 {
-    std::env::var("EC_LOGD_ROTATIONS").ok().and_then(|steps| steps.parse().ok()).unwrap_or(60)
+    lab::setting("EC_LOGD_ROTATIONS").unwrap_or(60)
 }
 
 /// A service that begins a file every day.
@@ -477,7 +477,7 @@ fn dates_in_patterns_follow_the_day() {
 
 /// One seed to repeat, or those that are always played.
 fn seeds() -> Vec<u64> {
-    let given = std::env::var("EC_LOGD_SEED").ok().and_then(|seed| seed.parse().ok());
+    let given = lab::setting("EC_LOGD_SEED");
     given.map_or_else(|| (1..=4).collect(), |seed| vec![seed])
 }
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use crate::lab::{Client, Lab, check_exactly_once, eventually, text};
-use crate::tmpfs::Tmpfs;
+use lab::logs::{Client, Lab, check_exactly_once, text};
+use lab::{Tmpfs, eventually};
 
 /// Both continue without a restart once there is free space.
 #[test]
+#[ignore = "system tier"]
 fn full_disks_lose_and_repeat_no_line() {
     let conf = r#"
         [log.mainlog]
@@ -16,8 +17,8 @@ fn full_disks_lose_and_repeat_no_line() {
         logfile = "{out}/%{l}"
     "#;
     let mut lab = Lab::new(&["n1", "m1"], conf);
-    let Some(_node_disk) = Tmpfs::mount(&lab.path("n1/data"), 6 << 20) else { return };
-    let Some(_manager_disk) = Tmpfs::mount(&lab.path("out"), 6 << 20) else { return };
+    let _node_disk = Tmpfs::mount(&lab.path("n1/data"), 6 << 20);
+    let _manager_disk = Tmpfs::mount(&lab.path("out"), 6 << 20);
     let fill = |path: PathBuf| {
         let _ = fs::write(&path, vec![b'x'; 16 << 20]);
         path

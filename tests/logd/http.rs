@@ -4,12 +4,14 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use lab::Need::Tool;
+use lab::logs::{Client, Lab};
+use lab::needs;
 use serde_json::Value;
-
-use crate::lab::{Client, Lab};
 
 /// `curl` for a path of a node's log service. The URL has the node's name, which its certificate contains.
 pub fn curl(lab: &Lab, node: &str, ca: &Path, path: &str) -> Command {
+    needs(&[Tool("curl")]);
     let mut command = Command::new("curl");
     command.args(["-sS", "--resolve", &format!("{node}:4802:{}", lab.address(node))]);
     command.arg("--cacert").arg(ca).arg(format!("https://{node}:4802{path}"));
@@ -29,6 +31,7 @@ fn texts(page: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn only_managers_can_page_and_follow_logs() {
     let conf = "[log.mainlog]\nsubscribers = [\"m1\"]\n[managers.m1]\nlogfile = \"{out}/%{l}/%{s}/%{n}\"\n";
     let mut lab = Lab::new(&["n1", "n2", "m1"], conf);

@@ -6,7 +6,8 @@ use std::io::Write as _;
 use std::net::{TcpStream, UdpSocket};
 use std::os::unix::net::{UnixDatagram, UnixStream};
 
-use crate::lab::{Lab, check_exactly_once, eventually, free_port, text};
+use lab::eventually;
+use lab::logs::{Lab, check_exactly_once, free_port, text};
 
 #[test]
 fn syslog_pipes_and_sockets_deliver_lines() {

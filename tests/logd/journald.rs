@@ -4,22 +4,19 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::lab::{Lab, Program, check_exactly_once, eventually};
-use crate::support::faketime;
+use lab::Need::{File, Root};
+use lab::logs::{Lab, check_exactly_once};
+use lab::{Program, eventually, faketime, needs};
 
 const JOURNALD: &str = "/usr/lib/systemd/systemd-journald";
 
 /// Starts journald. Returns it with the path of its root directory.
-fn start_journald(lab: &Lab) -> Option<(Program, PathBuf)> {
-    let has_id = fs::read("/etc/machine-id").is_ok_and(|id| !id.is_empty());
-    if !nix::unistd::geteuid().is_root() || !has_id || !Path::new(JOURNALD).exists() {
-        eprintln!("skipped: journald needs root, {JOURNALD} and /etc/machine-id");
-        return None;
-    }
+fn start_journald(lab: &Lab) -> (Program, PathBuf) {
+    needs(&[Root, File(JOURNALD), File("/etc/machine-id")]);
     let pid_file = lab.path("journald.pid");
     let script = format!(
         "mount -t tmpfs none /run && mkdir -p /run/systemd/journal /run/log/journal && echo $$ > {} && exec {JOURNALD}",
@@ -27,7 +24,7 @@ fn start_journald(lab: &Lab) -> Option<(Program, PathBuf)> {
     );
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "sh", "-c", &script]);
-    let program = Program::start(&mut command)?;
+    let program = Program::start(&mut command);
     let pid = eventually("journald starts", || {
         let pid = fs::read_to_string(&pid_file).ok()?;
         pid.ends_with('\n').then(|| pid.trim().to_owned())
@@ -40,14 +37,15 @@ fn start_journald(lab: &Lab) -> Option<(Program, PathBuf)> {
     fs::write(&wrapper, format!("#!/bin/sh\nexec nsenter --mount=/proc/{pid}/ns/mnt /usr/bin/journalctl \"$@\"\n"))
         .unwrap();
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
-    Some((program, root))
+    (program, root)
 }
 
 #[test]
+#[ignore = "system tier"]
 fn journald_entries_are_read_exactly_once() {
     let conf = "[log.system]\ninput = \"journald\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";
     let mut lab = Lab::new(&["n1"], conf);
-    let Some((_journald, root)) = start_journald(&lab) else { return };
+    let (_journald, root) = start_journald(&lab);
     let socket = UnixDatagram::unbound().unwrap();
     let log = |from: u64, to: u64| {
         for number in from..=to {
@@ -135,10 +133,9 @@ fn numbered(from: u64, to: u64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn new_journals_are_read_from_their_first_entry() {
-    if !Path::new(JOURNAL_REMOTE).exists() {
-        return eprintln!("skipped: {JOURNAL_REMOTE} is not installed");
-    }
+    needs(&[File(JOURNAL_REMOTE)]);
     let conf = "[log.system]\ninput = \"journald\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";
     let mut lab = Lab::new(&["n1"], conf);
     let mut journal = JournalFiles::new(&lab);

@@ -6,7 +6,9 @@ use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::lab::{Lab, check_exactly_once, eventually, text};
+use lab::Need::{Root, Tool};
+use lab::logs::{Lab, check_exactly_once, text};
+use lab::{eventually, needs};
 
 const LOGROTATE: &str = "/usr/sbin/logrotate";
 
@@ -26,10 +28,9 @@ fn seconds(time: SystemTime) -> u64 {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn logrotate_loses_and_repeats_no_line() {
-    if !fs::exists(LOGROTATE).unwrap() || !nix::unistd::geteuid().is_root() {
-        return eprintln!("skipped: needs root and {LOGROTATE}");
-    }
+    needs(&[Root, Tool(LOGROTATE)]);
     let logs = LOGS.map(|(name, pattern, _)| format!("[log.{name}]\ninput = \"file:{{dir}}/{name}/{pattern}\"\n"));
     let mut lab = Lab::new(&["n1"], &format!("{}[managers.n1]\nlogfile = \"{{out}}/%{{l}}\"\n", logs.concat()));
     let mut settings = String::new();

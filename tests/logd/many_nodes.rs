@@ -5,7 +5,7 @@
 //!
 //! ```sh
 //! EC_LOGD_NODES=200 EC_LOGD_LOGS=10 ECCLUSTER_BIN=target/release/eccluster \
-//!     cargo test --test logd many_nodes -- --nocapture
+//!     cargo test --test main logd::many_nodes -- --nocapture
 //! ```
 //!
 //! Every daemon watches its configuration with inotify: 200 of them need `fs.inotify.max_user_instances=512`.
@@ -15,17 +15,14 @@ use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::lab::{Client, Lab, check_exactly_once, eventually};
+use lab::eventually;
+use lab::logs::{Client, Lab, check_exactly_once};
 
 /// Lines per log and round.
 const LINES: u64 = 25;
 /// The manager's limit of open files, smaller than the number of its files.
 const MAX_OPEN: usize = 32;
 const SENDERS: usize = 8;
-
-fn number(name: &str, default: usize) -> usize {
-    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
-}
 
 struct ManyNodes {
     lab: Lab,
@@ -91,7 +88,7 @@ impl ManyNodes {
 
 #[test]
 fn many_nodes_with_many_logs_share_one_manager() {
-    let (nodes, logs) = (number("EC_LOGD_NODES", 6), number("EC_LOGD_LOGS", 8));
+    let (nodes, logs) = (lab::setting("EC_LOGD_NODES").unwrap_or(6), lab::setting("EC_LOGD_LOGS").unwrap_or(8));
     eprintln!("EC_LOGD_NODES={nodes} EC_LOGD_LOGS={logs}");
     let names: Vec<String> = (1..=nodes).map(|node| format!("n{node}")).collect();
     let logs: Vec<String> = (1..=logs).map(|log| format!("l{log}")).collect();

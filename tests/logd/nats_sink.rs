@@ -8,10 +8,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use lab::logs::{Client, Lab, check_at_least_once, free_port, text};
+use lab::{Program, eventually};
 use serde_json::{Value, json};
 
-use crate::lab::{Client, Lab, Program, check_at_least_once, eventually, free_port, text};
-use crate::nats_client::{Nats, Nkey};
+use crate::logd::nats_client::{Nats, Nkey};
 
 const PASSWORD: &str = "authorization { user: logd, password: secret }";
 
@@ -34,11 +35,11 @@ impl Bus {
     }
 
     /// Starts the server with JetStream and additional settings.
-    fn serve(&self, settings: &str) -> Option<Program> {
+    fn serve(&self, settings: &str) -> Program {
         self.serve_without_streams(&format!("jetstream {{ store_dir: {:?} }}\n{settings}", self.lab.path("jetstream")))
     }
 
-    fn serve_without_streams(&self, settings: &str) -> Option<Program> {
+    fn serve_without_streams(&self, settings: &str) -> Program {
         let settings = format!("listen: \"{}\"\n{settings}\n", self.address);
         fs::write(self.lab.path("nats.conf"), settings).unwrap();
         let mut command = Command::new("nats-server");
@@ -79,6 +80,7 @@ impl Bus {
 
 /// The daemon and the server are killed, and a second log is added to the sink.
 #[test]
+#[ignore = "system tier"]
 fn jetstream_receives_every_line_despite_kills() {
     let mut bus = Bus::new("nats", "logd:secret\n");
     let configure = |bus: &mut Bus, logs: &str| {
@@ -87,7 +89,7 @@ fn jetstream_receives_every_line_despite_kills() {
         bus.lab.configure(&format!("[log.a]\nsubscribers = []\n[log.b]\nsubscribers = []\n{sink}"));
     };
     configure(&mut bus, "\"a\"");
-    let Some(server) = bus.serve(PASSWORD) else { return };
+    let server = bus.serve(PASSWORD);
     bus.create_stream(&json!({}));
 
     bus.lab.start("n1");
@@ -103,7 +105,7 @@ fn jetstream_receives_every_line_despite_kills() {
     let before = wait_for_more(&bus, before);
     server.kill();
     bus.wait_waiting();
-    let _server = bus.serve(PASSWORD).unwrap();
+    let _server = bus.serve(PASSWORD);
     wait_for_more(&bus, before);
     // The second log already has lines when the sink begins to read it.
     Client::new(bus.lab.socket("n1", "b"), "two").send_until(30);
@@ -125,10 +127,11 @@ fn jetstream_receives_every_line_despite_kills() {
 /// Oversized lines are stored in a file on the node, and later lines continue. With `too_large = "wait"` the
 /// sink waits until its limit is raised.
 #[test]
+#[ignore = "system tier"]
 fn oversized_lines_are_stored_or_wait() {
     let mut bus = Bus::new("nats", "logd:secret\n");
     // The server has a limit, and the stream a smaller one.
-    let Some(server) = bus.serve(&format!("{PASSWORD}\nmax_payload: 2000")) else { return };
+    let server = bus.serve(&format!("{PASSWORD}\nmax_payload: 2000"));
     bus.create_stream(&json!({ "max_msg_size": 1000 }));
     bus.lab.start("n1");
     let long = |letter: &str, length: usize| letter.repeat(length);
@@ -158,7 +161,7 @@ fn oversized_lines_are_stored_or_wait() {
     check_at_least_once(&short_lines(&bus), &BTreeMap::from([("s".into(), 4)]));
     // Both limits are raised.
     server.kill();
-    let _server = bus.serve(PASSWORD).unwrap();
+    let _server = bus.serve(PASSWORD);
     let update = json!({ "name": "LOGS", "subjects": ["logs.>"], "max_msg_size": -1 });
     let updated = bus.connect().request("$JS.API.STREAM.UPDATE.LOGS", &update).unwrap();
     assert!(updated["error"].is_null(), "{updated}");
@@ -171,11 +174,12 @@ fn oversized_lines_are_stored_or_wait() {
 
 /// The server requires the node's certificate and a password. The node requires a server with TLS.
 #[test]
+#[ignore = "system tier"]
 fn jetstream_over_tls_authenticates_both_sides() {
     let mut bus = Bus::new("nats+tls", "logd:secret\n");
     bus.lab.issue_identities();
     // The test's client has no TLS: it creates and reads the stream while the server runs without it.
-    let Some(plain) = bus.serve("") else { return };
+    let plain = bus.serve("");
     bus.create_stream(&json!({}));
     plain.kill();
     let identity = bus.lab.identity("n1").display().to_string();
@@ -185,16 +189,16 @@ fn jetstream_over_tls_authenticates_both_sides() {
              authorization {{ user: logd, password: {password} }}"
         )
     };
-    let other_password = bus.serve(&tls("another")).unwrap();
+    let other_password = bus.serve(&tls("another"));
     bus.lab.start("n1");
     Client::new(bus.lab.socket("n1", "a"), "one").send_until(300);
     eventually("a wrong password is logged", || bus.lab.log("n1").contains("Authorization Violation").then_some(()));
     other_password.kill();
-    let secured = bus.serve(&tls("secret")).unwrap();
+    let secured = bus.serve(&tls("secret"));
     bus.wait_drained();
     secured.kill();
     // A server without TLS receives nothing.
-    let _plain = bus.serve("").unwrap();
+    let _plain = bus.serve("");
     let messages = bus.connect().messages("logs.a.n1").unwrap();
     check_at_least_once(&messages, &BTreeMap::from([("one".into(), 300)]));
     Client::resume(bus.lab.socket("n1", "a"), "one", 300).send_until(310);
@@ -204,12 +208,13 @@ fn jetstream_over_tls_authenticates_both_sides() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn jetstream_accepts_nkeys_and_signed_tokens() {
     let user = Nkey::new('U', 1);
     let mut bus = Bus::new("nats", &user.seed());
     let by_key =
         format!("authorization {{ users: [ {{ nkey: {} }}, {{ user: logd, password: secret }} ] }}", user.name());
-    let Some(server) = bus.serve(&by_key) else { return };
+    let server = bus.serve(&by_key);
     bus.create_stream(&json!({}));
     bus.lab.start("n1");
     Client::new(bus.lab.socket("n1", "a"), "one").send_until(100);
@@ -248,7 +253,7 @@ fn jetstream_accepts_nkeys_and_signed_tokens() {
         )
     };
     fs::write(bus.lab.path("sinks/bus"), credentials(&unknown_account)).unwrap();
-    let without_streams = bus.serve_without_streams(&by_token(&limits)).unwrap();
+    let without_streams = bus.serve_without_streams(&by_token(&limits));
     Client::resume(bus.lab.socket("n1", "a"), "one", 100).send_until(110);
     eventually("an unknown account is rejected", || {
         bus.lab.log("n1").contains("Authorization Violation").then_some(())
@@ -259,7 +264,7 @@ fn jetstream_accepts_nkeys_and_signed_tokens() {
     eventually("the account's user is accepted", || bus.lab.log("n1").contains("no stream takes").then_some(()));
     without_streams.kill();
     // With a stream, the sink receives the lines that waited.
-    let server = bus.serve(&by_token(&limits_with_streams)).unwrap();
+    let server = bus.serve(&by_token(&limits_with_streams));
     let login = |nonce: &str| json!({ "jwt": user_token(&account), "sig": user.sign(nonce) });
     let mut nats = eventually("the server responds", || Nats::log_in(&bus.address, login));
     nats.create_stream(&json!({}));
@@ -270,7 +275,7 @@ fn jetstream_accepts_nkeys_and_signed_tokens() {
     // The account accepts shorter messages than the server.
     server.kill();
     limits_with_streams["payload"] = 500.into();
-    let _server = bus.serve(&by_token(&limits_with_streams)).unwrap();
+    let _server = bus.serve(&by_token(&limits_with_streams));
     bus.send(&format!("short\n{}\nlast\n", "x".repeat(1000)));
     bus.wait_drained();
     let mut nats = eventually("the server responds", || Nats::log_in(&bus.address, login));

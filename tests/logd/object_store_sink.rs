@@ -6,9 +6,10 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use lab::Need::Tool;
+use lab::logs::{Client, Lab, check_exactly_once, text};
+use lab::{Program, eventually, needs};
 use serde_json::Value;
-
-use crate::lab::{Client, Lab, Program, check_exactly_once, eventually, text};
 
 /// The sink writes with a key; the test reads without one.
 const USERS: &str = r#"{"identities":[
@@ -21,7 +22,8 @@ struct Store {
 }
 
 impl Store {
-    fn start(lab: &Lab) -> Option<(Self, Program)> {
+    fn start(lab: &Lab) -> (Self, Program) {
+        needs(&[Tool("curl")]);
         let address = lab.address("s3");
         fs::create_dir_all(lab.path("s3/data")).unwrap();
         fs::write(lab.path("users.json"), USERS).unwrap();
@@ -32,8 +34,8 @@ impl Store {
         command.arg(format!("-ip={address}")).arg(format!("-ip.bind={address}"));
         command.arg(format!("-dir={}", lab.path("s3/data").display()));
         command.arg(format!("-s3.config={}", lab.path("users.json").display()));
-        let program = Program::start(command.stdout(log.try_clone().unwrap()).stderr(log))?;
-        Some((Self { url: format!("http://{address}:8333") }, program))
+        let program = Program::start(command.stdout(log.try_clone().unwrap()).stderr(log));
+        (Self { url: format!("http://{address}:8333") }, program)
     }
 
     fn curl(&self, args: &[&str], path: &str) -> Output {
@@ -59,9 +61,10 @@ impl Store {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn objects_have_every_line_once_despite_kills() {
     let mut lab = Lab::new(&["n1", "s3"], "");
-    let Some((store, _server)) = Store::start(&lab) else { return };
+    let (store, _server) = Store::start(&lab);
     lab.configure(&format!(
         "[log.a]\nsubscribers = []\n[sinks.archive]\nurl = \"s3+{}/logs/prod\"\nevery = \"1s\"\n",
         store.url

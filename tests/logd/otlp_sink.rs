@@ -5,9 +5,9 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Command;
 
+use lab::logs::{Client, Lab, check_at_least_once, free_port, text};
+use lab::{Program, eventually};
 use serde_json::Value;
-
-use crate::lab::{Client, Lab, Program, check_at_least_once, eventually, free_port, text};
 
 /// Writes each record as a line of JSON. Refuses lines with "poison" as the protocol provides for: it reports
 /// how many, not which. Requests over 100 kB are too long.
@@ -54,18 +54,16 @@ ThreadingHTTPServer((host, int(port)), Receiver).serve_forever()
 "#;
 
 #[test]
+#[ignore = "system tier"]
 fn opentelemetry_receives_lines_and_refused_ones_are_kept() {
-    let Some(python) = std::env::var_os("EC_TEST_PYTHON") else {
-        eprintln!("skipped: tests/run provides the Python packages");
-        return;
-    };
+    let python = lab::python();
     let mut lab = Lab::new(&["n1"], "");
     let address = format!("{}:{}", lab.address("n1"), free_port(lab.address("n1")));
     lab.configure(&format!("[log.a]\nsubscribers = []\n[sinks.otel]\nurl = \"otlp+http://{address}\"\n"));
     let out = lab.path("received");
     let start = || {
         let mut command = Command::new(&python);
-        Program::start(command.args(["-c", RECEIVER, &address]).arg(&out)).unwrap()
+        Program::start(command.args(["-c", RECEIVER, &address]).arg(&out))
     };
     let received = || -> Vec<Value> {
         let text = fs::read_to_string(&out).unwrap_or_default();

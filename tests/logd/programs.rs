@@ -3,7 +3,8 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-use crate::lab::{Client, Lab, eventually, text};
+use lab::eventually;
+use lab::logs::{Client, Lab, text};
 
 struct Reader {
     child: Child,
@@ -30,6 +31,7 @@ impl Reader {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn unacknowledged_lines_are_given_again() {
     let mut lab = Lab::new(&["n1"], "[log.a]\nsubscribers = [\"billing\"]\n");
     lab.start("n1");

@@ -10,7 +10,7 @@
 //! kills on either side:
 //!
 //! ```sh
-//! EC_LOGD_STORY_S=1200 EC_LOGD_STORY_KILLS=1000 cargo test --test logd random_faults -- --nocapture
+//! EC_LOGD_STORY_S=1200 EC_LOGD_STORY_KILLS=1000 tests/run --release-checks logd::random_faults
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::lab::{Client, Lab, Random, check_exactly_once, eventually};
-use crate::tmpfs::Tmpfs;
+use lab::logs::{Client, Lab, check_exactly_once};
+use lab::{Random, Tmpfs, eventually, setting};
 
 /// `{round}` stands for the directory of a round.
 const CONF: &str = r#"
@@ -49,10 +49,6 @@ const LONG_DISCONNECT: Duration = Duration::from_secs(45);
 const SEND_PAUSE: Duration = Duration::from_millis(10);
 /// The port of the log service.
 const PORT: u16 = 4802;
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
-}
 
 /// A TCP proxy between managers and a node, which can delay or break connections.
 #[derive(Clone)]
@@ -151,7 +147,7 @@ impl Totals {
 /// The fields are dropped in this order: the disks are unmounted before the lab removes its directory.
 struct Faults {
     fillers: Vec<Filler>,
-    _mounts: Vec<Option<Tmpfs>>,
+    _mounts: Vec<Tmpfs>,
     lab: Lab,
     random: Random,
     /// By node.
@@ -176,9 +172,8 @@ impl Faults {
         // Twice what the senders write in a round, so that only fillers make a disk full.
         let bytes = (24 + round.as_secs()) << 20;
         let names = ["n1/data", "m1/data", "out"];
-        let mounts: Vec<Option<Tmpfs>> = names.iter().map(|name| Tmpfs::mount(&lab.path(name), bytes)).collect();
-        let disks = names.iter().zip(&mounts).filter(|(_, mount)| mount.is_some());
-        let disks = disks.map(|(name, _)| lab.path(name)).collect();
+        let mounts: Vec<Tmpfs> = names.iter().map(|name| Tmpfs::mount(&lab.path(name), bytes)).collect();
+        let disks = names.iter().map(|name| lab.path(name)).collect();
         // The proxies listen in the same network, on host numbers that are higher by 100.
         let proxy_address = |node: &str| {
             let (net, host) = lab.address(node).rsplit_once('.').unwrap();
@@ -255,8 +250,8 @@ impl Faults {
                 self.proxies[node].break_connections();
                 self.totals.disconnects += 1;
             }
-            4 if !self.disks.is_empty() && self.fillers.is_empty() => {
-                let disk = &self.disks[self.random.below(self.disks.len() as u64) as usize];
+            4 if self.fillers.is_empty() => {
+                let disk = &self.disks[self.random.index(self.disks.len())];
                 self.fillers.push(Filler::fill(disk.join(".filler")));
                 self.totals.full_disks += 1;
             }
@@ -326,10 +321,23 @@ impl Faults {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn random_faults_lose_and_repeat_no_line() {
-    let seed = number("EC_LOGD_SEED", 0x57_0E1);
-    let length = Duration::from_secs(number("EC_LOGD_STORY_S", 12));
-    let min_kills = number("EC_LOGD_STORY_KILLS", 1);
+    play(0x57_0E1, 12);
+}
+
+mod long_runs {
+    #[test]
+    #[ignore = "release tier"]
+    fn minutes_of_faults_lose_and_repeat_no_line() {
+        super::play(0x57_0E2, 600);
+    }
+}
+
+fn play(seed: u64, seconds: u64) {
+    let seed = setting("EC_LOGD_SEED").unwrap_or(seed);
+    let length = Duration::from_secs(setting("EC_LOGD_STORY_S").unwrap_or(seconds));
+    let min_kills = setting("EC_LOGD_STORY_KILLS").unwrap_or(1);
     eprintln!("EC_LOGD_SEED={seed} EC_LOGD_STORY_S={} EC_LOGD_STORY_KILLS={min_kills}", length.as_secs());
     let round_length = length.min(ROUND);
     let mut faults = Faults::new(seed, round_length);

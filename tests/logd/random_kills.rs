@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::lab::{Client, Lab, Random, check_exactly_once, eventually};
+use lab::logs::{Client, Lab, check_exactly_once};
+use lab::{Random, eventually};
 
 const CONF: &str = r#"
 [log.mainlog]
@@ -23,11 +24,11 @@ logfile = "{out}/m2/%{l}"
 
 /// `EC_LOGD_KILLS` sets a larger number for runs by hand.
 fn kills() -> u64 {
-    std::env::var("EC_LOGD_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(16)
+    lab::setting("EC_LOGD_KILLS").unwrap_or(16)
 }
 
 fn seed() -> u64 {
-    std::env::var("EC_LOGD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0x10_6D)
+    lab::setting("EC_LOGD_SEED").unwrap_or(0x10_6D)
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::lab::{Client, Lab, check_exactly_once, eventually, text};
+use lab::eventually;
+use lab::logs::{Client, Lab, check_exactly_once, text};
 
 #[test]
 fn configuration_changes_lose_and_repeat_no_line() {

@@ -6,7 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::lab::{Client, Lab, check_exactly_once, eventually, text};
+use lab::eventually;
+use lab::logs::{Client, Lab, check_exactly_once, text};
 
 const CONF: &str = r#"
 [log.mainlog]

@@ -6,32 +6,25 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::lab::{Client, Lab, Program, check_at_least_once, eventually, free_port, text};
+use lab::logs::{Client, Lab, check_at_least_once, free_port, text};
+use lab::{Program, eventually};
 
 #[test]
+#[ignore = "system tier"]
 fn rsyslog_with_openssl_receives_every_line() {
     receives_every_line("ossl");
 }
 
 /// It ends connections without ending TLS.
 #[test]
+#[ignore = "system tier"]
 fn rsyslog_with_gnutls_receives_every_line() {
     receives_every_line("gtls");
 }
 
-/// True if rsyslog has this TLS driver.
-fn has_driver(name: &str) -> bool {
-    let Ok(architectures) = fs::read_dir("/usr/lib") else { return false };
-    let file = format!("rsyslog/lmnsd_{name}.so");
-    architectures.flatten().any(|architecture| architecture.path().join(&file).exists())
-}
-
 /// The daemon and rsyslog are killed while lines arrive.
 fn receives_every_line(driver: &str) {
-    if !has_driver(driver) {
-        eprintln!("skipped: rsyslog has no driver {driver}");
-        return;
-    }
+    lab::library(&format!("rsyslog/lmnsd_{driver}.so"));
     let mut lab = Lab::new(&["n1", "m1"], "");
     lab.issue_identities();
     let ip = lab.address("m1").to_owned();
@@ -61,7 +54,7 @@ fn receives_every_line(driver: &str) {
         command.args(["-n", "-i", "NONE", "-f"]).arg(lab.path("rsyslog.conf"));
         Program::start(&mut command)
     };
-    let Some(rsyslog) = start(&lab) else { return };
+    let rsyslog = start(&lab);
     lab.start("n1");
     let stop = Arc::new(AtomicBool::new(false));
     let sender = Client::new(lab.socket("n1", "a"), "one").send_in_background(20, &stop);
@@ -77,7 +70,7 @@ fn receives_every_line(driver: &str) {
     rsyslog.kill();
     let is_waiting = || text(&lab.run("n1", &["metrics"])).contains("logd_sink_waiting{sink=\"siem\",log=\"a\"} 1");
     eventually("the node reports that the sink waits", || is_waiting().then_some(()));
-    let _rsyslog = start(&lab).unwrap();
+    let _rsyslog = start(&lab);
     wait_for_more(before);
     lab.kill("n1");
     lab.start("n1");

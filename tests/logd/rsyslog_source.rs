@@ -6,9 +6,11 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use crate::lab::{Lab, Program, check_exactly_once, eventually, free_port};
+use lab::logs::{Lab, check_exactly_once, free_port};
+use lab::{Program, eventually};
 
 #[test]
+#[ignore = "system tier"]
 fn rsyslog_messages_with_numbers_arrive_whole() {
     let ip = format!("127.98.{}.1", std::process::id() % 250);
     let (lines, counted) = (free_port(&ip), free_port(&ip));
@@ -36,7 +38,7 @@ fn rsyslog_messages_with_numbers_arrive_whole() {
     fs::write(lab.path("rsyslog.conf"), settings).unwrap();
     let mut command = Command::new("/usr/sbin/rsyslogd");
     command.args(["-n", "-i", "NONE", "-f"]).arg(lab.path("rsyslog.conf"));
-    let Some(_rsyslog) = Program::start(&mut command) else { return };
+    let _rsyslog = Program::start(&mut command);
     eventually("rsyslog listens", || lab.path("in").exists().then_some(()));
     let socket = UnixDatagram::unbound().unwrap();
     socket.connect(lab.path("in")).unwrap();

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::lab::{Client, Lab, check_exactly_once, eventually, text};
+use lab::eventually;
+use lab::logs::{Client, Lab, check_exactly_once, text};
 
 fn conf(logfile: &str, east_west: bool) -> String {
     let mut conf = String::from("[log.a]\nsubscribers = [\"m1\", \"m2\"]\n");

@@ -2,7 +2,8 @@
 
 use std::io::Write as _;
 
-use crate::lab::{Lab, eventually, text};
+use lab::eventually;
+use lab::logs::{Lab, text};
 
 const CONF: &str = "[managers.m1]\nlogfile = \"{out}/%{l}\"\n[log.a]\nmax_backlog = \"1MiB\"\nat_limit = \"block\"\n";
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::lab::{Client, Lab, check_exactly_once, eventually, text};
+use lab::eventually;
+use lab::logs::{Client, Lab, check_exactly_once, text};
 
 /// The manager says what is in the way, writes other files meanwhile, and continues without a restart.
 #[test]

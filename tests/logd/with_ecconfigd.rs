@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::http::{curl, response};
-use crate::lab::{Client, Lab, check_exactly_once, eventually};
-use crate::support::Server;
+use lab::logs::{Client, Lab, check_exactly_once};
+use lab::{Server, eventually};
+
+use crate::logd::http::{curl, response};
 
 #[test]
+#[ignore = "system tier"]
 fn logd_applies_commits_and_restarts_without_ecconfigd() {
     let mut server = Server::start();
     let mut lab = Lab::new(&["n1"], "");

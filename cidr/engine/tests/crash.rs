@@ -1,9 +1,6 @@
 //! Crash tests: a power failure after any byte of a commit, and during maintenance. A random part of the
 //! unsynced data is lost. After recovery the store has the state before or after the interrupted operation,
 //! and continues from there.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
@@ -15,7 +12,9 @@ use cidr_engine::language::{Statement, parse};
 use cidr_engine::{
     CommitOutcome, DAY_S, DeliveryId, Disk, QueryOptions, RetentionPolicy, Store, StoreOptions, Window, WritableFile,
 };
-use common::{Model, NODES, Random, SERIES, first_day, open, options, window};
+
+use crate::common;
+use crate::common::{Model, NODES, Random, SERIES, first_day, open, options, window};
 
 /// A disk that fails once its budget of bytes and calls is used up, and then loses unsynced data.
 #[derive(Clone)]

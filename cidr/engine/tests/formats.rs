@@ -1,6 +1,5 @@
 //! File formats: fixtures of every version stay readable, and writing the same data gives the same bytes as
 //! the newest fixture.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -80,7 +79,7 @@ fn write(dir: &Path) {
 }
 
 #[test]
-#[ignore = "creates the fixture of a new format version"]
+#[ignore = "by hand: creates the fixture of a new format version"]
 fn write_newest_fixture() {
     fs::remove_dir_all(fixture(NEWEST)).ok();
     fs::create_dir_all(fixture(NEWEST)).unwrap();

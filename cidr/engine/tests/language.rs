@@ -1,5 +1,4 @@
 //! The query language: printed queries parse to the same tree, and errors point at the invalid word.
-#![allow(clippy::unwrap_used)]
 
 use cidr_engine::language::{
     Aggregate, CountQuery, DateRange, ListClause, ListNames, Moment, Order, SeriesList, Spanned, Statement, parse,

@@ -1,12 +1,11 @@
 //! Compares the store with a naive model: random windows of several nodes, late data, clock jumps,
 //! interleaved maintenance, and queries of every kind. Failures print their seed.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use cidr_engine::language::{CountQuery, Statement, parse};
 use cidr_engine::{DAY_S, MaintenanceReport, QueryError, QueryOptions, RetentionPolicy, Store};
-use common::{Model, NODES, Random, SERIES, first_day, open, random_query, window};
+
+use crate::common;
+use crate::common::{Model, NODES, Random, SERIES, first_day, open, random_query, window};
 
 /// Runs a query on the store and the model. Returns false if it needs the counts of single nodes on a condensed
 /// day.

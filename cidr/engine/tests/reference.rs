@@ -1,13 +1,11 @@
 //! The examples of the reference, verbatim.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use cidr_engine::lists::{List, Lists};
 use cidr_engine::{
     Address, Block, Day, Family, Format, GroupBy, Networks, Owner, QueryOptions, Store, StoreOptions, Window,
 };
-use common::open;
+
+use crate::common::open;
 
 fn add(store: &Store, series: &str, end: i64, rows: &[(&str, i64)]) {
     let counts = rows.iter().map(|(address, count)| (address.parse::<Address>().unwrap(), *count)).collect();

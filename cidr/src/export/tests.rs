@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
 
@@ -71,6 +70,7 @@ for *key, address, count, ip in rows:
 ";
 
 #[test]
+#[ignore = "system tier"]
 fn duckdb_reads_every_exported_count() {
     let dir = tempfile::tempdir().unwrap();
     let store = sample_store(&dir.path().join("store"));
@@ -80,9 +80,7 @@ fn duckdb_reads_every_exported_count() {
     let exported = export(&store, &to, &[], days, &|| false).unwrap();
     assert_eq!(exported, Exported { files: 6, rows: expected.len() as u64 });
     assert_eq!(export(&store, &to, &["virus".into()], (Day(20_455), Day(20_455)), &|| false).unwrap().files, 1);
-    let Some(python) = std::env::var_os("EC_TEST_PYTHON") else {
-        return println!("not compared with DuckDB, which `tests/run` installs");
-    };
+    let python = lab::python();
     let read = Command::new(&python).args(["-c", READ]).arg(&to).output().unwrap();
     assert!(read.status.success(), "{}", String::from_utf8_lossy(&read.stderr));
     let text = String::from_utf8(read.stdout).unwrap();
@@ -181,7 +179,7 @@ for sql in sys.argv[2:]:
 ";
 
 /// Executes the [`QUERIES`] in both.
-fn compare_queries(dir: &Path, python: &OsStr) {
+fn compare_queries(dir: &Path, python: &Path) {
     let store = large_store(&dir.join("store"));
     let to = dir.join("parquet");
     let exported = export(&store, &to, &[], (Day(0), Day(100_000)), &|| false).unwrap();

@@ -1,9 +1,4 @@
 //! A cluster's CA and a TLS server on a free loopback port, for the tests in this directory.
-#![allow(dead_code, unused_imports, reason = "each test file uses only a part")]
-#![allow(clippy::unwrap_used)]
-
-#[path = "../../../tests/support/port.rs"]
-mod port;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -19,7 +14,7 @@ use time::OffsetDateTime;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-pub use port::reserve_port;
+pub use lab::reserve_port;
 
 /// Far longer than any step takes on a busy machine, so that only a hang ends at it.
 pub const DEADLINE: Duration = Duration::from_secs(60);

@@ -536,7 +536,7 @@ mod tests {
 
     /// Not a test of its own: the next test runs it in a separate process.
     #[test]
-    #[ignore = "ends its process"]
+    #[ignore = "child process"]
     fn a_thread_panics() {
         abort_on_thread_panic();
         // Panics of other threads do not abort the process.
@@ -550,9 +550,7 @@ mod tests {
 
     #[test]
     fn a_thread_panic_aborts_the_process() {
-        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "daemon::tests::a_thread_panics", "--ignored", "--nocapture"]);
-        let ended = command.output().unwrap();
+        let ended = tiers::child("daemon::tests::a_thread_panics").output().unwrap();
         let output = String::from_utf8_lossy(&ended.stdout);
         assert!(output.contains("lives") && !output.contains("lives on"), "{output}");
         assert_eq!(ended.status.signal(), Some(libc::SIGABRT));

@@ -115,11 +115,12 @@ mod tests {
         }
     }
 
-    /// Not a test of its own: the next test runs it in a mount namespace with a small file system.
     #[test]
-    #[ignore = "needs the directory that the next test mounts"]
-    fn states_are_written_to_a_full_disk() {
-        let dir = PathBuf::from(std::env::var_os("DURAVIP_FULL_DISK").unwrap());
+    #[ignore = "system tier"]
+    fn a_full_disk_takes_the_next_state() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = top.path().join("disk");
+        let _disk = lab::Tmpfs::mount(&dir, 512 << 10);
         let store = Store::in_dir(&dir);
         store.save(&state()).unwrap();
         let fill = File::create(dir.join("fill")).unwrap();
@@ -131,22 +132,6 @@ mod tests {
             store.save(&next).unwrap();
             assert_eq!(store.load().unwrap(), Some(next));
         }
-    }
-
-    #[test]
-    fn a_full_disk_takes_the_next_state() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounting a small file system needs root");
-            return;
-        }
-        let dir = tempfile::tempdir().unwrap();
-        let mut command = std::process::Command::new("unshare");
-        let script = "mount -t tmpfs -o size=512k tmpfs \"$DURAVIP_FULL_DISK\"; exec \"$@\"";
-        command.args(["--mount", "sh", "-ec", script, "sh"]).arg(std::env::current_exe().unwrap());
-        command.args(["--exact", "daemon::store::tests::states_are_written_to_a_full_disk", "--ignored"]);
-        let ended = command.env("DURAVIP_FULL_DISK", dir.path()).output().unwrap();
-        let output = String::from_utf8_lossy(&ended.stdout);
-        assert!(ended.status.success() && output.contains("1 passed"), "{output}");
     }
 
     #[test]

@@ -1,14 +1,13 @@
 //! The effects on a real kernel. Each test runs in a network namespace of its own that contains both ends of
 //! a veth pair.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use nix::sched::{CloneFlags, unshare};
+use lab::network::{in_own_network, ip};
 
 use super::address_manager::{AddressManager, Attachment, Mode};
 use super::announce::{Sender, frames};
@@ -20,27 +19,17 @@ use super::probe::{ClaimListener, probe};
 const V4: &str = "10.1.1.1";
 const V6: &str = "fd00:1::1";
 
-/// Runs a test in a new network namespace with the veth pair `lan`–`far`; skips it, with a message, without
-/// the privilege.
-fn with_veth_pair(test: impl FnOnce(&mut AddressManager)) {
-    // A namespace belongs to a thread, and every test has its own.
-    if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
-        eprintln!("skipped: no network namespace ({error})");
-        return;
-    }
-    ip("link set lo up");
-    ip("link add name lan type veth peer name far");
-    ip("link set lan up");
-    ip("link set far up");
-    ip("addr add 10.1.1.100/24 dev lan");
-    let mut manager = AddressManager::open().unwrap();
-    wait_for("the carrier", || manager.refresh_interfaces().unwrap()["lan"].up);
-    test(&mut manager);
-}
-
-fn ip(arguments: &str) {
-    let output = Command::new("ip").args(arguments.split(' ')).output().unwrap();
-    assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+/// Runs a test in a new network namespace with the veth pair `lan`–`far`.
+fn with_veth_pair(test: impl FnOnce(&mut AddressManager) + Send) {
+    in_own_network(|| {
+        ip("link add name lan type veth peer name far");
+        ip("link set lan up");
+        ip("link set far up");
+        ip("addr add 10.1.1.100/24 dev lan");
+        let mut manager = AddressManager::open().unwrap();
+        wait_for("the carrier", || manager.refresh_interfaces().unwrap()["lan"].up);
+        test(&mut manager);
+    });
 }
 
 fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
@@ -68,6 +57,7 @@ fn answering(manager: &AddressManager) -> BTreeSet<IpAddr> {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn addresses_are_installed_and_removed_in_every_mode() {
     with_veth_pair(|manager| {
         let before = manager.managed().unwrap().unwrap();
@@ -103,6 +93,7 @@ fn addresses_are_installed_and_removed_in_every_mode() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn addresses_answer_where_the_kernel_ignores_routes() {
     with_veth_pair(|manager| {
         let requested = [attachment(V4, Mode::Route), attachment(V6, Mode::Route)];
@@ -124,6 +115,7 @@ fn addresses_answer_where_the_kernel_ignores_routes() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn addresses_of_other_programs_are_not_touched() {
     with_veth_pair(|manager| {
         // Added after the interfaces were listed, so this program does not know them.
@@ -142,6 +134,7 @@ fn addresses_of_other_programs_are_not_touched() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_busy_segment_does_not_block_the_listener() {
     with_veth_pair(|manager| {
         let mut listener = ClaimListener::open_for_arp(&interface(manager, "far")).unwrap();
@@ -159,6 +152,7 @@ fn a_busy_segment_does_not_block_the_listener() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_fence_without_a_lease_drops_everything() {
     with_veth_pair(|manager| {
         let mut fence = Fence::open().unwrap();
@@ -214,6 +208,7 @@ fn a_fence_without_a_lease_drops_everything() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn changes_by_other_programs_are_reported() {
     with_veth_pair(|manager| {
         let mut events = Events::open().unwrap();

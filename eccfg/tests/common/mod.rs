@@ -1,5 +1,4 @@
 //! Runs `eccfg` in this process and records a transcript: the command, both streams, the exit status.
-#![allow(dead_code)]
 
 use std::cell::RefCell;
 use std::ffi::OsString;

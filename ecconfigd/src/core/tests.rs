@@ -339,8 +339,9 @@ const CHILD: &str = "ECCONFIGD_TEST_CHILD";
 
 /// Not a test: the process that [`kill_9_loses_no_acknowledged_commit`] kills.
 #[test]
+#[ignore = "child process"]
 fn child_that_commits_until_it_is_killed() {
-    let Some(data) = std::env::var_os(CHILD) else { return };
+    let data = std::env::var_os(CHILD).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let mut options = options(Path::new(&data));
@@ -369,8 +370,7 @@ fn kill_9_loses_no_acknowledged_commit() {
     runtime.block_on(async { started(dir.path()).await.shutdown().await });
     let mut acknowledged = Vec::new();
     for round in 0..6 {
-        let mut child = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "core::tests::child_that_commits_until_it_is_killed", "--nocapture"])
+        let mut child = tiers::child("core::tests::child_that_commits_until_it_is_killed")
             .env(CHILD, dir.path())
             .stdout(std::process::Stdio::piped())
             .stderr(std::process::Stdio::null())

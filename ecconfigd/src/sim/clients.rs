@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cluster::api::RevisionSpec;
+use lab::linear;
 use openraft::{AsyncRuntime as _, ReadPolicy};
 use repos::{Content, Oid, RefName, RepoPath, TreeChange};
 use tokio::sync::oneshot;
 
 use super::cluster::Simulation;
 use super::history::{Ack, interval};
-use super::linear;
 use super::mutants::{self, Mutant};
 use super::node::Node;
 use super::rng::Rng;

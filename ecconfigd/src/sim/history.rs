@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use lab::linear;
 use repos::RefName;
 
-use super::linear;
 use crate::commit::PushCommand;
 use crate::entry::{Head, RepoName};
 

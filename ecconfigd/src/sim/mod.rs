@@ -13,13 +13,13 @@
 //! Non-goals: TLS, HTTP, the wire format, file systems that reorder renames, and most of `core/`.
 //! `tests/cluster/` covers these with five real servers in network namespaces, as root:
 //!
-//!     ECCLUSTER_CHAOS_SECONDS=3600 ECCLUSTER_CHAOS_SEED=7 cargo test --test cluster chaos -- --nocapture
+//!     ECCLUSTER_CHAOS_SECONDS=3600 ECCLUSTER_CHAOS_SEED=7 tests/run --system --timeout 4000 cluster::chaos
 //!
-//! CI runs 2,000 seeds and the mutants. More seeds; one seed with its trace; the same with a mutant:
+//! The system tier runs 2,000 seeds and the mutants. More seeds; one seed with its trace; the same with a mutant:
 //!
-//!     ECC_SIM_SEEDS=100000 ECC_SIM_START=100000 cargo test -p ecconfigd --lib sim::tests::seeds -- --nocapture
-//!     ECC_SIM_SEED=97 cargo test -p ecconfigd --lib sim::tests::one_seed -- --nocapture
-//!     ECC_SIM_SEED=97 ECC_SIM_MUTANT=NoKeys cargo test -p ecconfigd --lib sim::tests::one_seed -- --nocapture
+//!     ECC_SIM_SEEDS=100000 ECC_SIM_START=100000 cargo test -p ecconfigd --lib sim::tests::seeds_ -- --ignored --nocapture
+//!     ECC_SIM_SEED=97 cargo test -p ecconfigd --lib sim::tests::one_seed -- --ignored --nocapture
+//!     ECC_SIM_SEED=97 ECC_SIM_MUTANT=NoKeys cargo test -p ecconfigd --lib sim::tests::one_seed -- --ignored --nocapture
 //!
 //! A seed that fails prints the command that replays it. A change of the code or of `plan.rs` changes what a
 //! seed does, so turn each finding into a test of its own.
@@ -33,8 +33,6 @@ mod forward;
 mod health;
 mod history;
 mod invariants;
-#[path = "../../../tests/support/linear.rs"]
-mod linear;
 pub(crate) mod mutants;
 mod nemesis;
 mod net;

@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use lab::linear;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, Reader, RefName, RepoPath, Signature, TreeChange};
 use tokio::sync::oneshot;
 
 use super::clients::{Client, author, repo};
 use super::cluster::Simulation;
 use super::history::{Ack, Push, interval};
-use super::linear;
 use super::node::Node;
 use super::runtime::now;
 use crate::commit::{ChunkSource, Job, Propose as _, PushCommand, PushJob, PushOutcome, PushPack, PushRequest};

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster::sync::locked;
+use lab::linear;
 use openraft::AsyncRuntime as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft_rt_sim::SimRuntime;
@@ -25,7 +26,7 @@ use super::plan::Plan;
 use super::rng::Rng;
 use super::runtime::{Scheduler, now, sleep_us};
 use super::subscribers::{self, Inbox};
-use super::{health, linear, nemesis};
+use super::{health, nemesis};
 use crate::commit::Propose as _;
 use crate::entry::Op;
 use crate::raft::RaftNode;

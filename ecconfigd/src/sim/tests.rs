@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use tiers::setting;
+
 use super::damage::Damage;
 use super::faults::{Counts, Fault};
 use super::mutants::Mutant;
@@ -9,17 +11,13 @@ use super::net::NetworkConditions;
 use super::plan::Plan;
 use super::run::{Report, run};
 
-/// The number of seeds of one test in CI. Four tests share the work, so that several cores are used.
+/// The number of seeds of one test of the system tier. Four tests share the work, so that several cores are used.
 const SEEDS: u64 = 500;
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
-}
 
 fn describe(report: &Report) -> String {
     let what = report.failure.as_deref().unwrap_or("nothing");
     format!(
-        "\n{}\n\nseed {}: {what}\nreplay it with ECC_SIM_SEED={} cargo test -p ecconfigd --lib sim::tests::one_seed -- --nocapture\n",
+        "\n{}\n\nseed {}: {what}\nreplay it with ECC_SIM_SEED={} cargo test -p ecconfigd --lib sim::tests::one_seed -- --ignored --nocapture\n",
         report.lines.join("\n"),
         report.seed,
         report.seed
@@ -34,8 +32,8 @@ fn passes(seed: u64) -> Report {
 
 /// Runs every fourth seed from `first` on.
 fn seeds(first: u64) {
-    let start = number("ECC_SIM_START").unwrap_or(0);
-    let count = number("ECC_SIM_SEEDS").map_or(SEEDS, |all| all.div_ceil(4));
+    let start = setting::<u64>("ECC_SIM_START").unwrap_or(0);
+    let count = setting::<u64>("ECC_SIM_SEEDS").map_or(SEEDS, |all| all.div_ceil(4));
     let (began, mut acks, mut reads, mut events, mut virtual_ms) = (Instant::now(), 0, 0, 0, 0);
     let mut faults = Counts::new();
     for seed in (0..count).map(|at| start + at * 4 + first) {
@@ -57,21 +55,41 @@ fn seeds(first: u64) {
 }
 
 #[test]
+fn first_seeds_pass() {
+    for seed in 0..36 {
+        passes(seed);
+    }
+}
+
+/// Other seeds than those of the system tier.
+#[test]
+#[ignore = "release tier"]
+fn further_seeds_pass() {
+    for seed in 4 * SEEDS..6 * SEEDS {
+        passes(seed);
+    }
+}
+
+#[test]
+#[ignore = "system tier"]
 fn seeds_0() {
     seeds(0);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn seeds_1() {
     seeds(1);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn seeds_2() {
     seeds(2);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn seeds_3() {
     seeds(3);
 }
@@ -93,8 +111,9 @@ fn every_damage_is_survived() {
 
 /// Runs one seed, chosen by hand, with its whole trace.
 #[test]
+#[ignore = "by hand: replays the seed ECC_SIM_SEED"]
 fn one_seed() {
-    let Some(seed) = number("ECC_SIM_SEED") else { return };
+    let seed = setting("ECC_SIM_SEED").expect("ECC_SIM_SEED names a seed");
     let mutant = std::env::var("ECC_SIM_MUTANT").ok();
     let mutant = mutant.map(|name| Mutant::ALL.into_iter().find(|m| format!("{m:?}") == name).unwrap());
     let plan = mutant.map_or_else(|| Plan::new(seed), |mutant| with_a_bug(seed, mutant));
@@ -130,6 +149,7 @@ fn with_a_bug(seed: u64, mutant: Mutant) -> Plan {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn every_mutant_is_caught() {
     let only = std::env::var("ECC_SIM_MUTANT").ok();
     for mutant in Mutant::ALL {

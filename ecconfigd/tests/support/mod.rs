@@ -1,10 +1,7 @@
 //! Runs a real server in this process: TLS on port 0 of the loopback address, a data directory of its own,
 //! and clients that trust its CA.
-#![allow(dead_code, unused_imports, reason = "every test file uses another part")]
-#![allow(clippy::unwrap_used)]
 
-#[path = "../../../tests/support/port.rs"]
-mod port;
+pub mod receiver;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-pub use port::reserve_port;
+pub use lab::reserve_port;
 
 /// Far longer than any step takes on a busy machine, so that only a hang ends at it.
 pub const DEADLINE: Duration = Duration::from_secs(60);

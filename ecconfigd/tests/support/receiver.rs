@@ -1,6 +1,4 @@
 //! A receiver of requests that a server makes to the outside: HTTPS on a free loopback port, with a CA of its own.
-#![allow(dead_code, reason = "every test file uses another part")]
-#![allow(clippy::unwrap_used)]
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};

@@ -1,6 +1,3 @@
 #![no_main]
 
-#[path = "../targets.rs"]
-mod targets;
-
-libfuzzer_sys::fuzz_target!(|input: &[u8]| targets::pack(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz_targets::pack(input));

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use repos::{CheckError, Content, Draft, Mode, Oid, PackLimits, Reader, TreeChange, TreeRules};
 
-use crate::support::{Repo, git_with, new_commit, path, put, put_mode, raw_pack, sha1};
+use crate::core::support::{Repo, git_with, new_commit, path, put, put_mode, raw_pack, sha1};
 
 /// Writes a tree with `git hash-object --literally`, which accepts malformed ones.
 fn tree(repo: &Repo, entries: &[(&str, &[u8], Oid)]) -> Oid {
@@ -296,7 +296,7 @@ fn deep_tree_is_refused_without_stack_overflow() {
         .apply(
             Oid::EMPTY_TREE,
             &[repos::TreeChange::Put {
-                path: crate::support::path("a"),
+                path: crate::core::support::path("a"),
                 mode: None,
                 content: repos::Content::Blob(blob),
             }],

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use repos::{ObjectKind, Oid, RepackOptions, Store};
 
-use crate::support::{Repo, put};
+use crate::core::support::{Repo, put};
 
 /// Id, kind and content of each object.
 type Objects = Vec<(Oid, ObjectKind, Vec<u8>)>;

@@ -5,19 +5,20 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use repos::{Draft, Oid, RepackOptions, Store};
 
-use crate::support::{git, new_commit, put};
+use crate::core::support::{git, new_commit, put};
 
 const CHILD: &str = "REPOS_TEST_CRASH_CHILD";
 const TIP: &str = "REPOS_TEST_CRASH_TIP";
 
-/// The child process of `kill_loses_no_reported_commit`; does nothing when run as a test.
+/// The child process of `kill_loses_no_reported_commit`.
 #[test]
+#[ignore = "child process"]
 fn child() {
-    let (Ok(path), Ok(tip)) = (std::env::var(CHILD), std::env::var(TIP)) else { return };
+    let (path, tip) = (std::env::var(CHILD).unwrap(), std::env::var(TIP).unwrap());
     let store = Store::open(Path::new(&path)).unwrap();
     let mut tip: Option<Oid> = tip.parse().ok();
     for n in 0.. {
@@ -44,8 +45,7 @@ fn kill_loses_no_reported_commit() {
     Store::init(&path).unwrap();
     let mut tip: Option<Oid> = None;
     for round in 0..15u64 {
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "crash::child", "--nocapture"])
+        let mut child = tiers::child("core::crash::child")
             .env(CHILD, &path)
             .env(TIP, tip.map_or_else(String::new, |tip| tip.to_string()))
             .stdout(Stdio::null())

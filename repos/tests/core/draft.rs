@@ -6,7 +6,7 @@ use std::time::Instant;
 use proptest::prelude::*;
 use repos::{ApplyError, ApplyProblem, Draft, Mode, Oid, Reader, Store, TreeChange};
 
-use crate::support::{Repo, delete, git_with, new_commit, path, put, put_mode, rename};
+use crate::core::support::{Repo, delete, git_with, new_commit, path, put, put_mode, rename};
 
 type Model = BTreeMap<String, (Mode, Vec<u8>)>;
 

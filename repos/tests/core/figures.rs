@@ -1,18 +1,18 @@
-//! Timings, not assertions: `cargo test -p repos --release --test core -- --ignored --nocapture figures`.
+//! Timings, not assertions: `cargo test -p repos --release --test main -- --ignored --nocapture core::figures`.
 
 use std::time::{Duration, Instant};
 
 use repos::{Draft, LogOptions, MergeMode, Oid, PackLimits, RepackOptions, TreeRules};
 
-use crate::draft::large_tree;
-use crate::support::{Repo, git_with, new_commit, path, put};
+use crate::core::draft::large_tree;
+use crate::core::support::{Repo, git_with, new_commit, path, put};
 
 fn show(what: &str, count: u32, took: Duration) {
     println!("{what:<44} {:>9.1} µs", took.as_secs_f64() * 1e6 / f64::from(count));
 }
 
 #[test]
-#[ignore = "prints figures; run it alone, with --release"]
+#[ignore = "by hand: prints figures; run it alone, with --release"]
 fn figures() {
     const COMMITS: u32 = 5_000;
     let repo = Repo::new();

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use repos::{LogOptions, Mode, Oid, PatchOptions, RepoPath};
 
-use crate::support::{Repo, delete, git_try, git_with, path, put, put_mode};
+use crate::core::support::{Repo, delete, git_try, git_with, path, put, put_mode};
 
 /// Random histories: each commit has up to two earlier parents, and its time may precede theirs.
 fn any_history() -> impl Strategy<Value = Vec<(Vec<prop::sample::Index>, i64, u8, u8)>> {
@@ -89,8 +89,8 @@ fn log_stops_at_shallow_boundary() {
     let repo = Repo::new();
     let mut draft = repos::Draft::new(&repo.store).unwrap();
     let absent = Oid::from_bytes([9; 20]);
-    let oldest = draft.commit(&crate::support::new_commit(Oid::EMPTY_TREE, &[absent], 1)).unwrap();
-    let tip = draft.commit(&crate::support::new_commit(Oid::EMPTY_TREE, &[oldest], 2)).unwrap();
+    let oldest = draft.commit(&crate::core::support::new_commit(Oid::EMPTY_TREE, &[absent], 1)).unwrap();
+    let tip = draft.commit(&crate::core::support::new_commit(Oid::EMPTY_TREE, &[oldest], 2)).unwrap();
     repo.store.install_pack(&draft.into_pack().unwrap().unwrap()).unwrap();
     assert!(repo.store.reader().unwrap().log(tip, &LogOptions::default()).is_err());
     let reader = repo.store.reader().unwrap().with_shallow([oldest]);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use repos::{Content, Draft, Error, Oid, PackError, Reader, Store, TreeChange};
 
-use crate::support::{Repo, git, new_commit, path, put, sha1};
+use crate::core::support::{Repo, git, new_commit, path, put, sha1};
 
 /// A commit on top of `parent` that adds one file, and its pack.
 fn next_commit(store: &Store, parent: Option<Oid>, number: usize) -> (Oid, Bytes) {

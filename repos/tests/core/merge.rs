@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use repos::{ConflictKind, Draft, Labels, Merge, MergeMode, Mode, Oid, TreeChange};
 
-use crate::support::{Repo, delete, git_try, new_commit, path, put, put_mode, rename};
+use crate::core::support::{Repo, delete, git_try, new_commit, path, put, put_mode, rename};
 
 fn labels() -> Labels {
     Labels { ours: "ours".into(), base: "base".into(), theirs: "theirs".into() }

@@ -5,7 +5,7 @@ use repos::protocol::upload_pack::{UploadLimits, serve};
 use repos::protocol::{AdvertisedRefs, Version};
 use repos::{Oid, RefMap, RefName, RepackOptions, Store};
 
-use crate::support::{Repo, git, put};
+use crate::core::support::{Repo, git, put};
 
 fn text(number: i64) -> String {
     (0..300).map(|line| if line == number { "changed\n".into() } else { format!("line {line}\n") }).collect()

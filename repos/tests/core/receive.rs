@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use repos::{Draft, Oid, PackError, PackLimits, RefMap, RefName, Store};
 
-use crate::support::{RawPack, Repo, git, git_try, git_with, path, put, raw_pack, sha1};
+use crate::core::support::{RawPack, Repo, git, git_try, git_with, path, put, raw_pack, sha1};
 
 /// A history of files similar enough that git stores deltas.
 fn source() -> (Repo, Vec<Oid>) {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use repos::{Oid, RefMap, RefName, RepackOptions, Store};
 
-use crate::support::{Repo, git, put};
+use crate::core::support::{Repo, git, put};
 
 fn commit_many(repo: &Repo, count: i64) -> Vec<Oid> {
     let mut commits: Vec<Oid> = Vec::new();
@@ -104,7 +104,7 @@ impl CommitSmall for Store {
         for n in 0..count {
             let mut draft = repos::Draft::new(self).unwrap();
             let tree = draft.apply(draft.tree_of(tip).unwrap(), &[put("small", format!("small {n}"))]).unwrap();
-            tip = draft.commit(&crate::support::new_commit(tree, &[tip], 1000 + n)).unwrap();
+            tip = draft.commit(&crate::core::support::new_commit(tree, &[tip], 1000 + n)).unwrap();
             self.install_pack(&draft.into_pack().unwrap().unwrap()).unwrap();
         }
         tip
@@ -120,7 +120,7 @@ fn packs_with_deltas_and_duplicates_are_combined() {
     for (at, options) in [(5, &["--delta-base-offset"][..]), (12, &[]), (19, &["--delta-base-offset"]), (8, &[])] {
         let args: Vec<&str> =
             ["pack-objects", "--stdout", "--revs", "-q"].into_iter().chain(options.iter().copied()).collect();
-        let pack = crate::support::git_with(from.store.path(), &args, format!("{}\n", commits[at]).as_bytes());
+        let pack = crate::core::support::git_with(from.store.path(), &args, format!("{}\n", commits[at]).as_bytes());
         to.store.install_pack(&pack).unwrap();
     }
     let before = to.store.packs().unwrap();

@@ -2,7 +2,7 @@
 
 use repos::{Draft, Error, Oid, PackError, RefMap, RefName, Store};
 
-use crate::support::{Repo, git, new_commit, path, put};
+use crate::core::support::{Repo, git, new_commit, path, put};
 
 #[test]
 fn git_fsck_accepts_the_store() {

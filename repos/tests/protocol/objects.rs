@@ -207,10 +207,10 @@ fn deltas_are_reused() {
 }
 
 /// Timings, not assertions: the server's cost of one commit over 10,000 files. With optimisation:
-/// `cargo test -p repos --config 'profile.dev.package.repos.opt-level=3' --test protocol -- --ignored
+/// `cargo test -p repos --config 'profile.dev.package.repos.opt-level=3' --test main -- --ignored
 /// --nocapture figures`
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "by hand: a measurement"]
 fn figures() {
     let sandbox = Sandbox::new();
     let source = super::fetch::large(&sandbox, 1000, 10_000);

@@ -4,8 +4,8 @@ use std::os::unix::fs::MetadataExt;
 
 use repos::worktree::{ChangeKind, StageOptions, WorktreeError};
 
-use crate::kinds;
-use crate::worktree_support::*;
+use crate::worktree::kinds;
+use crate::worktree::support::*;
 
 #[test]
 fn updates_keep_local_git_state() {

@@ -11,14 +11,19 @@ RELEASED=1798113600
 world() {
   local binary dir
   binary=$(realpath "$1") dir=$(realpath "$2")
-  mkdir -p /etc/eccluster "$dir/etc" "$dir/run" "$dir/home" "$dir/logs"
-  env -i PATH="$PATH:/usr/sbin:/sbin" BINARY="$binary" DIR="$dir" CLOCK="${CLOCK:-$((RELEASED + 3600))}" \
+  mkdir -p "$dir/etc" "$dir/run" "$dir/home" "$dir/logs"
+  env -i PATH="$PATH:/usr/sbin:/sbin" BINARY="$binary" LAST="${LAST:-}" DIR="$dir" CLOCK="${CLOCK:-$((RELEASED + 3600))}" \
     unshare --mount --propagation private --net --pid --fork --kill-child --mount-proc \
     bash -euo pipefail -c "$(declare -f; declare -p FIRST_COMMIT); _enter; $3"
 }
 
 _enter() {
+  # The machine's own /etc stays as it is.
+  mount -t tmpfs none /mnt
+  mkdir -p /mnt/upper/eccluster /mnt/work
+  mount -t overlay overlay -o lowerdir=/etc,upperdir=/mnt/upper,workdir=/mnt/work /etc
   mount --bind "$DIR" /mnt
+  trap '[ $? = 0 ] || tail -n 100 /mnt/logs/* >&2' EXIT
   mount --bind "$DIR/etc" /etc/eccluster
   ip link set lo up
   ip link add eth1 type veth peer name eth2
@@ -59,15 +64,14 @@ FIRST_COMMIT='{"base":2,"message":"Another port","changes":[{"path":"default/web
 
 holds_address() { ip addr show dev eth1 | grep -q 10.1.1.100; }
 
-# Repeats a command until it succeeds, for half a minute.
+# Repeats a command until it succeeds, for two minutes.
 await() {
   local n
-  for n in $(seq 300); do
+  for n in $(seq 1200); do
     "$@" >/dev/null 2>&1 && return
     env -u LD_PRELOAD sleep 0.1
   done
   echo "timed out: $*" >&2
-  tail -n 5 /mnt/logs/* >&2
   return 1
 }
 
@@ -100,6 +104,6 @@ stop_all() {
   for name in cidr logd duravip agent ecconfigd; do
     pid=$(cat "/mnt/run/$name.pid")
     kill -TERM "$pid"
-    wait "$pid" || { echo "$name failed" >&2; tail -n 5 "/mnt/logs/$name" >&2; return 1; }
+    wait "$pid" || { echo "$name failed" >&2; return 1; }
   done
 }

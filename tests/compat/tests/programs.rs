@@ -2,11 +2,10 @@
 //!
 //! `programs/` holds them as they were released: never edit one, only add. What breaks here breaks for the
 //! programs of our users.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
 
 use std::io::Write as _;
 use std::net::{SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -16,13 +15,6 @@ use serde_json::{Value, json};
 
 const FOLLOW: &str = env!("CARGO_BIN_EXE_released-follow");
 const SEND: &str = env!("CARGO_BIN_EXE_released-send");
-
-/// The daemons' binary, which cargo puts beside those of this crate.
-fn eccluster() -> PathBuf {
-    let path = Path::new(SEND).with_file_name("eccluster");
-    assert!(path.exists(), "no {}: `cargo test --workspace` or `cargo build` builds it", path.display());
-    path
-}
 
 struct Daemon(Child);
 
@@ -99,7 +91,7 @@ fn sender_counts_over_socket_and_datagrams() {
     write(&dir.path().join("conf/default/cidr.toml"), "[as_logger]\nseries_include_default = \"all\"\n");
     // A free port, since the datagrams need to know it before the daemon says so.
     let address: SocketAddr = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut daemon = Command::new(eccluster());
+    let mut daemon = Command::new(lab::binary());
     let daemon = start(daemon.args(["cidr", "run", "--listen", &address.to_string()]), dir.path());
     let send = |arguments: &[&str], lines: &str| {
         let mut child = Command::new(SEND)
@@ -115,7 +107,7 @@ fn sender_counts_over_socket_and_datagrams() {
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     };
     let count = || {
-        let output = Command::new(eccluster())
+        let output = Command::new(lab::binary())
             .args(["cidr", "count", "10.0.0.0/8", "in", "spam"])
             .env("ECCLUSTER_RUN", dir.path().join("run"))
             .output()

@@ -1,23 +1,26 @@
 //! The data of released states open whole, and their users' scripts get the same answers.
 //!
-//! `released/VERSION/data.tar.gz` has the directories of every program, an agent's and a user's working copy, as
+//! `released/COMMIT/data.tar.gz` has the directories of every program, an agent's and a user's working copy, as
 //! that release wrote them; `released/client` opens them with another build and prints the answers to a script
 //! of commands. `released/record` has made both, once: they are never written again.
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use lab::Need::{Root, Tool};
+use lab::released::{self, Release};
+use lab::{binary, needs, ok};
 use serde_json::Value;
 
-/// The releases whose data are kept.
-const RELEASES: [&str; 1] = ["0.1.0"];
 /// Fields whose value depends on the time, or on the build that runs now. They must still exist.
-const VOLATILE: [&str; 12] = [
+const VOLATILE: [&str; 15] = [
+    "age_s",
     "at_rest",
     "committed",
     "complete",
+    "confirm_within",
     "duration_ms",
+    "heard",
     "here",
     "lease_ms",
     "since",
@@ -82,33 +85,57 @@ fn compare(then: &Answer<'_>, now: &Answer<'_>) -> Option<String> {
     }
 }
 
-/// The daemons' binary, which cargo puts beside those of this crate.
-fn eccluster() -> PathBuf {
-    let path = Path::new(env!("CARGO_BIN_EXE_released-send")).with_file_name("eccluster");
-    assert!(path.exists(), "no {}: `cargo test --workspace` or `cargo build` builds it", path.display());
-    path
+fn script(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(name)
+}
+
+/// Opens the data of a release with each of these programs in turn. The last one has to answer as the release did.
+fn check_answers(release: Release, programs: &[&Path]) {
+    needs(&[Root, Tool("ip"), Tool("curl")]);
+    lab::faketime();
+    let output = Command::new(script("client")).arg(release.commit).args(programs).output().unwrap();
+    let (now, errors) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{errors}\n{now}");
+    let then = std::fs::read_to_string(release.recorded().join("answers")).unwrap();
+    let (then, now) = (parse(&then), parse(&now));
+    assert_eq!(then.len(), now.len(), "{errors}");
+    let changed: Vec<String> = then
+        .iter()
+        .zip(&now)
+        .filter_map(|(then, now)| Some(format!("$ {}\n{}", then.command, compare(then, now)?)))
+        .collect();
+    assert!(changed.is_empty(), "{}\n{errors}", changed.join("\n"));
 }
 
 #[test]
-fn released_data_open_and_scripts_get_same_answers() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: namespaces need root");
-        return;
-    }
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
-    for release in RELEASES {
-        let release = scripts.join(release);
-        let output = Command::new(scripts.join("client")).arg(eccluster()).arg(&release).output().unwrap();
-        let (now, errors) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "{errors}\n{now}");
-        let then = std::fs::read_to_string(release.join("answers")).unwrap();
-        let (then, now) = (parse(&then), parse(&now));
-        assert_eq!(then.len(), now.len(), "{errors}");
-        let changed: Vec<String> = then
-            .iter()
-            .zip(&now)
-            .filter_map(|(then, now)| Some(format!("$ {}\n{}", then.command, compare(then, now)?)))
-            .collect();
-        assert!(changed.is_empty(), "{}\n{errors}", changed.join("\n"));
+#[ignore = "system tier"]
+fn data_of_first_release_give_same_answers() {
+    check_answers(released::FIRST, &[binary().as_ref()]);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn data_of_second_release_give_same_answers() {
+    check_answers(released::SECOND, &[binary().as_ref()]);
+}
+
+/// While the cluster version is held back, every program of this build leaves its files readable for the release.
+#[test]
+#[ignore = "release tier"]
+fn first_release_opens_its_data_again() {
+    check_answers(released::FIRST, &[binary().as_ref(), &released::FIRST.program()]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn second_release_opens_its_data_again() {
+    check_answers(released::SECOND, &[binary().as_ref(), &released::SECOND.program()]);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn cidr_of_each_release_works_with_this_one() {
+    for release in [released::FIRST, released::SECOND] {
+        ok(Command::new(script("mixed")).arg(release.program()).arg(binary()));
     }
 }

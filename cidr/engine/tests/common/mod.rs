@@ -1,5 +1,4 @@
 //! A naive model of the store, which keeps all counts in a list, and generators of random data and queries.
-#![allow(clippy::unwrap_used, dead_code)]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

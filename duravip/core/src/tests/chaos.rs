@@ -483,12 +483,12 @@ fn check(world: &mut World, when: &str) -> Result<(), String> {
 }
 
 pub(crate) fn seeds(default: u64) -> u64 {
-    std::env::var("DURAVIP_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(default)
+    tiers::setting("DURAVIP_SEEDS").unwrap_or(default)
 }
 
 /// Runs a range of seeds and reports the first failures, for replay.
 fn run_seeds(from: u64, to: u64, run: fn(u64, bool) -> (World, Result<(), String>)) {
-    if let Some(seed) = std::env::var("DURAVIP_SEED").ok().and_then(|seed| seed.parse().ok()) {
+    if let Some(seed) = tiers::setting("DURAVIP_SEED") {
         let (world, result) = run(seed, true);
         for line in world.log.unwrap_or_default() {
             println!("{line}");
@@ -497,21 +497,35 @@ fn run_seeds(from: u64, to: u64, run: fn(u64, bool) -> (World, Result<(), String
     }
     let failed: Vec<String> =
         (from..to).filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, false).1.err()?))).collect();
-    let replay = "replay one: DURAVIP_SEED=… cargo test -p duravip-core chaos::first -- --nocapture";
+    let replay = "replay one: DURAVIP_SEED=… cargo test -p duravip-core chaos::first_seeds -- --nocapture";
     assert!(failed.is_empty(), "{} of {}, {replay}\n{}", failed.len(), to - from, failed.join("\n"));
 }
 
 #[test]
+fn first_seeds_keep_invariants() {
+    run_seeds(0, 36, run);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn further_seeds_keep_invariants() {
+    run_seeds(2_000_000, 2_000_000 + seeds(2_000), run);
+}
+
+#[test]
+#[ignore = "system tier"]
 fn first_seed_range_keeps_invariants() {
     run_seeds(0, seeds(400), run);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn second_seed_range_keeps_invariants() {
     run_seeds(1_000_000, 1_000_000 + seeds(400), run);
 }
 
 #[test]
+#[ignore = "system tier"]
 fn faults_of_the_surroundings_keep_invariants() {
     run_seeds(0, seeds(400), |seed, log| run_mix(Mix::Surroundings, seed, log));
 }

@@ -127,7 +127,7 @@ fn run_seeds(count: u64) -> (Option<String>, usize) {
 
 #[test]
 fn failures_move_only_the_failed_members_addresses() {
-    if let Some(seed) = std::env::var("DURAVIP_SEED").ok().and_then(|seed| seed.parse().ok()) {
+    if let Some(seed) = tiers::setting("DURAVIP_SEED") {
         let (world, result) = failures(seed, true);
         world.log.unwrap_or_default().iter().for_each(|line| println!("{line}"));
         panic!("seed {seed}: {result:?}");

@@ -2,8 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod contacts;
-#[path = "../../../../tests/support/port.rs"]
-mod port;
 mod prune;
 mod repair;
 mod tests;
@@ -186,7 +184,7 @@ impl Group {
         let dir = tempfile::tempdir().unwrap();
         let identity = identity(&self.ca, node, role, dir.path());
         std::fs::write(dir.path().join("ca.pem"), self.ca.certificate_pem()).unwrap();
-        let (address, limits) = (port::reserve_port(Ipv4Addr::LOCALHOST), self.limits.clone());
+        let (address, limits) = (lab::reserve_port(Ipv4Addr::LOCALHOST), self.limits.clone());
         Member { name: node.into(), raft_id, dir, address, identity, limits, running: None }
     }
 

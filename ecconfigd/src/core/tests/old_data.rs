@@ -89,7 +89,7 @@ async fn fill(core: &Core) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "writes the fixture: once per version of a format"]
+#[ignore = "by hand: writes the fixture, once per version of a format"]
 async fn write_the_fixture() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = small(dir.path());

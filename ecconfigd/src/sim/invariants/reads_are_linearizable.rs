@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::{history::History, linear};
+use lab::linear;
+
+use super::super::history::History;
 use super::Violation;
 
 pub(crate) fn check(history: &History) -> Result<(), Violation> {

@@ -1,0 +1,15 @@
+//! The public interface of `cluster`.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+mod content;
+mod control;
+mod follow_example;
+mod gate;
+mod hostile;
+mod http_client;
+mod identity;
+mod layering;
+mod schemas;
+mod subscription;
+mod templates;

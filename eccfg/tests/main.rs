@@ -1,0 +1,6 @@
+//! The commands of `eccfg` that need no server.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+mod usage;
+mod validate;

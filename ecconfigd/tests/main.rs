@@ -1,0 +1,22 @@
+//! A real server in the process of the test.
+#![recursion_limit = "256"]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
+
+mod access;
+mod alerts;
+mod api;
+mod audit;
+mod auth;
+mod commands;
+mod console;
+mod git;
+mod hostile;
+mod init;
+mod join;
+mod limits;
+mod node_entries;
+mod openapi;
+mod reissue;
+mod subscription;
+mod support;
+mod watch;

@@ -1,0 +1,5 @@
+//! What users of the released states rely on.
+#![allow(clippy::unwrap_used)]
+
+mod programs;
+mod released_data;

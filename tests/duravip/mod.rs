@@ -1,0 +1,73 @@
+//! DuraVIP on real kernels: each node is a network namespace with a real daemon, connected by a real network,
+//! and a host outside the cluster probes every address continuously. The tests assert which node answers,
+//! never how quickly.
+
+mod admin_commands;
+mod answers;
+mod client;
+mod crashes;
+mod external_changes;
+mod external_witness;
+mod flapping;
+mod former_member;
+mod identities;
+mod layers;
+mod many_addresses;
+mod minimal_changes;
+mod network_faults;
+mod network_restarts;
+mod own_addresses;
+mod prober;
+mod services;
+mod states_and_hooks;
+mod surroundings;
+mod two_members;
+mod with_ecconfigd;
+mod without_fence;
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::IpAddr;
+
+/// A lease that a busy test machine can keep, and short waits.
+pub const SETTINGS: &str = "dead_after = \"1500ms\"\nmature = \"500ms\"\n";
+
+/// For tests that compare owners or counts, and in which no lease has to expire: on a machine that stands
+/// still for seconds, none does.
+pub const PATIENT: &str = "dead_after = \"6s\"\nmature = \"500ms\"\n";
+
+/// The lease that users get by default. Only a machine without other work keeps it.
+pub const HASTY: &str = "dead_after = \"300ms\"\nmature = \"500ms\"\n";
+
+/// Configuration sections for this many IPv4 and IPv6 addresses.
+pub fn vips(v4: usize, v6: usize) -> String {
+    let mut text = String::new();
+    for number in 0..v4 {
+        let _ = writeln!(text, "[vip.\"{}\"]", v4_address(number));
+    }
+    for number in 0..v6 {
+        let _ = writeln!(text, "[vip.\"fd77::1:{:x}\"]", number + 1);
+    }
+    text
+}
+
+pub fn v4_address(number: usize) -> IpAddr {
+    IpAddr::from([10, 77, 1 + (number / 250) as u8, 1 + (number % 250) as u8])
+}
+
+/// The addresses owned by a node.
+pub fn owned_by(owners: &BTreeMap<IpAddr, String>, name: &str) -> Vec<IpAddr> {
+    owners.iter().filter(|(_, owner)| *owner == name).map(|(address, _)| *address).collect()
+}
+
+/// Addresses that moved although their owner was alive.
+pub fn unnecessary_moves(
+    before: &BTreeMap<IpAddr, String>,
+    after: &BTreeMap<IpAddr, String>,
+    gone: &str,
+) -> Vec<IpAddr> {
+    let needless = before.iter().filter(|(address, owner)| *owner != gone && after.get(address) != Some(owner));
+    needless.map(|(address, _)| *address).collect()
+}
+
+pub const NONE: [IpAddr; 0] = [];

@@ -1,0 +1,84 @@
+//! The files of Debian machines: a tree that `debootstrap` makes, and layers with packages on it.
+//!
+//! Both stay below `target/`, where the next run finds them. Each appears under its name only when it is
+//! complete, and a lock lets one test make what the others wait for.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use tiers::Need::{Root, Tool};
+use tiers::needs;
+
+/// In every machine: what a Debian server has, and services expect.
+const ALWAYS: [&str; 2] = ["iproute2", "procps"];
+
+/// A release of Debian.
+#[derive(Debug, Clone, Copy)]
+pub enum Debian {
+    /// Debian 12.
+    Bookworm,
+    /// Debian 13.
+    Trixie,
+}
+
+/// Makes the tree `$1` of the release `$2`. Packages come from the mirror that this machine uses.
+const TREE: &str = r#"
+mirror=$(apt-get indextargets --format '$(REPO_URI) $(RELEASE)' | sed -n 's/ \(bookworm\|trixie\)$//p' | head -n 1)
+debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus "$2" "$1" "${mirror:-http://deb.debian.org/debian}"
+echo force-unsafe-io > "$1/etc/dpkg/dpkg.cfg.d/unsafe-io"
+# Services begin when the machine is booted, not while packages are installed.
+printf '#!/bin/sh\nexit 101\n' > "$1/usr/sbin/policy-rc.d"
+chmod +x "$1/usr/sbin/policy-rc.d"
+"#;
+
+/// Makes the layer `$1` on the tree `$2`, with the packages that the other arguments name.
+const LAYER: &str = r#"
+layer=$1 tree=$2; shift 2
+mkdir "$layer/upper" "$layer/work" "$layer/root"
+mount -t overlay overlay -o "lowerdir=$tree,upperdir=$layer/upper,workdir=$layer/work" "$layer/root"
+# nspawn makes files here by the name of the directory, which is the same for all layers.
+mount --mkdir -t tmpfs none /run/systemd/nspawn
+systemd-nspawn --quiet --directory="$layer/root" --register=no --keep-unit --as-pid2 --pipe --resolv-conf=bind-host \
+  env DEBIAN_FRONTEND=noninteractive http_proxy="$http_proxy" sh -ec '
+    apt-get update -qq
+    apt-get install -y -qq --no-install-recommends "$@"
+    rm -r /usr/sbin/policy-rc.d /var/lib/apt/lists/*' sh "$@"
+umount "$layer/root"
+"#;
+
+/// The directories of a tree with these packages, as `mount` wants them for an overlay.
+pub fn layers(debian: Debian, packages: &[&str]) -> String {
+    needs(&[Root, Tool("debootstrap"), Tool("systemd-nspawn"), Tool("ip")]);
+    let release = match debian {
+        Debian::Bookworm => "bookworm",
+        Debian::Trixie => "trixie",
+    };
+    let dir = crate::kept_dir().join("machines").join(release);
+    std::fs::create_dir_all(&dir).unwrap();
+    let packages = [&ALWAYS[..], packages].concat();
+    let (tree, layer) = (dir.join("tree"), dir.join(packages.join("+")));
+    make(&tree, TREE, &[release]);
+    let tree = tree.to_str().unwrap();
+    make(&layer, LAYER, &[&[tree][..], &packages].concat());
+    format!("{}/upper:{tree}", layer.display())
+}
+
+/// Runs a script that fills a new directory, unless it exists. The directory is the script's first argument.
+fn make(path: &Path, script: &str, arguments: &[&str]) {
+    let lock = File::create(format!("{}.lock", path.display())).unwrap();
+    lock.lock().unwrap();
+    if path.exists() {
+        return;
+    }
+    let unfinished = PathBuf::from(format!("{}.unfinished", path.display()));
+    let _ = std::fs::remove_dir_all(&unfinished);
+    std::fs::create_dir(&unfinished).unwrap();
+    let proxy = "eval \"$(apt-config shell http_proxy Acquire::http::Proxy)\"; export http_proxy\n";
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", &format!("{proxy}{script}"), "sh"]).arg(&unfinished).args(arguments);
+    let output = command.output().unwrap();
+    let log = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{} cannot be made:\n{}", path.display(), String::from_utf8_lossy(&log));
+    std::fs::rename(&unfinished, path).unwrap();
+}

@@ -1,0 +1,243 @@
+//! Machines for tests: Debian with systemd as process 1, in containers on one network segment.
+//!
+//! A machine starts from a tree that `debootstrap` makes once and that stays below `target/`; packages are a
+//! layer on it, one for each set of them. What a machine writes is in a layer of its own. All of it hangs on
+//! processes: mounts, networks and containers end with the test, also when that is killed.
+
+mod debian;
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use crate::process::{children_of, systemd_below};
+use crate::{binary, eventually};
+
+pub use debian::Debian;
+
+/// What most tests need: a service, and what the pages of the documentation use.
+pub const PACKAGES: &[&str] =
+    &["ca-certificates", "curl", "git", "netcat-openbsd", "nftables", "nginx-light", "openssl"];
+
+/// Machines on one network segment. Each has the addresses of its name in `/etc/hosts`, and root's HOME as
+/// the current directory.
+pub struct Machines {
+    dir: TempDir,
+    network: Child,
+    booted: Vec<Machine>,
+}
+
+struct Machine {
+    name: String,
+    container: Child,
+    /// The file with what the container prints.
+    console: PathBuf,
+    /// The name of its control groups. Not made of a process id: a killed test leaves them behind, and ids repeat.
+    group: String,
+    /// The container's systemd.
+    leader: u32,
+}
+
+impl Machine {
+    /// Waits for a systemd other than the last one.
+    fn wait_for_boot(&mut self) {
+        self.leader = eventually(&format!("{} boots", self.name), || {
+            assert_eq!(self.container.try_wait().unwrap(), None, "the container of {} has ended", self.name);
+            systemd_below(self.container.id()).filter(|leader| *leader != self.leader)
+        });
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if let Ok(None) = self.container.try_wait() {
+            // The first process of a namespace ends after all others, and then the container: the groups are empty.
+            let first = children_of(self.container.id()).pop().filter(|_| self.leader != 0);
+            let _ = kill(Pid::from_raw(first.unwrap_or(self.container.id()).cast_signed()), Signal::SIGKILL);
+            let _ = self.container.wait();
+        }
+        for hierarchy in ["", "systemd/", "unified/"] {
+            let group = format!("/sys/fs/cgroup/{hierarchy}{}", self.group);
+            let mut remove = Command::new("find");
+            let _ = remove.args([&group, "-depth", "-type", "d", "-delete"]).stderr(Stdio::null()).status();
+        }
+    }
+}
+
+/// Makes the bridge, in a network namespace that is also the client outside of the machines.
+const NETWORK: &str = "ip link set lo up; ip link add br0 type bridge forward_delay 0; ip link set br0 up\n\
+                       ip addr add 10.78.0.254/24 dev br0; echo ready; exec sleep infinity";
+
+/// Boots a machine: `$1` is its directory, `$2` its lower layers, `$3` the process with the network, `$4` the
+/// number, `$5` the control group. The other arguments are for the container.
+const BOOT: &str = r#"
+dir=$1 layers=$2 network=$3 number=$4 group=$5; shift 5
+mount -t overlay overlay -o "lowerdir=$layers,upperdir=$dir/upper,workdir=$dir/work" "$dir/root"
+# In one control group, the services of all machines would be mixed up.
+for hierarchy in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
+  [ ! -e $hierarchy/cgroup.procs ] || { mkdir $hierarchy/$group; echo $$ > $hierarchy/$group/cgroup.procs; }
+done
+# nspawn makes and removes files here by the name of the machine, which other tests use, too.
+mount --mkdir -t tmpfs none /run/systemd/nspawn
+ip link set lo up
+ip link add eth0 type veth peer name "p$number" netns "$network"
+nsenter --target "$network" --net ip link set "p$number" master br0 up
+ip addr add "10.78.0.$number/24" dev eth0; ip link set eth0 up
+# In a namespace of processes, which end with their first one. The status means that the machine reboots.
+exec unshare --pid --fork --kill-child --mount-proc sh -c 'while systemd-nspawn "$@"; [ $? = 133 ]; do :; done' sh \
+  --directory="$dir/root" --network-namespace-path=/proc/self/ns/net "$@"
+"#;
+
+impl Machines {
+    /// Boots machines with Debian 12 and these packages.
+    pub fn boot(names: &[&str], packages: &[&str]) -> Machines {
+        Machines::boot_with(Debian::Bookworm, names, packages)
+    }
+
+    /// The same with this release of Debian.
+    pub fn boot_with(debian: Debian, names: &[&str], packages: &[&str]) -> Machines {
+        let layers = debian::layers(debian, packages);
+        let mut network = ending_with_this_process();
+        let mut network =
+            network.args(["unshare", "--net", "sh", "-ec", NETWORK]).stdout(Stdio::piped()).spawn().unwrap();
+        let mut ready = String::new();
+        BufReader::new(network.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+        assert_eq!(ready, "ready\n", "the network cannot be made");
+        let mut machines = Machines { dir: tempfile::tempdir().unwrap(), network, booted: Vec::new() };
+        let hosts = names.iter().zip(1..).map(|(name, number)| format!("10.78.0.{number} {name}.example {name}\n"));
+        let hosts = format!("127.0.0.1 localhost\n{}", hosts.collect::<String>());
+        for (name, number) in names.iter().zip(1..) {
+            machines.start(name, number, &layers, &hosts);
+        }
+        machines.booted.iter_mut().for_each(Machine::wait_for_boot);
+        names.iter().for_each(|name| machines.wait(name, "systemctl is-active --quiet multi-user.target"));
+        machines
+    }
+
+    fn start(&mut self, name: &str, number: usize, layers: &str, hosts: &str) {
+        let dir = self.dir.path().join(name);
+        for part in ["upper/etc", "work", "root"] {
+            std::fs::create_dir_all(dir.join(part)).unwrap();
+        }
+        let write = |file: &str, text: &str| std::fs::write(dir.join("upper/etc").join(file), text).unwrap();
+        write("hosts", hosts);
+        write("hostname", &format!("{name}\n"));
+        write("machine-id", &format!("{number:032x}\n"));
+        write("resolv.conf", "");
+        let console = dir.join("console");
+        let log = File::create(&console).unwrap();
+        let group = format!("machine-{name}{}", self.dir.path().file_name().unwrap().display());
+        let mut container = ending_with_this_process();
+        container.args(["unshare", "--net", "--mount", "sh", "-ec", BOOT, "sh"]).arg(&dir);
+        container.args([layers, &self.network.id().to_string(), &number.to_string(), &group]);
+        container.args(["--quiet", "--boot", "--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"]);
+        container.args(["--console=pipe", "--capability=CAP_NET_ADMIN"]).arg(format!("--machine={name}"));
+        container.arg(format!("--bind-ro={}:/opt/eccluster", binary()));
+        let container = container.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        self.booted.push(Machine { name: name.to_owned(), container, console, group, leader: 0 });
+    }
+
+    /// Reboots machines at the same time, and waits until they are up again.
+    pub fn reboot(&mut self, names: &[&str]) {
+        names.iter().for_each(|name| drop(self.shell(name, "systemctl --no-block reboot")));
+        let rebooted = self.booted.iter_mut().filter(|machine| names.contains(&machine.name.as_str()));
+        rebooted.for_each(Machine::wait_for_boot);
+        names.iter().for_each(|name| self.wait(name, "systemctl is-active --quiet multi-user.target"));
+    }
+
+    fn leader(&self, machine: &str) -> u32 {
+        self.booted.iter().find(|booted| booted.name == machine).expect("a machine of this name").leader
+    }
+
+    /// Runs a script on a machine.
+    pub fn shell(&self, machine: &str, script: &str) -> Output {
+        let mut shell = Command::new("nsenter");
+        shell.arg(format!("--target={}", self.leader(machine))).args([
+            "--all",
+            "--wdns=/root",
+            "env",
+            "-i",
+            "HOME=/root",
+        ]);
+        shell.args(["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"]);
+        shell.args(["bash", "-e"]);
+        with_input(shell, script)
+    }
+
+    /// Copies a file to a machine.
+    pub fn copy(&self, machine: &str, from: &Path, to: &str) {
+        let mut copy = Command::new("nsenter");
+        copy.arg(format!("--target={}", self.leader(machine))).args(["--mount", "sh", "-c", "cat > \"$1\"", "sh", to]);
+        assert!(copy.stdin(File::open(from).unwrap()).status().unwrap().success(), "{}", from.display());
+    }
+
+    /// Runs a script on a machine, which must succeed. Returns its standard output.
+    #[track_caller]
+    pub fn run(&self, machine: &str, script: &str) -> String {
+        let output = self.shell(machine, script);
+        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "on {machine}: {}\n{script}\n--- stdout\n{out}\n--- stderr\n{err}",
+            output.status
+        );
+        out.into_owned()
+    }
+
+    /// Waits until a script succeeds on a machine.
+    #[track_caller]
+    pub fn wait(&self, machine: &str, script: &str) {
+        eventually(&format!("on {machine}: {script}"), || self.shell(machine, script).status.success().then_some(()));
+    }
+
+    /// The output of a script on the network segment, but on none of the machines: what clients see.
+    pub fn outside(&self, script: &str) -> String {
+        let mut shell = Command::new("nsenter");
+        shell.arg(format!("--target={}", self.network.id())).args(["--net", "bash"]);
+        String::from_utf8_lossy(&with_input(shell, script).stdout).into_owned()
+    }
+}
+
+/// Runs a command whose process and children are killed when this thread ends, however that happens.
+fn ending_with_this_process() -> Command {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL"]).stdin(Stdio::null());
+    command
+}
+
+fn with_input(mut shell: Command, script: &str) -> Output {
+    let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // A shell that ends early does not read everything.
+    let _ = shell.stdin.take().unwrap().write_all(script.as_bytes());
+    shell.wait_with_output().unwrap()
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let running = || self.booted.iter().filter(|machine| machine.leader != 0);
+            // First, because a panic on one machine explains the failure on another, and may be long ago.
+            for machine in running() {
+                let panics = self.shell(&machine.name, "journalctl --output cat | grep -A1 'panicked at'").stdout;
+                eprintln!("--- panics on {}\n{}", machine.name, String::from_utf8_lossy(&panics));
+            }
+            for Machine { name, console, .. } in &self.booted {
+                eprintln!("--- console of {name}\n{}", std::fs::read_to_string(console).unwrap_or_default());
+            }
+            for machine in running() {
+                let journal =
+                    self.shell(&machine.name, "journalctl --no-pager --lines 300 --output short-precise").stdout;
+                eprintln!("--- journal of {}\n{}", machine.name, String::from_utf8_lossy(&journal));
+            }
+        }
+        // Before their directory is removed.
+        self.booted.clear();
+        let _ = self.network.kill();
+        let _ = self.network.wait();
+    }
+}

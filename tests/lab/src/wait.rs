@@ -1,0 +1,19 @@
+//! Waiting for real processes: for a condition, never for a fixed time.
+
+use std::time::{Duration, Instant};
+
+/// Far longer than any step takes on a busy machine, so that only a hang ends at it.
+pub const DEADLINE: Duration = Duration::from_secs(180);
+
+/// Polls `condition` until it returns a value. Panics with `what` at the [`DEADLINE`].
+#[track_caller]
+pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    let begun = Instant::now();
+    loop {
+        if let Some(value) = condition() {
+            return value;
+        }
+        assert!(begun.elapsed() < DEADLINE, "not within {DEADLINE:?}: {what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}

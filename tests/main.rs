@@ -1,0 +1,23 @@
+//! What no single crate can prove: the real programs together, also under faults. `docs/testing.md` has the tiers.
+#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
+
+mod agent;
+mod api_clients;
+mod cidr;
+mod cluster;
+mod commands;
+mod console;
+mod crash;
+mod duravip;
+mod eccfg;
+mod ecconfigd;
+mod first_steps;
+mod git;
+mod layout;
+mod logd;
+mod recipes;
+mod release_checks;
+mod released_options;
+mod services;
+mod up;
+mod watch;

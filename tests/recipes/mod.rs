@@ -1,0 +1,146 @@
+//! Every recipe with the real service, on a machine with systemd:
+//!
+//!     tests/run --system recipes::                # nginx
+//!     tests/run --release-checks recipes::        # all of them, on Debian 12 and 13
+//!
+//! What differs between services is in [`table`]; what they have in common is in [`play`].
+
+mod table;
+
+use lab::machines::{Debian, Machines, PACKAGES};
+use table::Case;
+
+/// A machine with a server, an agent and the service, whose configuration is edited in `~/conf`.
+struct Machine {
+    machines: Machines,
+    case: &'static Case,
+}
+
+impl Machine {
+    fn boot(case: &'static Case, debian: Debian) -> Machine {
+        let packages = if case.packages.is_empty() { PACKAGES } else { case.packages };
+        // Clients have the programs that the packages bring.
+        let machines = Machines::boot_with(debian, &["n1", "client"], packages);
+        machines.run(
+            "n1",
+            &format!(
+                "/opt/eccluster install > /dev/null\n{}\n\
+                 ecconfigd init --data /var/lib/eccluster/ecconfigd --node n1 --listen 0.0.0.0:2027\n\
+                 printf '[[service]]\\nuse = \"%s\"\\ndebounce = \"0s\"\\n%s\\n' {} '{}' > /etc/eccluster/agent.toml\n\
+                 eccfg bootstrap --clustername default --wc ~/conf\n\
+                 systemd-run --quiet --unit=other-program systemd-socket-activate --listen 8099 cat",
+                case.prepare, case.recipe, case.keys
+            ),
+        );
+        Machine { machines, case }
+    }
+
+    /// Changes the configuration with a script, which has `$N`, and commits it. Returns whether the node has
+    /// accepted it, and what was printed.
+    #[track_caller]
+    fn commit(&self, n: u32, script: &str) -> (bool, String) {
+        // `git` prints nothing about a change of files alone.
+        let change = format!("N={n}; cd ~/conf\n{script}");
+        self.machines.run("n1", &change);
+        let commit = "cd ~/conf; eccfg commit --add-all --delete-all -m Change --wait --timeout 5m 2>&1";
+        let output = self.machines.shell("n1", commit);
+        (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// Commits the good configuration with this number, which the node must accept.
+    #[track_caller]
+    fn accept(&self, n: u32) {
+        let (accepted, printed) = self.commit(n, self.case.change);
+        assert!(accepted, "{n}: {printed}");
+    }
+
+    /// Commits what the node must refuse, for a reason that contains `expected`. Then the former
+    /// configuration is still in force, and restored in the working copy.
+    #[track_caller]
+    fn refuse(&self, n: u32, script: &str, expected: &[&str]) {
+        self.machines.run("n1", "cd ~/conf; rm -rf ~/good; cp -a default ~/good");
+        let (accepted, printed) = self.commit(n + 1, script);
+        assert!(!accepted && expected.iter().any(|expected| printed.contains(expected)), "{expected:?}: {printed}");
+        self.wait_for(n);
+        self.machines.run("n1", "cd ~/conf; rm -r default; cp -a ~/good default");
+    }
+
+    /// Waits until clients see the configuration with this number.
+    #[track_caller]
+    fn wait_for(&self, n: u32) {
+        self.machines.wait("client", &format!("test \"$({})\" = {n}", self.case.probe));
+    }
+}
+
+fn play(recipe: &str, debian: Debian) {
+    let case = table::CASES.iter().find(|case| case.recipe == recipe).unwrap();
+    let machine = Machine::boot(case, debian);
+    let on = |script: &str| machine.machines.run("n1", script);
+    let file = case.file;
+
+    // The first installation over a file that is there.
+    on(&format!("mkdir -p $(dirname {file}); test -e {file} || echo '# former' > {file}; cp {file} ~/former"));
+    machine.accept(1);
+    machine.wait_for(1);
+    on(&format!("cmp ~/former /var/lib/eccluster/agent/n1/saved{file}"));
+
+    // A change that clients see.
+    machine.accept(2);
+    machine.wait_for(2);
+
+    if !case.broken.is_empty() {
+        machine.refuse(2, case.broken, &[&format!("check of {recipe} failed")]);
+    }
+    // It passes the check, and the service cannot use it.
+    if !case.unusable.is_empty() {
+        let steps = [&*format!("verify of {recipe} failed"), &*format!("reload of {recipe} failed")];
+        machine.refuse(2, case.unusable, &steps);
+    }
+
+    // A service that was stopped stays so, and has the new files when it is started.
+    if !case.unit.is_empty() {
+        on(&format!("systemctl stop {}", case.unit));
+        machine.accept(3);
+        on(&format!("! systemctl is-active --quiet {}", case.unit));
+        // systemd counts the starts of the last ten seconds, which are many here.
+        on(&format!("systemctl reset-failed {0} || true; systemctl start {0}", case.unit));
+    } else {
+        machine.accept(3);
+    }
+    machine.wait_for(3);
+
+    // An edit by hand blocks a change of this file until it is discarded.
+    on(&format!("echo '# by hand' >> {file}"));
+    let (accepted, printed) = machine.commit(4, case.change);
+    assert!(!accepted && printed.contains(file), "{printed}");
+    on(&format!("grep 'by hand' {file}; eccfg revert {file}"));
+    machine.wait_for(4);
+    on(&format!("! grep 'by hand' {file}"));
+}
+
+#[test]
+#[ignore = "system tier"]
+fn nginx() {
+    play("nginx", Debian::Bookworm);
+}
+
+/// A test for each recipe on each release of Debian.
+macro_rules! recipes {
+    ($($name:ident)*) => {
+        mod debian_12 {
+            $(#[test] #[ignore = "release tier"] fn $name() { super::play(stringify!($name), super::Debian::Bookworm); })*
+        }
+
+        mod debian_13 {
+            $(#[test] #[ignore = "release tier"] fn $name() { super::play(stringify!($name), super::Debian::Trixie); })*
+        }
+
+        #[test]
+        fn every_recipe_has_a_case() {
+            let names = cluster::recipes::Recipes::of_machine(std::path::Path::new("/nonexistent")).names().unwrap();
+            assert_eq!([$(stringify!($name),)*].as_slice(), names);
+        }
+    };
+}
+
+recipes!(apache bind chrony dovecot exim files haproxy nftables nginx openssh postfix prometheus rsyslog systemd unbound);
