@@ -9,9 +9,8 @@ use zeroize::Zeroizing;
 
 use crate::files::{self, FileError};
 
-/// The work for trying a passphrase: 2^16 rounds take 64 MiB and about 0.2 seconds. Debug builds, which are a
-/// hundred times slower, do less.
-const WORK_FACTOR: u8 = if cfg!(debug_assertions) { 8 } else { 16 };
+/// The work for trying a passphrase: 2^16 rounds take 64 MiB and about 0.2 seconds.
+const WORK_FACTOR: u8 = 16;
 /// Files of other programs may need more; 2^20 rounds take 1 GiB.
 const MAX_WORK_FACTOR: u8 = 20;
 /// A file of keys has a few lines.
