@@ -752,6 +752,9 @@ fn report_names_the_oldest_version_on_the_machine() {
     assert_eq!(known(node.start()), cluster::version::FIRST);
     daemon.kill().unwrap();
     daemon.wait().unwrap();
-    let revision = node.commit(&[("web", "second")]);
-    assert_eq!(known(node.wait_healthy(revision)), cluster::version::NEWEST);
+    // Without a commit: an upgrade restarts the daemons after the agent.
+    let revision = node.server.head("default").revision;
+    eventually("the agent reports that no old daemon is left", || {
+        (known(node.wait_healthy(revision)) == cluster::version::NEWEST).then_some(())
+    });
 }

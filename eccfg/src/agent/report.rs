@@ -7,10 +7,11 @@
 //! A report names the oldest cluster version that the programs on this machine know: daemons that read the
 //! working copy do not report by themselves.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster::api::NodeReport;
-use cluster::control;
+use cluster::control::{self, ControlError};
 use cluster::http_client::{ApiClient, Backoff, Call, ClientError, escape};
 use cluster::version;
 use tokio::sync::watch;
@@ -20,8 +21,8 @@ use crate::client::random_key;
 /// The daemons that read the working copy.
 const DAEMONS: [&str; 3] = ["duravip", "logd", "cidr"];
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
-/// How soon the cluster learns that an old daemon was restarted with a new build.
-const OLD_DAEMON_INTERVAL: Duration = Duration::from_secs(600);
+/// How often old daemons are asked again: an upgrade restarts them after the agent.
+const OLD_DAEMON_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Takes reports for delivery.
 #[derive(Clone, Debug)]
@@ -46,63 +47,75 @@ impl Reporter {
 async fn deliver(client: ApiClient, node: String, mut reports: watch::Receiver<Option<NodeReport>>) {
     let path = format!("/api/v1/nodes/{}/report", escape(&node));
     let mut backoff = Backoff::default();
-    let mut unsent: Option<NodeReport> = None;
+    let mut daemons = DaemonVersions::default();
+    // The newest report, and the cluster version with which a server has accepted it.
+    let (mut newest, mut delivered): (Option<NodeReport>, Option<u32>) = (None, None);
     loop {
-        let wait = match &unsent {
-            None => Duration::MAX,
-            Some(report) => match post(&client, &path, report).await {
-                Ok(known) if known < version::known() => {
+        let mut wait = Duration::MAX;
+        if let Some(report) = &newest {
+            let known = daemons.oldest().await;
+            let posted = if delivered == Some(known) { Ok(()) } else { post(&client, &path, report, known).await };
+            match posted {
+                Ok(()) => {
                     backoff.reset();
-                    OLD_DAEMON_INTERVAL
-                }
-                Ok(_) => {
-                    backoff.reset();
-                    unsent = None;
-                    Duration::MAX
+                    delivered = Some(known);
+                    if known < version::known() {
+                        wait = OLD_DAEMON_INTERVAL;
+                    }
                 }
                 Err(error) if error.is_temporary_for_node() => {
                     tracing::debug!(%error, "the report is sent again");
-                    backoff.next_delay()
+                    delivered = None;
+                    wait = backoff.next_delay();
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the server rejects this node's report");
-                    unsent = None;
-                    Duration::MAX
+                    newest = None;
                 }
-            },
-        };
+            }
+        }
         tokio::select! {
             changed = reports.changed() => match changed {
-                Ok(()) => unsent.clone_from(&reports.borrow_and_update()),
+                Ok(()) => (newest, delivered) = (reports.borrow_and_update().clone(), None),
                 Err(_) => break,
             },
             () = tokio::time::sleep(wait) => {}
         }
     }
     // One last attempt; the next start sends the recorded report again.
-    if let Some(report) = &unsent {
-        let _ = post(&client, &path, report).await;
+    if let Some(report) = newest.filter(|_| delivered.is_none()) {
+        let _ = post(&client, &path, &report, daemons.oldest().await).await;
     }
 }
 
-/// The oldest cluster version that a program on this machine knows.
-async fn known_here() -> u32 {
-    let mut known = version::known();
-    for daemon in DAEMONS {
-        let answer = tokio::time::timeout(DAEMON_TIMEOUT, control::call(daemon, "version", ())).await;
-        if let Ok(Ok(answer)) = answer {
-            // The first release does not say it.
-            let its = answer["cluster_version"].as_u64().and_then(|its| u32::try_from(its).ok());
-            known = known.min(its.unwrap_or(version::FIRST));
+/// The cluster version that each running daemon on this machine knows.
+#[derive(Default)]
+struct DaemonVersions(BTreeMap<&'static str, u32>);
+
+impl DaemonVersions {
+    /// Asks the daemons, and returns the oldest version on this machine.
+    async fn oldest(&mut self) -> u32 {
+        for daemon in DAEMONS {
+            match tokio::time::timeout(DAEMON_TIMEOUT, control::call(daemon, "version", ())).await {
+                Ok(Ok(answer)) => {
+                    // The first release does not say it.
+                    let its = answer["cluster_version"].as_u64().and_then(|its| u32::try_from(its).ok());
+                    self.0.insert(daemon, its.unwrap_or(version::FIRST));
+                }
+                Ok(Err(ControlError::NotRunning { .. })) => {
+                    self.0.remove(daemon);
+                }
+                // A busy daemon is as old as it was: the cluster version cannot be lowered again.
+                _ => {}
+            }
         }
+        self.0.values().copied().fold(version::known(), u32::min)
     }
-    known
 }
 
-/// Sends a report. Returns the cluster version that it named.
-async fn post(client: &ApiClient, path: &str, report: &NodeReport) -> Result<u32, ClientError> {
-    let known = known_here().await;
+/// Sends a report of a machine whose programs know this cluster version.
+async fn post(client: &ApiClient, path: &str, report: &NodeReport, known: u32) -> Result<(), ClientError> {
     let report = &NodeReport { version: version::text_of(known), ..report.clone() };
     // Reports are idempotent, so another server may be tried after a lost answer.
-    client.send(Call::post(path).json(report)?.idempotency_key(&random_key())).await.map(|_| known)
+    client.send(Call::post(path).json(report)?.idempotency_key(&random_key())).await.map(drop)
 }

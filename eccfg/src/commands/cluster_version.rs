@@ -54,6 +54,11 @@ pub async fn run(
     if args.hold || args.release || !args.ignore.is_empty() {
         change_plan(args, &client).await?;
     }
+    for node in &args.ignore {
+        if client.node(node).await.is_err_and(|error| error.status() == Some(404)) {
+            cx.ui.warning(format!("the cluster has no node {node}; `eccfg node list` has their names"));
+        }
+    }
     let plan = read_plan(&client).await?.1;
     // A server of the first release does not know its version.
     let first = ClusterVersion { reached: version::FIRST, known: version::FIRST, held: false, older: Vec::new() };
@@ -75,6 +80,8 @@ pub async fn run(
         for program in &shown.older {
             cx.ui.line(format!("  {program}"))?;
         }
+    } else if shown.known < version::known() {
+        cx.ui.line("The server that answered is of a former release: it rises once all programs are updated")?;
     }
     Ok(0)
 }

@@ -105,8 +105,13 @@ impl Core {
         for node in self.nodes().iter().filter(|node| !ignored.iter().any(|name| name == node.name.as_str())) {
             for report in self.reports(&node.name)? {
                 let reported = serde_json::from_slice::<ReportedVersion>(&report.json);
-                if reported.map_or(version::FIRST, |reported| version::known_by(&reported.version)) < next {
-                    older.push(format!("{} of {}", report.program, node.name));
+                let reported = reported.map(|reported| reported.version).unwrap_or_default();
+                let known = version::known_by(&reported);
+                if known < next {
+                    // An agent of this release names an older version only on behalf of a daemon.
+                    let is_of_daemon = report.program == "agent" && reported == version::text_of(known);
+                    let program = if is_of_daemon { "duravip, logd or cidr" } else { &report.program };
+                    older.push(format!("{program} of {}", node.name));
                 }
             }
         }

@@ -189,10 +189,10 @@ fn check_known_version(app: &App, program: &str, enough: u32) -> Result<(), ApiE
         return Ok(());
     }
     // The former release does not print hints of the server here.
-    let needed = version::text_of(version);
     let message = format!(
-        "the cluster is at version {version}, and the eccluster of this machine knows {known}: install eccluster \
-         {needed} or a later one there"
+        "the cluster is at version {version}, and the eccluster of this machine knows {known}: install the release \
+         of the servers there, which is {}",
+        env!("CARGO_PKG_VERSION")
     );
     Err(ApiError::new(Code::Invalid, message))
 }
