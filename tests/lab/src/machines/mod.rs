@@ -179,7 +179,8 @@ impl Machines {
     /// Runs a script on a machine, which must succeed. Returns its standard output.
     #[track_caller]
     pub fn run(&self, machine: &str, script: &str) -> String {
-        let output = self.shell(machine, script);
+        let name_failure = r#"trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR"#;
+        let output = self.shell(machine, &format!("{name_failure}; {script}"));
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(
             output.status.success(),
