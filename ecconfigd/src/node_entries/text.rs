@@ -95,9 +95,10 @@ pub(super) fn without_repeated_entries(text: &str) -> Option<String> {
         return None;
     }
     // Only a valid document says which nodes it names, so all entries of the servers are left out first.
-    let named = nodes_of(&without_marked(text, |_| true));
-    let repeated: BTreeSet<String> = named.iter().map(|node| header(node)).collect();
-    let new = without_marked(text, |header| repeated.contains(header));
+    let named: BTreeSet<String> = nodes_of(&without_marked(text, |_| true)).iter().map(|node| header(node)).collect();
+    // A table such as `[node.NAME.ports]` names the node too, but only adds to the server's entry.
+    let clashes = |kept: &str| without_marked(text, |header| header != kept).parse::<Table>().is_err();
+    let new = without_marked(text, |header| named.contains(header) && clashes(header));
     new.parse::<Table>().is_ok().then_some(new)
 }
 
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn entries_yield_to_those_of_operators() {
-        let other = entry("n5").to_string();
+        let other = format!("{}[node.n5.ports]\nlogd = 4\n", entry("n5"));
         for own in ["[node.n4]\ngroups = [\"a\"]\n", "[ node.\"n4\" ]\r\n", "[node]\nn4 = { labels = [] }\n"] {
             let appended = without_repeated_entries(&format!("# ours\n\n{WRITTEN}\n{other}{own}"));
             assert_eq!(appended.unwrap(), format!("# ours\n\n{other}{own}"));
