@@ -255,6 +255,16 @@ async fn file_is_edited_compared_and_rolled_back() {
 }
 
 #[tokio::test]
+async fn rollback_keeps_the_hold_of_the_version() {
+    let server = TestServer::start().await;
+    let mut browser = Browser::logged_in(&server).await;
+    server.commit("global", &[(".version.toml", "hold = true\n"), ("motd", "new\n")]).await;
+    browser.submit("/", "/configuration/global/rollback", &[("to", "1"), ("path", "")]).await.has(303, &[]);
+    assert_eq!(server.get("/api/v1/repos/global/files/motd").await.status(), 404);
+    assert_eq!(server.get("/api/v1/repos/global/files/.version.toml").await.status(), 200);
+}
+
+#[tokio::test]
 async fn text_survives_the_end_of_a_session() {
     let server = TestServer::start().await;
     let mut browser = Browser::logged_in(&server).await;

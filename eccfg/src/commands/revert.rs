@@ -90,7 +90,7 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
         _ => return Err(CommandError::failed(format!("{name} is the first of {repo}: there is nothing before it"))),
     };
     let paths = rollback::paths_of(&subjects);
-    let part = stored::restore(&client, &repo, (&undone, &before), &paths, wc).await?;
+    let part = stored::restore(&client, &repo, (&undone, &before), &paths, None, wc).await?;
     let request = stored::request_of(&repo, part);
     if request.is_empty() {
         note_no_match(cx, &format!("{name} changed nothing there"));

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use cluster::api::RevisionSpec;
+use cluster::documents::schema::version_plan;
+use cluster::gate::GLOBAL;
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
 
@@ -42,7 +44,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc, Access::User).await?;
     let head = RevisionSpec::Number(client.head(&repo).await?.revision);
     let paths = paths_of(&subjects);
-    let part = stored::restore(&client, &repo, (&head, &to), &paths, wc).await?;
+    // A hold of the cluster version must not end in passing: the version cannot be lowered again.
+    let hold = (repo == GLOBAL && paths.is_empty()).then_some(version_plan::FILE);
+    let part = stored::restore(&client, &repo, (&head, &to), &paths, hold, wc).await?;
     let request = stored::request_of(&repo, part);
     if request.is_empty() {
         require_existing(&client, &subjects, [&head, &to], wc).await?;

@@ -97,18 +97,20 @@ pub fn request_of(repo: &str, part: RepoPart) -> Request {
 }
 
 /// The changes on top of the revision `from` that give files the state that they have at `to`: all that
-/// differ, or those at and below `only`.
+/// differ, or those at and below `only`, but not the file `except`.
 pub async fn restore(
     client: &ConfigClient,
     repo: &str,
     (from, to): (&RevisionSpec, &RevisionSpec),
     only: &[RepoPath],
+    except: Option<&str>,
     wc: Option<&WorkingCopy>,
 ) -> Result<RepoPart, CommandError> {
     let mut wanted = Vec::new();
     for entry in client.diff(repo, from, Some(to)).await?.changes {
         let path = parsed(&entry.path)?;
-        if only.is_empty() || only.iter().any(|above| path.starts_with(above)) {
+        let is_chosen = only.is_empty() || only.iter().any(|above| path.starts_with(above));
+        if is_chosen && except != Some(&entry.path) {
             wanted.push((path, entry));
         }
     }

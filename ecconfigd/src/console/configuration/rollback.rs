@@ -3,6 +3,7 @@
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Diff, DiffEntry, Head, RevisionSpec};
+use cluster::documents::schema::version_plan;
 use cluster::http_client::{escape, escape_path};
 use maud::{Markup, html};
 
@@ -37,7 +38,11 @@ pub(in crate::console) async fn submit(
         .map_err(|error: cluster::api::BadRevision| ApiError::bad_request(error.to_string()))?;
     let head: Head = visit.get(&api_address(&repo, "head")).await?;
     let query = format!("diff?from={}&to={to}&path={}", head.revision, escape(path));
-    let diff: Diff = visit.get(&api_address(&repo, &query)).await?;
+    let mut diff: Diff = visit.get(&api_address(&repo, &query)).await?;
+    if repo.is_global() && path.is_empty() {
+        // A hold of the cluster version must not end in passing: the version cannot be lowered again.
+        diff.changes.retain(|change| change.path != version_plan::FILE);
+    }
     if diff.changes.is_empty() {
         let what = if path.is_empty() { repo.as_str() } else { path };
         return Err(ApiError::new(
