@@ -88,7 +88,9 @@ pub const CASES: &[Case] = &[
         change: "mkdir -p default/dovecot/conf.d; echo \"login_greeting = page $N\" > default/dovecot/conf.d/99-page.conf",
         probe: "head --lines 1 < /dev/tcp/10.78.0.1/143 | tr -d '\\r' | sed 's/.*page //'",
         broken: "echo 'nonsense = 1' > default/dovecot/conf.d/99-page.conf",
-        unusable: "printf 'ssl = required\\nssl_cert = </nonexistent\\n' > default/dovecot/conf.d/99-page.conf",
+        // Dovecot 2.4 has renamed the setting.
+        unusable: "case $(dovecot --version) in 2.3*) key='ssl_cert = <' ;; *) key='ssl_server_cert_file = ' ;; esac\n\
+                   printf 'ssl = required\\n%s/nonexistent\\n' \"$key\" > default/dovecot/conf.d/99-page.conf",
         ..NONE
     },
     Case {
