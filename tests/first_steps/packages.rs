@@ -48,7 +48,8 @@ i=0
 while [ ! -e /root/stop ]; do
   i=$((i + 1))
   echo $i > /root/conf/default/number
-  until eccfg --wc /root/conf commit --add-all -m "number $i"; do sleep 0.2; done
+  # With env, because bash remembers where a program was, and the upgrade may move it.
+  until env eccfg --wc /root/conf commit --add-all -m "number $i"; do sleep 0.2; done
   echo "number $i" >> /root/committed
 done
 END
