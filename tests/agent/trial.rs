@@ -21,7 +21,10 @@ fn is_slow() -> bool {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn change_is_checked_and_thrown_away() {
+    // Without root, the check cannot get overlays on directories with other mounts below them.
+    lab::needs(&[lab::Need::Root]);
     let mut service = Service::new("0644");
     let revision = service.commit(&[("default/app/main.conf", "one\n"), ("default/other", "1\n")]);
     service.node.start();

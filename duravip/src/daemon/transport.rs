@@ -466,7 +466,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "system tier"]
     fn long_messages_are_reassembled() {
+        // For socket buffers that hold all fragments.
+        tiers::needs(&[tiers::Need::Root]);
         let (mut a, mut b) = pair();
         let long: Vec<u8> =
             (0..300_000_u32).flat_map(|number| (number.wrapping_mul(2_654_435_761) >> 9).to_le_bytes()).collect();

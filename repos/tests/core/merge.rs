@@ -200,7 +200,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 120, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "system tier"]
     fn merges_match_git(base in any_side(), ours in any_side(), theirs in any_side(), keep in (any_keep(), any_keep())) {
+        crate::needs_recent_git();
         let none: Vec<Option<(bool, Vec<u8>)>> = vec![None; NAMES.len()];
         let case = Case::new(&change_to(&none, &base, &[false; 5]), &change_to(&base, &ours, &keep.0), &change_to(&base, &theirs, &keep.1));
         let mut draft = Draft::new(&case.repo.store).unwrap();

@@ -230,7 +230,9 @@ fn pruning_and_forced_updates() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn shallow_clone_and_deepening() {
+    crate::needs_recent_git();
     let sandbox = Sandbox::new();
     let source = sandbox.init("source");
     for number in 1..=10 {
@@ -266,7 +268,9 @@ fn shallow_clone_and_deepening() {
 /// Git defines where a shallow history ends, so a clone from this server and one from a local repository go
 /// through the same steps and must have the same commits and the same shallow boundaries.
 #[test]
+#[ignore = "system tier"]
 fn shallow_boundaries_match_git() {
+    crate::needs_recent_git();
     let sandbox = Sandbox::new();
     let source = history(&sandbox);
     let server = Server::with(&sandbox, &source);
