@@ -185,8 +185,8 @@ fn alerts_page_lists_every_metric() {
     let read = |path: &str| std::fs::read_to_string(here.join(path)).unwrap();
     let (page, mut found) = (read("docs/alerts.md"), 0);
     for (source, program) in [
-        ("ecconfigd/src/http/metrics.rs", "ecconfigd_"),
-        ("ecconfigd/src/core/metrics.rs", "ecconfigd_"),
+        ("ecconfigd/api/src/metrics.rs", "ecconfigd_"),
+        ("ecconfigd/replica/src/core/metrics.rs", "ecconfigd_"),
         ("eccfg/src/agent/metrics.rs", "eccfg_agent_"),
         ("duravip/src/daemon/metrics.rs", "duravip_"),
         ("logd/src/control/metrics.rs", "logd_"),

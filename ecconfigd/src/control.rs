@@ -12,14 +12,14 @@ use cluster::documents::{Document, Effective, KeyPath};
 use cluster::error::Chain;
 use cluster::shutdown::Shutdown;
 use cluster::sync::blocking;
+use ecconfigd_api::app::App;
+use ecconfigd_replica::core::{CoreUplink, Readiness};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::{CoreUplink, Readiness};
-use crate::http::App;
-use crate::init::CONFIG_FILE;
 use crate::server::Server;
+use crate::setup::data_dir::CONFIG_FILE;
 
 const PROGRAM: &str = "ecconfigd";
 

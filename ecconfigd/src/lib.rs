@@ -1,45 +1,13 @@
-//! The configuration server: replicated state, git and JSON over HTTP, watch, accounts.
+//! The configuration server as a program. It puts three crates together: the replica, the HTTP API and the console.
 //!
-//! [`server::Server::start`] is the server as a library; [`main`] is the program around it. Bottom up:
-//! `entry/` has the content of log entries, `raft/` replicates them, `state/` applies them, `commit/` builds
-//! and proposes them, and `core` puts these together. `http/` translates requests into calls of
-//! [`core::Core`] and does not use Raft; the core does not use HTTP. `console/` makes pages of what `http/` answers.
-//!
-//! Non-goals: parsing git objects, which is the business of crate `repos`.
+//! [`server::Server::start`] is the server as a library, [`setup`] makes its data directory, and [`main`] is the
+//! command line around both.
 
-pub mod accounts;
-mod alerts;
-pub mod applied;
-pub mod audit;
-pub mod backup;
 pub mod cli;
-pub mod commit;
-mod console;
 mod control;
-pub mod core;
-pub mod delegation;
-pub mod entry;
-mod environment;
-pub mod error;
-pub mod http;
-pub mod init;
-pub mod join;
-pub mod limits;
-pub mod new_data_dir;
-mod node_entries;
-pub mod origin;
-pub mod outbound;
-mod own_certificate;
-pub mod peer;
-pub mod problem;
-pub mod raft;
-mod rollout;
+mod former_paths;
 pub mod server;
-#[cfg(test)]
-mod sim;
-pub mod state;
-pub mod templates;
-pub mod tree_files;
-pub mod watch;
+pub mod setup;
 
 pub use cli::main;
+pub use former_paths::*;

@@ -4,49 +4,37 @@
 //! when the core has caught up. Shutdown is the reverse: no new connections and watches, requests in flight
 //! finish within the shutdown timeout, then the core is closed.
 
+mod own_certificate;
+mod renewal;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use cluster::documents::schema::ecconfigd::{Ecconfigd, Limits as Settings};
-use cluster::documents::schema::outbound::Outbound as OutboundSettings;
 use cluster::documents::schema::values::{Host, HostPort};
 use cluster::documents::{LocalError, load_local};
 use cluster::error::Chain;
-use cluster::identity::{Identity, IdentityError, KeyRequest, ReloadingIdentity};
+use cluster::identity::{IdentityError, ReloadingIdentity};
 use cluster::lock::{DirLock, LockError, Owner};
 use cluster::shutdown::Drained;
-use cluster::sync::{blocking, locked};
-use cluster::telemetry::Metrics as Registry;
-use time::OffsetDateTime;
+use cluster::sync::locked;
+use ecconfigd_api::accounts::password::PasswordError;
+use ecconfigd_api::app::App;
+use ecconfigd_api::transport::connection::Acceptor;
+use ecconfigd_api::web::Web;
+use ecconfigd_console::Console;
+use ecconfigd_replica::core::{Core, CoreLimits, CoreOptions, Readiness};
+use ecconfigd_replica::entry::BadName;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use crate::accounts::password::PasswordError;
-use crate::accounts::{Accounts, issued_to};
-use crate::backup::schedule::Schedule;
-use crate::core::{Certifier, Core, CoreLimits, CoreOptions, Readiness};
-use crate::entry::BadName;
-use crate::http::connection::Acceptor;
-use crate::http::metrics::Metrics;
-use crate::http::web::Web;
-use crate::http::{App, CertificateRequest, Issued, KnownNeeds};
-use crate::init::{self, CONFIG_FILE, IDENTITY_DIR};
-use crate::limits::{ConnectionLimiter, Limits, LiveLimits, Permits};
-use crate::outbound::Outbound;
-use crate::own_certificate;
+pub use self::renewal::{RenewalError, renew_now};
+use self::renewal::{certificate_names, renew};
+use crate::setup::data_dir::{CONFIG_FILE, IDENTITY_DIR};
+use crate::setup::machine::advertised;
 
-/// How often the server checks whether its certificate is due for renewal.
-const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
-/// Pause after a failed renewal, where the certificate remains valid for long enough.
-const RENEWAL_RETRY: Duration = Duration::from_secs(60);
-/// The shortest time between two renewals, however short the certificate's lifetime is.
-const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 /// Accept queue of the kernel: large enough for a thundering herd of reconnecting clients.
 const BACKLOG: i32 = 4096;
 
@@ -81,7 +69,7 @@ pub enum StartError {
     #[error("cannot listen on {address}")]
     Listen { address: String, source: std::io::Error },
     #[error("the replicated state cannot be opened")]
-    Core(#[from] crate::error::Error),
+    Core(#[from] ecconfigd_replica::error::Error),
     #[error("there is no address to listen on")]
     NoAddress,
     #[error("the identity's node name is not valid")]
@@ -119,7 +107,6 @@ impl Server {
         drop(own_certificate::replace_invalid(&options.data, &identity));
         let settings = options.settings.unwrap_or_else(|| config.limits.clone());
         let in_force = Ecconfigd { limits: settings.clone(), ..config.clone() };
-        let limits = Limits::from(&settings);
         let listen_on = if options.listen.is_empty() { config.listen } else { options.listen };
         // Bound before the core is opened, because with port 0 only the socket knows the address that the
         // members get.
@@ -127,7 +114,7 @@ impl Server {
         let addresses: Vec<SocketAddr> = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
         let first = addresses.first().ok_or(StartError::NoAddress)?;
         let listen = HostPort { host: Host::Ip(first.ip()), port: first.port() };
-        let address = init::advertised(&[listen], config.advertise.as_ref()).ok_or(StartError::NoAddress)?.to_string();
+        let address = advertised(&[listen], config.advertise.as_ref()).ok_or(StartError::NoAddress)?.to_string();
         let core_options = CoreOptions {
             data: options.data.clone(),
             node: identity.current().node().parse()?,
@@ -136,11 +123,11 @@ impl Server {
             limits: core_limits(&settings),
         };
         let core = Core::open_with(core_options, identity.clone()).await?;
-        let app = application(core, limits, identity, &in_force)?;
-        let tls = tls(&app.identity)?;
+        let app = App::new(core, identity, &in_force)?;
+        let tls = ecconfigd_replica::peer::server_tls(&app.identity)?;
         let acceptor = Acceptor::new(
             tls,
-            Web::new(app.clone()),
+            Web::new(app.clone(), router(&app)),
             app.limits.clone(),
             app.connections.clone(),
             app.draining.clone(),
@@ -151,12 +138,10 @@ impl Server {
         }
         // Tracked, so that nothing holds the state open after shutdown.
         acceptor.tasks.spawn(app.identity.clone().watch(app.draining.clone()));
-        let (events, core, stopping) = (app.events.clone(), app.core.clone(), app.draining.clone());
-        acceptor.tasks.spawn(async move { events.run(core, stopping).await });
         acceptor.tasks.spawn(own_certificate::watch(app.core.clone(), app.identity.clone(), app.draining.clone()));
-        acceptor.tasks.spawn(crate::alerts::run(app.clone()));
+        acceptor.tasks.spawn(ecconfigd_api::alerts::run(app.clone()));
         acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, config.advertise.as_ref())));
-        acceptor.tasks.spawn(app.backups.clone().run(app.core.clone(), app.draining.clone()));
+        app.spawn_tasks(&acceptor.tasks);
         let readiness = app.core.watch_readiness();
         tracing::info!(node = %app.core.node_name(), cluster = app.cluster(), ?addresses, "serving");
         Ok(Self { addresses, app, acceptor, readiness, config: Mutex::new(in_force), _lock: lock })
@@ -180,15 +165,12 @@ impl Server {
         reload.after_restart.extend((config.console != fresh.console).then_some("console"));
         reload.changed.extend((config.log != fresh.log).then_some("log"));
         reload.changed.extend((config.backup != fresh.backup).then_some("backup"));
-        self.app.backups.set(fresh.backup.clone());
         reload.changed.extend((config.outbound != fresh.outbound).then_some("outbound"));
         reload.changed.extend((config.webhook != fresh.webhook).then_some("webhook"));
-        self.app.outbound.set(below(self.app.core.data_dir(), fresh.outbound.clone()));
-        self.app.webhook.store(fresh.webhook.clone().map(Arc::new));
-        self.app.limits.set(Limits::from(&limits));
         self.app.core.adjust(&core_limits(&limits));
         (config.limits, config.log, config.backup) = (limits, fresh.log, fresh.backup);
         (config.outbound, config.webhook) = (fresh.outbound, fresh.webhook);
+        self.app.reconfigure(&config);
         Ok(reload)
     }
 
@@ -243,18 +225,23 @@ impl Server {
     }
 }
 
+/// The API with the console beside it.
+pub fn router(app: &Arc<App>) -> axum::Router {
+    ecconfigd_api::routes::router(app, |api| Console::new(app, api))
+}
+
 impl StartError {
     /// Whether a full disk is the cause.
     pub async fn is_disk_full(&self, data: &Path) -> bool {
         matches!(self, Self::Core(_) | Self::Lock(_) | Self::Identity(_))
-            && (crate::core::reports_full_disk(&Chain(self).to_string()) || !has_free_space(data, 0).await)
+            && (ecconfigd_replica::core::reports_full_disk(&Chain(self).to_string()) || !has_free_space(data, 0).await)
     }
 }
 
 /// Whether the disk has the free space that a server needs to start and to store this much.
 pub async fn has_free_space(data: &Path, to_store: u64) -> bool {
     let config = load_local::<Ecconfigd>(&data.join(CONFIG_FILE)).ok().flatten().unwrap_or_default();
-    crate::core::has_free_space(data, config.limits.min_free_bytes.bytes(), to_store).await
+    ecconfigd_replica::core::has_free_space(data, config.limits.min_free_bytes.bytes(), to_store).await
 }
 
 /// The result of [`Server::reload`].
@@ -264,11 +251,6 @@ pub struct Reloaded {
     pub changed: Vec<&'static str>,
     /// Changed keys that take effect at the next start.
     pub after_restart: Vec<&'static str>,
-}
-
-/// File names are relative to the file that has them.
-fn below(data: &Path, outbound: OutboundSettings) -> OutboundSettings {
-    OutboundSettings { ca: outbound.ca.map(|file| data.join(file)), ..outbound }
 }
 
 /// The new limits, except those that sized queues and semaphores at start.
@@ -302,13 +284,6 @@ fn open_data_dir(options: &Options) -> Result<(DirLock, Arc<ReloadingIdentity>, 
     Ok((lock, identity, config))
 }
 
-/// TLS for clients and for other members; ALPN tells them apart.
-pub(crate) fn tls(identity: &Arc<ReloadingIdentity>) -> Result<rustls::ServerConfig, IdentityError> {
-    let mut config = cluster::tls::server_config(identity.clone(), identity.current().ca_pem())?;
-    config.alpn_protocols.push(crate::peer::ALPN.to_vec());
-    Ok(config)
-}
-
 fn core_limits(settings: &Settings) -> CoreLimits {
     CoreLimits {
         max_commit_bytes: settings.commit_size.bytes(),
@@ -325,40 +300,6 @@ fn core_limits(settings: &Settings) -> CoreLimits {
         command_answers_bytes: settings.command_answers.bytes().into(),
         ..CoreLimits::default()
     }
-}
-
-fn application(
-    core: Core,
-    limits: Limits,
-    identity: Arc<ReloadingIdentity>,
-    config: &Ecconfigd,
-) -> Result<Arc<App>, StartError> {
-    let accounts = Accounts::new(core.clone(), limits.password_checks)?;
-    let live = LiveLimits::new(limits.clone());
-    let outbound = Outbound::new(below(core.data_dir(), config.outbound.clone()));
-    let registry = Registry::new("ecconfigd", core.node_name().as_str());
-    core.register_metrics(&registry);
-    let app = Arc::new(App {
-        accounts,
-        permits: Permits::new(&limits),
-        connections: ConnectionLimiter::new(&live),
-        metrics: Metrics::new(registry),
-        cluster: identity.current().cluster_name(),
-        console_addresses: config.console.iter().map(|server| server.as_str().to_owned()).collect(),
-        draining: CancellationToken::new(),
-        core,
-        limits: live,
-        identity,
-        backups: Arc::new(Schedule::new(config.backup.clone())),
-        entries: crate::node_entries::NodeEntries::default(),
-        outbound,
-        webhook: ArcSwapOption::from_pointee(config.webhook.clone()),
-        events: Arc::default(),
-        needs: KnownNeeds::default(),
-    });
-    let certifier: Arc<dyn Certifier> = app.clone();
-    app.core.set_certifier(Arc::downgrade(&certifier));
-    Ok(app)
 }
 
 /// Collects the inherited sockets and binds the configured addresses. An address in use counts as bound if an
@@ -400,101 +341,4 @@ fn bind(address: SocketAddr, only_own_family: bool) -> std::io::Result<TcpListen
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG as u32)
-}
-
-/// The names that this server's own certificate must cover.
-fn certificate_names(listen: &[HostPort], advertise: Option<&HostPort>) -> Vec<String> {
-    let mut names: Vec<String> = listen.iter().chain(advertise).map(ToString::to_string).collect();
-    names.extend(init::host_name());
-    names
-}
-
-/// Renews the server's own certificate until shutdown: when two thirds of its lifetime have passed, when it
-/// does not cover all names of the server (settings or host name have changed), or when it is not on record
-/// (see [`own_certificate`]).
-async fn renew(app: Arc<App>, names: Vec<String>) {
-    // Issuing a certificate writes to the replicated state, which needs a server that has caught up.
-    let mut readiness = app.core.watch_readiness();
-    let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
-    if !matches!(app.draining.run_until_cancelled(ready).await, Some(Ok(_))) {
-        return;
-    }
-    // Another program that shares the identity may renew it, too, and may not know all names.
-    let mut changes = app.identity.changes();
-    // Names that the CA leaves out (they belong to another node) are requested again only once per
-    // RENEWAL_CHECK.
-    let mut names_due = Instant::now();
-    loop {
-        let current = app.identity.current();
-        let due_in = until(current.peer().renewal_due());
-        let mut pause = due_in.clamp(RENEWAL_PAUSE, RENEWAL_CHECK);
-        let is_due = due_in.is_zero()
-            || !is_on_record(&app, &current)
-            || (names_due <= Instant::now() && !current.covers(&names));
-        // Its name may belong to another machine by now.
-        if is_due && !app.core.was_removed() {
-            let Some(renewed) = app.draining.run_until_cancelled(renew_now(&app, &names)).await else { return };
-            changes.borrow_and_update();
-            names_due = Instant::now() + RENEWAL_CHECK;
-            match renewed {
-                // Check again soon: the new certificate decides when the next renewal is due.
-                Ok(()) => pause = RENEWAL_PAUSE,
-                Err(error) => {
-                    tracing::error!(error = %Chain(&error), "the server's certificate was not renewed");
-                    pause = RENEWAL_RETRY.min(until(current.peer().not_after) / 4).max(RENEWAL_PAUSE);
-                    names_due = Instant::now();
-                }
-            }
-        }
-        let wait = async {
-            if tokio::time::timeout(pause, changes.changed()).await.is_ok() {
-                tokio::time::sleep(RENEWAL_PAUSE).await;
-                return true;
-            }
-            false
-        };
-        match app.draining.run_until_cancelled(wait).await {
-            None => return,
-            Some(true) => names_due = Instant::now(),
-            Some(false) => {}
-        }
-    }
-}
-
-fn is_on_record(app: &App, identity: &Identity) -> bool {
-    let record = app.core.node(app.core.node_name());
-    record.map_or(true, |record| issued_to(&record, &identity.peer().fingerprint.to_string()))
-}
-
-fn until(moment: OffsetDateTime) -> Duration {
-    Duration::try_from(moment - OffsetDateTime::now_utc()).unwrap_or_default()
-}
-
-/// Why the server's certificate was not renewed.
-#[derive(Debug, thiserror::Error)]
-pub enum RenewalError {
-    #[error("the new identity cannot be created or installed")]
-    Identity(#[from] IdentityError),
-    /// The CA's node refused the request, or no such node can be reached.
-    #[error("{0}")]
-    Refused(String),
-    #[error("the CA issued a different kind of certificate than requested")]
-    WrongKind,
-    #[error(transparent)]
-    Io(#[from] std::io::Error),
-}
-
-/// Gets a new certificate for the server, from its own copy of the CA or from a voter, and installs it.
-pub async fn renew_now(app: &App, names: &[String]) -> Result<(), RenewalError> {
-    let node = app.core.node_name();
-    let key = KeyRequest::generate(node.as_str())?;
-    let request =
-        CertificateRequest::Renew { node: node.clone(), csr_pem: key.csr_pem().to_owned(), names: names.to_vec() };
-    let issued = app.certify(request).await.map_err(|error| RenewalError::Refused(error.lines().join("; ")))?;
-    let Issued::Renew(fresh) = issued else { return Err(RenewalError::WrongKind) };
-    let (identity, fresh) = (app.identity.clone(), key.into_identity(&fresh.certificate_pem, &fresh.ca_pem)?);
-    // Writes and syncs several files.
-    blocking(move || identity.replace(&fresh)).await??;
-    tracing::info!(until = %app.identity.current().peer().not_after, "the server's certificate is renewed");
-    Ok(())
 }

@@ -1,0 +1,486 @@
+//! Authentication and authorization: who sends a request, and what that caller may do.
+//!
+//! A caller authenticates with user and password, with an API token (as bearer, or as the password of HTTP
+//! Basic), or with the node certificate of its TLS connection. [`Accounts::authenticate`] identifies the
+//! caller; [`authorize`] alone decides what it may do.
+//!
+//! A node may do little: read its own subcluster's repository and `global`, follow its own target, report for
+//! itself, renew its own certificate, see the cluster's membership. Nodes that run ecconfigd read every
+//! repository, because they replicate them all anyway. No node commits in its own name.
+
+pub mod cache;
+mod known;
+pub mod login;
+pub mod password;
+pub mod rights;
+mod session;
+pub mod single_flight;
+pub mod throttle;
+pub mod token;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use cluster::api::{AccountRole, CallerKind, NodeRole, Whoami};
+use cluster::identity::Peer;
+use ecconfigd_replica::core::Core;
+use ecconfigd_replica::entry::{
+    Author, NodeKind, NodeName, NodeRecord, Origin, RepoName, Role, TokenRecord, UserRecord,
+};
+use ecconfigd_replica::state::Rights;
+use http::{HeaderMap, header};
+use time::OffsetDateTime;
+
+use crate::problem::{ApiError, Code};
+use login::{LoginError, Logins};
+use password::{PasswordError, Secret};
+pub use rights::{Action, authorize};
+pub use session::Session;
+
+/// How a caller authenticated, with what [`Accounts::revalidate`] needs to check whether that still holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Authentication {
+    Password {
+        /// Incremented with every change of the account's password or role.
+        generation: u64,
+    },
+    Token {
+        id: String,
+    },
+    /// A login to the console.
+    Session {
+        id: String,
+        /// As for a password.
+        generation: u64,
+    },
+    Certificate {
+        /// SHA-256 of the certificate in hex.
+        fingerprint: String,
+        not_after: OffsetDateTime,
+    },
+}
+
+impl Authentication {
+    fn as_str(&self) -> &'static str {
+        match self {
+            Self::Password { .. } => "password",
+            Self::Token { .. } => "token",
+            Self::Session { .. } => "session",
+            Self::Certificate { .. } => "certificate",
+        }
+    }
+}
+
+/// An authenticated user or node.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    pub principal: Principal,
+    pub authentication: Authentication,
+}
+
+/// The identity behind a request.
+#[derive(Debug, Clone)]
+pub enum Principal {
+    User {
+        name: String,
+        /// The highest role that holds everywhere, be it the account's own or that of a group.
+        role: Role,
+        /// Name and address in the commits of this user.
+        author: Author,
+        /// What it may do with this login.
+        rights: Arc<Rights>,
+    },
+    /// A registered node.
+    Node {
+        name: NodeName,
+        /// As the replicated state has it, not as the certificate says.
+        subcluster: RepoName,
+        role: NodeRole,
+    },
+}
+
+impl Caller {
+    /// The user's or node's name, for logs.
+    pub fn name(&self) -> &str {
+        match &self.principal {
+            Principal::User { name, .. } => name,
+            Principal::Node { name, .. } => name.as_str(),
+        }
+    }
+
+    /// The caller as the audit log names it.
+    pub fn origin(&self, address: IpAddr) -> Origin {
+        let user = match &self.principal {
+            Principal::User { name, .. } => name.clone(),
+            Principal::Node { name, .. } => format!("node:{name}"),
+        };
+        let token = match &self.authentication {
+            Authentication::Token { id } => Some(id.clone()),
+            _ => None,
+        };
+        Origin { user, token, address: address.to_canonical().to_string() }
+    }
+
+    /// Whether the caller may read all files of a repository.
+    pub fn reads_all(&self, repo: &RepoName) -> bool {
+        authorize(self, Action::Read(repo)).is_ok()
+    }
+
+    /// Whether the caller may read a file.
+    pub fn reads(&self, repo: &RepoName, path: &[u8]) -> bool {
+        match &self.principal {
+            Principal::User { rights, .. } => rights.allow(Action::ReadPath(repo, path)),
+            Principal::Node { .. } => self.reads_all(repo),
+        }
+    }
+
+    /// Whether the caller is this node itself.
+    pub fn is_node(&self, node: &NodeName) -> bool {
+        matches!(&self.principal, Principal::Node { name, .. } if name == node)
+    }
+
+    /// The author of commits that this caller makes.
+    pub fn author(&self, cluster: &str) -> Author {
+        match &self.principal {
+            Principal::User { author, .. } => author.clone(),
+            Principal::Node { name, .. } => Author {
+                user: format!("node:{name}"),
+                name: name.to_string(),
+                email: format!("{name}@nodes.{cluster}"),
+            },
+        }
+    }
+
+    /// The response of `/api/v1/whoami`.
+    pub fn whoami(&self) -> Whoami {
+        let by = self.authentication.as_str().to_owned();
+        match &self.principal {
+            Principal::User { name, role, rights, .. } => Whoami {
+                kind: CallerKind::User,
+                name: name.clone(),
+                by,
+                subcluster: None,
+                role: None,
+                account_role: Some((*role).into()),
+                limited: !rights.allow(Action::Command(AccountRole::Reader)),
+            },
+            Principal::Node { name, subcluster, role } => Whoami {
+                kind: CallerKind::Node,
+                name: name.to_string(),
+                by,
+                subcluster: Some(subcluster.to_string()),
+                role: Some(*role),
+                account_role: None,
+                limited: false,
+            },
+        }
+    }
+}
+
+/// The way back for a node that was removed or replaced.
+const ENROL_AGAIN: &str =
+    "to use the machine again, run `eccfg node enroll --replace` on it with a token of `eccfg node token`";
+
+/// How long a server may take to catch up with the majority before it rejects a caller that it does not know.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Authenticates requests against the accounts, tokens and nodes of the replicated state.
+pub struct Accounts {
+    core: Core,
+    logins: Logins,
+    sessions: session::LocalSessions,
+}
+
+/// The contents of an `Authorization` header.
+enum Credentials {
+    Basic { user: String, password: Secret },
+    Bearer(Secret),
+}
+
+impl Accounts {
+    pub fn new(core: Core, password_checks: usize) -> Result<Self, PasswordError> {
+        Ok(Self { core, logins: Logins::new(password_checks)?, sessions: session::LocalSessions::default() })
+    }
+
+    /// Identifies the caller: `None` for a request without credentials, an error for credentials that are not
+    /// valid.
+    ///
+    /// Credentials in the request take precedence over the connection's certificate: an administrator may
+    /// work on a node.
+    pub async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+        address: IpAddr,
+    ) -> Result<Option<Caller>, ApiError> {
+        match (credentials(headers)?, peer) {
+            (Some(Credentials::Basic { user, password }), _) => self.basic(user, password, address).await.map(Some),
+            (Some(Credentials::Bearer(token)), _) => self.bearer(&token, None, address).await.map(Some),
+            (None, Some(peer)) => self.node(peer).await.map(Some),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Waits until this server has applied everything that the majority had committed when it was called. An
+    /// account, token or node that is not known here may already exist elsewhere, because this server may
+    /// have just started or lag behind. So no credentials are rejected before this has succeeded; where it
+    /// cannot, the response is 503.
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.core.linearize()).await;
+        caught_up.map_err(|_| ()).and_then(|done| done.map_err(drop)).map_err(|()| {
+            let message = "credentials cannot be checked: this server has not caught up with the majority";
+            ApiError::new(Code::Unavailable, message).hint("try again, or ask another server").not_done()
+        })
+    }
+
+    /// Whether the caller would still be authenticated as the same principal. Responses that outlast a
+    /// request (event streams) check this again before every event.
+    pub fn revalidate(&self, caller: &Caller) -> bool {
+        match (&caller.principal, &caller.authentication) {
+            (Principal::User { name, rights, .. }, Authentication::Password { generation }) => {
+                matches!(self.core.user(name), Ok(Some(record)) if record.generation == *generation)
+                    && self.has_rights(name, None, rights)
+            }
+            (Principal::User { name, rights, .. }, Authentication::Token { id }) => {
+                let token = self.core.token(id).ok().flatten().filter(|token| token.user == *name);
+                token.is_some() && self.has_rights(name, Some(id), rights)
+            }
+            (Principal::User { name, rights, .. }, Authentication::Session { id, generation }) => {
+                matches!(self.core.user(name), Ok(Some(record)) if record.generation == *generation)
+                    && matches!(self.session_record(id), Ok(Some(_)))
+                    && self.has_rights(name, None, rights)
+            }
+            (Principal::Node { name, subcluster, .. }, Authentication::Certificate { fingerprint, not_after }) => {
+                let record = self.core.node(name).ok().filter(|record| record.subcluster == *subcluster);
+                record.is_some_and(|record| issued_to(&record, fingerprint)) && *not_after > OffsetDateTime::now_utc()
+            }
+            _ => false,
+        }
+    }
+
+    fn has_rights(&self, user: &str, token: Option<&str>, rights: &Rights) -> bool {
+        matches!(self.core.rights(user, token), Ok(Some(now)) if now.is_same(rights))
+    }
+
+    /// Hashes a new password within the limits that verifications have.
+    pub async fn hash_password(&self, password: Secret) -> Result<String, ApiError> {
+        self.logins.hash(password).await.map_err(password_error)
+    }
+
+    /// Number of argon2 runs since the start.
+    pub fn password_runs(&self) -> u64 {
+        self.logins.runs()
+    }
+
+    async fn basic(&self, user: String, password: Secret, address: IpAddr) -> Result<Caller, ApiError> {
+        if token::split(password.expose()).is_some() {
+            return self.bearer(&password, Some(&user), address).await;
+        }
+        let record = self.core.user(&user)?;
+        let stored = hash_of(&record);
+        let record = match self.logins.check(&user, &password, stored, address).await {
+            Err(LoginError::Wrong) => {
+                self.catch_up().await?;
+                let current = self.core.user(&user)?;
+                if hash_of(&current) == stored {
+                    return Err(login_error(LoginError::Wrong));
+                }
+                self.logins.check(&user, &password, hash_of(&current), address).await.map_err(login_error)?;
+                current
+            }
+            checked => checked.map(|()| record).map_err(login_error)?,
+        };
+        let record = record.ok_or_else(|| login_error(LoginError::Wrong))?;
+        let generation = record.generation;
+        let caller = self.user(record, Authentication::Password { generation })?;
+        caller.ok_or_else(|| login_error(LoginError::Wrong))
+    }
+
+    /// Authenticates a token as its owner. A user name that came with it must be the owner's, empty, or one
+    /// of the usual placeholders.
+    async fn bearer(&self, text: &Secret, user: Option<&str>, address: IpAddr) -> Result<Caller, ApiError> {
+        if let Some(caller) = self.owner(text, user)? {
+            return Ok(caller);
+        }
+        self.logins.check_throttle(address).map_err(login_error)?;
+        self.catch_up().await?;
+        self.owner(text, user)?.ok_or_else(|| login_error(self.logins.record_failure(address)))
+    }
+
+    fn owner(&self, text: &Secret, user: Option<&str>) -> Result<Option<Caller>, ApiError> {
+        let named = |record: &TokenRecord| match user {
+            None | Some("" | "token" | "x-access-token") => true,
+            Some(user) => user == record.user,
+        };
+        let Some(token) = self.find_token(text)?.filter(named) else { return Ok(None) };
+        let Some(owner) = self.core.user(&token.user)? else { return Ok(None) };
+        self.user(owner, Authentication::Token { id: token.id })
+    }
+
+    fn find_token(&self, text: &Secret) -> Result<Option<TokenRecord>, ApiError> {
+        let Some((id, secret)) = token::split(text.expose()) else { return Ok(None) };
+        let record = self.core.token(id)?;
+        Ok(record.filter(|record| token::matches(secret, &record.secret_sha256)))
+    }
+
+    /// Identifies the node behind a certificate that TLS verified when the connection was opened. Expiry and
+    /// registration are checked here again for every request, because a connection may outlive its
+    /// certificate and its node.
+    pub(crate) async fn node(&self, peer: &Peer) -> Result<Caller, ApiError> {
+        if peer.not_after <= OffsetDateTime::now_utc() {
+            let message = format!("the certificate of node {} has expired", peer.node);
+            return Err(
+                ApiError::new(Code::Unauthorized, message).hint("connect with the renewed certificate, or enrol again")
+            );
+        }
+        if let Ok(caller) = self.registered(peer) {
+            return Ok(caller);
+        }
+        self.catch_up().await?;
+        let refused = match self.registered(peer) {
+            Err(refused) => refused,
+            found => return found,
+        };
+        if self.core.readmit(peer).await? { self.registered(peer) } else { Err(refused) }
+    }
+
+    fn registered(&self, peer: &Peer) -> Result<Caller, ApiError> {
+        // Certificates are on record before their nodes get them, so this one's node was removed.
+        let unregistered = || {
+            let message = format!("the node {} was removed from this cluster", peer.node);
+            ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN).certificate_revoked()
+        };
+        let name: NodeName = peer.node.parse().map_err(|_| unregistered())?;
+        let record = self.core.node(&name).map_err(|_| unregistered())?;
+        if record.subcluster.as_str() != peer.subcluster {
+            let message =
+                format!("the node {name} belongs to {}, its certificate says {}", record.subcluster, peer.subcluster);
+            return Err(ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN).certificate_revoked());
+        }
+        let fingerprint = peer.fingerprint.to_string();
+        if !issued_to(&record, &fingerprint) {
+            let message = format!("this certificate is not among the newest that were issued to node {name}");
+            return Err(ApiError::new(Code::Forbidden, message)
+                .hint(format!("another machine may have replaced this one; {ENROL_AGAIN}"))
+                .certificate_revoked());
+        }
+        let role = match record.kind {
+            NodeKind::Client => NodeRole::Client,
+            NodeKind::Server if peer.role == NodeRole::Voter => NodeRole::Voter,
+            NodeKind::Server => NodeRole::Learner,
+        };
+        let principal = Principal::Node { name, subcluster: record.subcluster.clone(), role };
+        Ok(Caller { principal, authentication: Authentication::Certificate { fingerprint, not_after: peer.not_after } })
+    }
+
+    /// `None` if the account was removed meanwhile.
+    fn user(&self, record: UserRecord, authentication: Authentication) -> Result<Option<Caller>, ApiError> {
+        let token = match &authentication {
+            Authentication::Token { id } => Some(id.as_str()),
+            _ => None,
+        };
+        let Some(rights) = self.core.rights(&record.name, token)? else { return Ok(None) };
+        let or = |text: String, other: String| if text.is_empty() { other } else { text };
+        let author = Author {
+            user: record.name.clone(),
+            name: or(record.full_name, record.name.clone()),
+            email: or(record.email, format!("{}@{}", record.name, self.core.cluster())),
+        };
+        let principal = Principal::User { name: record.name, role: rights.role(), author, rights };
+        Ok(Some(Caller { principal, authentication }))
+    }
+}
+
+fn hash_of(record: &Option<UserRecord>) -> Option<&str> {
+    record.as_ref().map(|record| record.password_hash.as_str())
+}
+
+/// Whether a certificate was issued to the node as it is registered now. Without this check, a machine whose
+/// name was removed and given to another machine would be let in again. Between bootstrap and its
+/// registration the first node has no certificate on record.
+pub fn issued_to(record: &NodeRecord, fingerprint: &str) -> bool {
+    record.certificates.is_empty() || record.certificates.iter().any(|known| known.fingerprint == fingerprint)
+}
+
+fn login_error(error: LoginError) -> ApiError {
+    match error {
+        LoginError::Wrong => ApiError::new(Code::Unauthorized, "wrong user, password or token"),
+        LoginError::Throttled(wait) => {
+            ApiError::new(Code::TooMany, "too many failed logins from this address").retry_after(wait)
+        }
+        LoginError::Failed(error) => password_error(error),
+    }
+}
+
+fn password_error(error: PasswordError) -> ApiError {
+    match error {
+        PasswordError::Busy => ApiError::new(Code::Overloaded, error.to_string()),
+        PasswordError::Length => ApiError::new(Code::Invalid, error.to_string()),
+        PasswordError::Corrupt | PasswordError::Hash(_) | PasswordError::Random(_) => ApiError::internal(&error),
+    }
+}
+
+/// The account or token that a request claims to be of, for the audit log.
+pub fn claimed_login(headers: &HeaderMap) -> String {
+    let token = |secret: &Secret| token::split(secret.expose()).map(|(id, _)| format!("token {id}"));
+    let claimed = match credentials(headers) {
+        Ok(Some(Credentials::Basic { user, password })) => token(&password).unwrap_or(user),
+        Ok(Some(Credentials::Bearer(secret))) => token(&secret).unwrap_or_default(),
+        _ => String::new(),
+    };
+    claimed.chars().filter(|character| !character.is_control()).take(64).collect()
+}
+
+/// Parses the `Authorization` header. An unsupported scheme is an error, not an anonymous caller.
+fn credentials(headers: &HeaderMap) -> Result<Option<Credentials>, ApiError> {
+    let Some(value) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
+    let bad = |message: &str| ApiError::new(Code::Unauthorized, message);
+    let text = value.to_str().map_err(|_| bad("the Authorization header is not text"))?;
+    let (scheme, rest) = text.split_once(' ').ok_or_else(|| bad("the Authorization header has no credentials"))?;
+    let rest = rest.trim();
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Ok(Some(Credentials::Bearer(Secret::new(rest.to_owned()))));
+    }
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return Err(bad("the authentication scheme must be Basic or Bearer"));
+    }
+    let decoded =
+        STANDARD.decode(rest).ok().and_then(|bytes| String::from_utf8(bytes).ok()).map(zeroize::Zeroizing::new);
+    let decoded = decoded.ok_or_else(|| bad("the Basic credentials are not base64 of UTF-8 text"))?;
+    let (user, password) = decoded.split_once(':').ok_or_else(|| bad("the Basic credentials have no colon"))?;
+    // git and curl send the user of a URL with an empty password first, to learn whether credentials are
+    // needed. That is not a failed login.
+    if password.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Credentials::Basic { user: user.to_owned(), password: Secret::new(password.to_owned()) }))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn malformed_authorization_headers_are_refused() {
+        let parse = |value: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::AUTHORIZATION, value.parse().unwrap());
+            credentials(&headers)
+        };
+        assert!(matches!(parse("bearer x"), Ok(Some(Credentials::Bearer(_)))));
+        match parse("Basic YWRtaW46YTpi").unwrap().unwrap() {
+            Credentials::Basic { user, password } => assert_eq!((user.as_str(), password.expose()), ("admin", "a:b")),
+            Credentials::Bearer(_) => panic!("not a bearer"),
+        }
+        for bad in ["Basic", "Basic !!", "Basic YWRtaW4=", "Digest x", "Basic /w=="] {
+            assert_eq!(parse(bad).err().unwrap().code(), Code::Unauthorized, "{bad}");
+        }
+        assert!(credentials(&HeaderMap::new()).unwrap().is_none());
+        // "admin:", which git sends for https://admin@host before it knows the password.
+        assert!(parse("Basic YWRtaW46").unwrap().is_none());
+    }
+}

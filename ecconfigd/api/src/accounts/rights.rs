@@ -1,0 +1,207 @@
+//! Authorization: whether a caller may do an [`Action`]. An account's rights decide for users, this module for nodes.
+
+use cluster::api::NodeRole;
+use ecconfigd_replica::entry::{NodeName, RepoName};
+
+use super::{Caller, Principal};
+use crate::problem::{ApiError, Code};
+pub use ecconfigd_replica::state::{Action, refusal};
+
+/// Decides every permission of the server; an error says what the caller may not do.
+pub fn authorize(caller: &Caller, action: Action<'_>) -> Result<(), ApiError> {
+    let allowed = match &caller.principal {
+        Principal::User { rights, .. } => rights.allow(action),
+        Principal::Node { name, subcluster, role } => node_may(name, subcluster, *role, action),
+    };
+    if allowed {
+        return Ok(());
+    }
+    Err(ApiError::new(Code::Forbidden, refusal(caller.name(), action)))
+}
+
+fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Action<'_>) -> bool {
+    match action {
+        Action::Read(repo) | Action::ReadSome(repo) | Action::ReadPath(repo, _) => {
+            role != NodeRole::Client || repo == subcluster || repo.is_global()
+        }
+        Action::ReadCluster | Action::Renew => true,
+        Action::ReadReports(node) => role != NodeRole::Client || node == name,
+        Action::Follow(node) | Action::Report(node) | Action::RetryTarget(node) => node == name,
+        Action::ResetPassword => role != NodeRole::Client,
+        Action::Commit(_)
+        | Action::Command(_)
+        | Action::WritePath(..)
+        | Action::Control(..)
+        | Action::CreateRepo
+        | Action::ManageRepo(_)
+        | Action::PinLeader
+        | Action::IssueNodeToken
+        | Action::ManageNodes
+        | Action::OwnAccount
+        | Action::AllAccounts
+        | Action::ReadAudit
+        | Action::Backup => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use cluster::api::AccountRole;
+    use ecconfigd_replica::entry::{Author, GrantRecord, Limits, Role};
+    use ecconfigd_replica::state::Rights;
+
+    use super::super::Authentication;
+    use super::*;
+
+    fn user(rights: Rights) -> Caller {
+        let author = Author { user: "u".into(), name: "u".into(), email: "u@c".into() };
+        Caller {
+            principal: Principal::User { name: "u".into(), role: rights.role(), author, rights: Arc::new(rights) },
+            authentication: Authentication::Password { generation: 0 },
+        }
+    }
+
+    fn node(role: NodeRole) -> Caller {
+        let principal = Principal::Node { name: "n1".parse().unwrap(), subcluster: "default".parse().unwrap(), role };
+        Caller {
+            principal,
+            authentication: Authentication::Certificate {
+                not_after: time::OffsetDateTime::UNIX_EPOCH,
+                fingerprint: String::new(),
+            },
+        }
+    }
+
+    fn repo(text: &str) -> RepoName {
+        text.parse().unwrap()
+    }
+
+    fn grant(role: Role, paths: &[&str], read: &[&str], control: bool) -> GrantRecord {
+        let texts = |patterns: &[&str]| patterns.iter().map(|pattern| (*pattern).to_owned()).collect();
+        GrantRecord { role, limits: Limits { paths: texts(paths), read: texts(read), control } }
+    }
+
+    #[test]
+    fn permissions_of_every_role_and_action() {
+        let (default, global, east) = (repo("default"), repo("global"), repo("east"));
+        let (n1, n2): (NodeName, NodeName) = ("n1".parse().unwrap(), "n2".parse().unwrap());
+        let callers = [
+            user(Rights::of_role(Role::Admin)),
+            user(Rights::of_role(Role::Committer)),
+            user(Rights::of_role(Role::Reader)),
+            node(NodeRole::Client),
+            node(NodeRole::Learner),
+        ];
+        let table = [
+            (Action::Read(&default), [true, true, true, true, true]),
+            (Action::Read(&global), [true, true, true, true, true]),
+            (Action::Read(&east), [true, true, true, false, true]),
+            (Action::ReadSome(&default), [true, true, true, true, true]),
+            (Action::ReadSome(&east), [true, true, true, false, true]),
+            (Action::ReadPath(&default, b"a"), [true, true, true, true, true]),
+            (Action::ReadPath(&east, b"a"), [true, true, true, false, true]),
+            (Action::Commit(&default), [true, true, false, false, false]),
+            (Action::Command(AccountRole::Reader), [true, true, true, false, false]),
+            (Action::Command(AccountRole::Committer), [true, true, false, false, false]),
+            (Action::Command(AccountRole::Admin), [true, false, false, false, false]),
+            (Action::WritePath(&default, b"a"), [true, true, false, false, false]),
+            (Action::Control(&default, b"a"), [true, false, false, false, false]),
+            (Action::CreateRepo, [true, false, false, false, false]),
+            (Action::ManageRepo(&default), [true, false, false, false, false]),
+            (Action::PinLeader, [true, false, false, false, false]),
+            (Action::ReadCluster, [true, true, true, true, true]),
+            (Action::ReadReports(&n1), [true, true, true, true, true]),
+            (Action::ReadReports(&n2), [true, true, true, false, true]),
+            (Action::Follow(&n1), [true, true, true, true, true]),
+            (Action::Follow(&n2), [true, true, true, false, false]),
+            (Action::Report(&n1), [true, false, false, true, true]),
+            (Action::Report(&n2), [true, false, false, false, false]),
+            (Action::RetryTarget(&n1), [true, true, false, true, true]),
+            (Action::RetryTarget(&n2), [true, true, false, false, false]),
+            (Action::IssueNodeToken, [true, false, false, false, false]),
+            (Action::ManageNodes, [true, false, false, false, false]),
+            (Action::OwnAccount, [true, true, true, false, false]),
+            (Action::AllAccounts, [true, false, false, false, false]),
+            (Action::ResetPassword, [true, false, false, false, true]),
+            (Action::ReadAudit, [true, false, false, false, false]),
+            (Action::Renew, [false, false, false, true, true]),
+            (Action::Backup, [true, false, false, false, false]),
+        ];
+        for (action, expected) in table {
+            let got = callers.each_ref().map(|caller| authorize(caller, action).is_ok());
+            assert_eq!(got, expected, "{action:?}");
+        }
+    }
+
+    /// The columns are: a committer of web/, the same with `control`, a committer who reads only docs/ besides, a
+    /// reader of web/, a reader who is in a group of committers of web/, and an administrator's token for web/.
+    #[test]
+    fn limits_hold_for_every_action_on_files() {
+        let web = &["default:web/**"][..];
+        let committer = grant(Role::Committer, web, &[], false);
+        let alone = |record: GrantRecord| Rights::new(vec![record], None);
+        let callers = [
+            alone(committer.clone()),
+            alone(grant(Role::Committer, web, &[], true)),
+            alone(grant(Role::Committer, web, &["default:docs"], false)),
+            alone(grant(Role::Reader, web, &[], true)),
+            Rights::new(vec![grant(Role::Reader, &["default:docs"], &[], false), committer.clone()], None),
+            Rights::new(vec![grant(Role::Admin, &[], &[], false)], Some(committer)),
+        ]
+        .map(user);
+        let (default, east) = (repo("default"), repo("east"));
+        let node: NodeName = "n1".parse().unwrap();
+        let table = [
+            (Action::Read(&default), [true, true, false, false, true, true]),
+            (Action::Read(&east), [true, true, false, false, true, true]),
+            (Action::ReadSome(&default), [true, true, true, true, true, true]),
+            (Action::ReadSome(&east), [true, true, false, false, true, true]),
+            (Action::ReadPath(&default, b"web/a"), [true, true, true, true, true, true]),
+            (Action::ReadPath(&default, b"docs/a"), [true, true, true, false, true, true]),
+            (Action::ReadPath(&default, b"db/a"), [true, true, false, false, true, true]),
+            (Action::ReadReports(&node), [true, true, false, false, true, true]),
+            (Action::Command(AccountRole::Reader), [true, true, false, false, true, true]),
+            (Action::Command(AccountRole::Committer), [false, false, false, false, false, false]),
+            (Action::Commit(&default), [true, true, true, false, true, true]),
+            (Action::Commit(&east), [false, false, false, false, false, false]),
+            (Action::WritePath(&default, b"web/a"), [true, true, true, false, true, true]),
+            (Action::WritePath(&default, b"docs/a"), [false, false, false, false, false, false]),
+            (Action::Control(&default, b"web/a"), [false, true, false, false, false, false]),
+            (Action::Control(&default, b"db/a"), [false, false, false, false, false, false]),
+            (Action::ManageNodes, [false, false, false, false, false, false]),
+            (Action::OwnAccount, [true, true, true, true, true, false]),
+        ];
+        for (action, expected) in table {
+            let got = callers.each_ref().map(|caller| authorize(caller, action).is_ok());
+            assert_eq!(got, expected, "{action:?}");
+        }
+    }
+
+    #[test]
+    fn limited_token_lowers_the_role() {
+        let of = |role| grant(role, &[], &[], false);
+        for (account, limit, expected) in [
+            (Role::Admin, None, Role::Admin),
+            (Role::Admin, Some(Role::Committer), Role::Committer),
+            (Role::Committer, Some(Role::Admin), Role::Committer),
+            (Role::Reader, Some(Role::Committer), Role::Reader),
+            (Role::Admin, Some(Role::Reader), Role::Reader),
+        ] {
+            assert_eq!(Rights::new(vec![of(account)], limit.map(of)).role(), expected, "{account:?} {limit:?}");
+        }
+        let web = grant(Role::Committer, &["default:web"], &[], false);
+        assert_eq!(Rights::new(vec![of(Role::Admin)], Some(web)).role(), Role::Reader, "daemons know no paths");
+        let token = Rights::new(vec![of(Role::Admin)], Some(of(Role::Admin)));
+        assert!(token.allow(Action::ManageNodes) && !token.allow(Action::ResetPassword));
+    }
+
+    #[test]
+    fn refusals_name_the_path() {
+        let caller = user(Rights::new(vec![grant(Role::Committer, &["default:web"], &[], false)], None));
+        let error = authorize(&caller, Action::WritePath(&repo("default"), b"db/\n")).unwrap_err();
+        assert_eq!(error.problem().detail, "u may not change default:db/\\n");
+    }
+}

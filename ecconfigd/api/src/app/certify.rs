@@ -1,0 +1,329 @@
+//! Issues certificates for enrolment, join and renewal, on a node that holds the CA's key.
+//!
+//! Any node accepts these requests; one without the key forwards them to a voter (`core/certify.rs`). The
+//! voter trusts the forwarding node no more than necessary: tokens are part of the request and verified
+//! again, a member can renew its own certificate, and for other nodes only client certificates, which grant
+//! nothing that the forwarding node could not do itself.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster::api::{EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, Problem, RenewResponse};
+use cluster::documents::schema::values::HostPort;
+use cluster::identity::{Ca, CertChain, IdentityError, JoinToken, NodeCert, Peer};
+use cluster::sync::blocking;
+use cluster::version::Feature;
+use ecconfigd_replica::certificates::{certificate_record, public_key_sha256};
+use ecconfigd_replica::core::{Certifier, JoinMember, RegisterNode};
+use ecconfigd_replica::entry::{CertificateRecord, NodeKind, NodeName, NodeRecord, NodeTokenRecord, RepoName};
+use ecconfigd_replica::environment::now_ms;
+use ecconfigd_replica::peer::{Refusal, RefusalCode};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+
+use super::App;
+use crate::problem::{ApiError, Code};
+
+/// Names in one certificate: listen address, host name, and a few more that the node may ask for.
+const MAX_NAMES: usize = 16;
+
+/// A request for a certificate. Sent between nodes as JSON.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificateRequest {
+    /// A one-time token and a key, for a client node.
+    Enroll(EnrollRequest),
+    /// A one-time token and a key, for a member of the Raft group.
+    Join(JoinRequest),
+    /// A new certificate for a node that has one.
+    Renew {
+        /// The node that the receiving server has authenticated by its present certificate.
+        node: NodeName,
+        csr_pem: String,
+        /// Names and addresses of the node, in addition to those that the cluster has on record.
+        names: Vec<String>,
+    },
+}
+
+/// The issued certificate. Sent between nodes as JSON.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Issued {
+    Enroll(EnrollResponse),
+    Join(JoinResponse),
+    Renew(RenewResponse),
+}
+
+/// A voter's response to another node.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum CertifyResponse {
+    Issued(Issued),
+    Refused(Box<Problem>),
+}
+
+/// Which node has verified the claims in a request.
+enum VerifiedBy {
+    ThisNode,
+    /// A member that forwards the request.
+    Member(Peer),
+}
+
+impl CertificateRequest {
+    /// Whether the request may be sent to a second voter after the first gave no answer. Not an enrolment: it
+    /// uses its token up.
+    fn is_repeatable(&self) -> bool {
+        !matches!(self, Self::Enroll(_))
+    }
+}
+
+impl App {
+    /// Issues a certificate, on this node or through a voter. When it returns, the certificate is in this
+    /// node's state, too.
+    pub async fn certify(&self, request: CertificateRequest) -> Result<Issued, ApiError> {
+        if let Some(ca) = self.ca().await? {
+            return self.issue(&ca, request, VerifiedBy::ThisNode).await;
+        }
+        let repeatable = request.is_repeatable();
+        let request = serde_json::to_vec(&request).map_err(|error| ApiError::internal(&error))?;
+        let response = self.core.forward_certify(request.into(), repeatable).await?;
+        match serde_json::from_slice(&response).map_err(|error| ApiError::internal(&error))? {
+            CertifyResponse::Refused(problem) => Err(ApiError::from_problem(*problem)),
+            CertifyResponse::Issued(issued) => {
+                // The client will authenticate with the certificate next, perhaps on this node.
+                if let Err(error) = self.core.linearize().await {
+                    tracing::warn!("a certificate was issued and is not in this node's state yet: {error}");
+                }
+                Ok(issued)
+            }
+        }
+    }
+
+    async fn issue(&self, ca: &Ca, request: CertificateRequest, verified_by: VerifiedBy) -> Result<Issued, ApiError> {
+        match request {
+            CertificateRequest::Enroll(request) => self.enroll(ca, &request).await.map(Issued::Enroll),
+            CertificateRequest::Join(request) => self.join(ca, &request).await.map(Issued::Join),
+            CertificateRequest::Renew { node, csr_pem, names } => {
+                let contents = self.renewal(&node, &names, &verified_by).await?;
+                let chain = self.sign(ca, &csr_pem, &contents)?;
+                // Committed before the client gets it: a node whose certificate is not on record is refused.
+                self.core.certificate_issued(&node, issued(&chain)?).await?;
+                Ok(Issued::Renew(RenewResponse { certificate_pem: chain.pem, ca_pem: chain.ca_pem }))
+            }
+        }
+    }
+
+    /// The name of a node that is about to be registered.
+    fn new_node_name(&self, text: &str) -> Result<NodeName, ApiError> {
+        let invalid = |message: String| ApiError::new(Code::Invalid, message);
+        cluster::identity::check_node_name(text).map_err(|error| invalid(error.to_string()))?;
+        // A server of the first release cannot read a log entry with such a name.
+        if text.contains('.') && !self.core.supports(Feature::DottedNodeNames) {
+            let needed = Feature::DottedNodeNames.version();
+            let message = format!("the name {text} has a dot, which needs cluster version {needed}");
+            let hint = "`eccfg cluster version` shows what keeps it back; a name without dots works at once";
+            return Err(invalid(message).hint(hint));
+        }
+        text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))
+    }
+
+    async fn enroll(&self, ca: &Ca, request: &EnrollRequest) -> Result<EnrollResponse, ApiError> {
+        let name = self.new_node_name(&request.node)?;
+        let token = find_token(self, &name, &request.token).await?;
+        let existing = self.core.nodes().into_iter().find(|node| node.name == name);
+        check_existing(existing.as_deref(), &name, &token.subcluster)?;
+        let address = self.node_address(&name).await;
+        let contents = certificate_for(&name, &token.subcluster, NodeRole::Client, address.as_deref());
+        let chain = self.sign(ca, &request.csr_pem, &contents)?;
+        let record = NodeRecord {
+            name: name.clone(),
+            subcluster: token.subcluster.clone(),
+            kind: NodeKind::Client,
+            raft_id: None,
+            address: None,
+            joined_time_ms: now_ms(),
+            certificates: vec![issued(&chain)?],
+        };
+        self.core.register_node(RegisterNode { record, token: Some(token.id) }).await?;
+        tracing::info!(node = %name, subcluster = %token.subcluster, "a node enrolled");
+        Ok(EnrollResponse {
+            certificate_pem: chain.pem,
+            ca_pem: chain.ca_pem,
+            subcluster: token.subcluster.to_string(),
+            cluster: self.cluster().to_owned(),
+            note: None,
+        })
+    }
+
+    async fn join(&self, ca: &Ca, request: &JoinRequest) -> Result<JoinResponse, ApiError> {
+        let name = self.new_node_name(&request.node)?;
+        let invalid = |message: String| ApiError::new(Code::Invalid, message);
+        let address: HostPort = request.address.parse().map_err(|error| invalid(format!("address: {error}")))?;
+        let (token, subcluster) = find_join_token(self, &name, &request.token).await?;
+        let role = if request.learner { NodeRole::Learner } else { NodeRole::Voter };
+        let contents = certificate_for(&name, &subcluster, role, Some(&address.to_string()));
+        let contents = reached_at(contents, &self.without_names_of_others(&name, &request.names));
+        let chain = self.sign(ca, &request.csr_pem, &contents)?;
+        let record = NodeRecord {
+            name: name.clone(),
+            subcluster: subcluster.clone(),
+            kind: NodeKind::Server,
+            raft_id: None,
+            address: Some(address.to_string()),
+            joined_time_ms: now_ms(),
+            certificates: vec![issued(&chain)?],
+        };
+        let key_sha256 = public_key_sha256(&chain.pem).map_err(|error| ApiError::internal(&error))?;
+        let member = self.core.join_member(JoinMember { record, voter: !request.learner, key_sha256, token }).await?;
+        tracing::info!(node = %name, %subcluster, raft_id = member.raft_id, "a server joined");
+        Ok(JoinResponse {
+            certificate_pem: chain.pem,
+            ca_pem: chain.ca_pem,
+            subcluster: subcluster.to_string(),
+            cluster: self.cluster().to_owned(),
+            raft_id: member.raft_id,
+            note: None,
+        })
+    }
+
+    /// The contents of a node's new certificate: from the replicated state, not from the old certificate.
+    async fn renewal(&self, node: &NodeName, names: &[String], verified_by: &VerifiedBy) -> Result<NodeCert, ApiError> {
+        let record = self.core.node(node)?;
+        let is_own = match verified_by {
+            VerifiedBy::ThisNode => true,
+            VerifiedBy::Member(peer) => peer.node == node.as_str(),
+        };
+        let role = match record.kind {
+            NodeKind::Client => NodeRole::Client,
+            NodeKind::Server if !is_own => {
+                let message =
+                    format!("the certificate of {node}, which runs ecconfigd, cannot be renewed through another node");
+                return Err(
+                    ApiError::new(Code::Unavailable, message).hint("send the request to that node or to a voter")
+                );
+            }
+            NodeKind::Server if self.core.member(node).is_some_and(|member| member.voter) => NodeRole::Voter,
+            NodeKind::Server => NodeRole::Learner,
+        };
+        let address = self.node_address(node).await;
+        let names = self.without_names_of_others(node, names);
+        Ok(reached_at(certificate_for(node, &record.subcluster, role, address.as_deref()), &names))
+    }
+
+    /// Removes names and addresses of other nodes: with those in its certificate this node could impersonate
+    /// them to clients.
+    fn without_names_of_others(&self, node: &NodeName, names: &[String]) -> Vec<String> {
+        let taken: BTreeSet<String> = self
+            .core
+            .nodes()
+            .iter()
+            .filter(|other| other.name != *node)
+            .flat_map(|other| [Some(other.name.to_string()), other.address.as_deref().map(host)])
+            .flatten()
+            .collect();
+        names.iter().filter(|name| !taken.contains(&host(name))).cloned().collect()
+    }
+
+    fn sign(&self, ca: &Ca, csr_pem: &str, contents: &NodeCert) -> Result<CertChain, ApiError> {
+        let signed = ca.issue(csr_pem, contents, self.limits.current().certificate_lifetime);
+        signed.map_err(|error| ApiError::new(Code::Invalid, error.to_string()))
+    }
+
+    /// The CA with its key, which only voters hold; `None` elsewhere. Loaded on demand: the key is added and
+    /// removed with the node's vote, and is rarely needed.
+    async fn ca(&self) -> Result<Option<Ca>, ApiError> {
+        let data = self.core.data_dir().to_owned();
+        let loaded = blocking(move || Ca::load(&data));
+        match loaded.await.map_err(|error| ApiError::internal(&error))? {
+            Ok(ca) => Ok(Some(ca)),
+            Err(IdentityError::Missing { .. }) => Ok(None),
+            Err(error) => Err(ApiError::internal(&cluster::error::Chain(&error))),
+        }
+    }
+}
+
+impl Certifier for App {
+    fn certify(self: Arc<Self>, requester: Peer, request: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let response = async move {
+            let request: CertificateRequest = serde_json::from_slice(&request).map_err(Refusal::bad)?;
+            let unavailable = |message: &str| Refusal::new(RefusalCode::Unavailable, message);
+            let ca =
+                self.ca().await.map_err(|_| unavailable("the CA's key cannot be read here, see this node's log"))?;
+            let ca = ca.ok_or_else(|| unavailable("this node does not hold the CA's key"))?;
+            let response = match self.issue(&ca, request, VerifiedBy::Member(requester)).await {
+                Ok(issued) => CertifyResponse::Issued(issued),
+                Err(error) => CertifyResponse::Refused(Box::new(error.problem().clone())),
+            };
+            serde_json::to_vec(&response).map(Bytes::from).map_err(Refusal::failed)
+        };
+        response.boxed()
+    }
+}
+
+/// The id and subcluster of a join token: a live token, or the one that this member has already joined with,
+/// so that a join can be repeated. Whether the key is the member's, too, is checked when the entry is
+/// applied.
+async fn find_join_token(app: &App, name: &NodeName, text: &str) -> Result<(String, RepoName), ApiError> {
+    if let Some(member) = app.core.member(name)
+        && let Ok(token) = text.parse::<JoinToken>()
+        && token.id() == member.token
+        && token.is_valid_for(name.as_str(), &member.token_sha256)
+    {
+        return Ok((token.id(), app.core.node(name)?.subcluster.clone()));
+    }
+    find_token(app, name, text).await.map(|token| (token.id, token.subcluster))
+}
+
+/// Finds the live token. Every kind of invalid token gets the same error, so that guessing reveals nothing. A
+/// token that is unknown here may have been created on another node a moment ago, so this node catches up
+/// before it rejects one.
+async fn find_token(app: &App, node: &NodeName, text: &str) -> Result<NodeTokenRecord, ApiError> {
+    let wrong = || {
+        ApiError::new(Code::Forbidden, "the token is unknown, for another node, was used already, or has expired")
+            .hint("eccfg node token makes a fresh one")
+    };
+    let token: JoinToken = text.parse().map_err(|_| wrong())?;
+    let mut record = app.core.node_token(&token.id())?;
+    if record.is_none() {
+        app.core.catch_up().await?;
+        record = app.core.node_token(&token.id())?;
+    }
+    record.filter(|record| token.is_valid_for(node.as_str(), &record.secret_sha256)).ok_or_else(wrong)
+}
+
+fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, subcluster: &RepoName) -> Result<(), ApiError> {
+    let Some(existing) = existing else { return Ok(()) };
+    let refuse = |message: String, hint: &str| Err(ApiError::new(Code::Exists, message).hint(hint));
+    if existing.kind == NodeKind::Server {
+        return refuse(format!("{name} runs ecconfigd"), "its identity is in its data directory");
+    }
+    if existing.subcluster != *subcluster {
+        let message = format!("{name} belongs to {}, the token is for {subcluster}", existing.subcluster);
+        return refuse(message, "to change its subcluster, remove the node first");
+    }
+    Ok(())
+}
+
+fn certificate_for(name: &NodeName, subcluster: &RepoName, role: NodeRole, address: Option<&str>) -> NodeCert {
+    let certificate = NodeCert::new(name.as_str(), subcluster.as_str(), role);
+    match address {
+        Some(address) => certificate.with_address(address),
+        None => certificate,
+    }
+}
+
+/// The host part of `host:port`; a host without a port is returned as it is.
+fn host(address: &str) -> String {
+    let host = address.parse::<HostPort>().map(|address| address.host.to_string());
+    host.unwrap_or_else(|_| address.trim_matches(['[', ']']).to_owned()).to_ascii_lowercase()
+}
+
+fn reached_at(certificate: NodeCert, names: &[String]) -> NodeCert {
+    names.iter().take(MAX_NAMES).fold(certificate, |certificate, name| certificate.with_address(name))
+}
+
+fn issued(chain: &CertChain) -> Result<CertificateRecord, ApiError> {
+    certificate_record(&chain.pem, chain.not_after).map_err(|error| ApiError::internal(&error))
+}

@@ -1,0 +1,143 @@
+//! The state that all requests share, and what handlers ask of it besides the replica.
+
+mod authentication;
+pub(crate) mod certify;
+pub(crate) mod node_repos;
+pub(crate) mod required_daemons;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use cluster::documents::schema::ecconfigd::Ecconfigd;
+use cluster::documents::schema::outbound::{Outbound as OutboundSettings, Webhook};
+use cluster::identity::ReloadingIdentity;
+use cluster::sync::blocking;
+use cluster::telemetry::Metrics as Registry;
+use ecconfigd_replica::core::{Certifier, Core};
+use ecconfigd_replica::entry::NodeName;
+use ecconfigd_replica::node_entries::NodeEntries;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use self::certify::{CertificateRequest, Issued};
+use self::required_daemons::RequiredDaemonsCache;
+use crate::accounts::Accounts;
+use crate::accounts::password::PasswordError;
+use crate::audit::Events;
+use crate::backup::schedule::Schedule;
+use crate::limits::{ConnectionLimiter, Limits, LiveLimits, Permits};
+use crate::metrics::Metrics;
+use crate::outbound::Outbound;
+use crate::problem::ApiError;
+
+/// The state that all handlers share.
+pub struct App {
+    pub core: Core,
+    pub accounts: Accounts,
+    pub limits: LiveLimits,
+    pub permits: Permits,
+    pub connections: Arc<ConnectionLimiter>,
+    /// This node's certificate and key, and the CA's certificate.
+    pub identity: Arc<ReloadingIdentity>,
+    pub metrics: Metrics,
+    /// Cancelled when shutdown begins: no new requests from then on.
+    pub draining: CancellationToken,
+    pub cluster: String,
+    /// The scheduled backups.
+    pub(crate) backups: Arc<Schedule>,
+    /// Where browsers reach the servers, as `ecconfigd.toml` says; empty: at the members' addresses.
+    console_addresses: Vec<String>,
+    /// The entries of nodes in `global/cluster.toml`.
+    pub(crate) entries: NodeEntries,
+    /// For requests to the outside.
+    pub outbound: Outbound,
+    /// Where alerts are sent.
+    pub webhook: ArcSwapOption<Webhook>,
+    /// Logins and denials on their way into the audit log.
+    pub(crate) events: Arc<Events>,
+    pub(crate) required_daemons: RequiredDaemonsCache,
+}
+
+impl App {
+    /// Also makes itself the core's issuer of certificates.
+    pub fn new(core: Core, identity: Arc<ReloadingIdentity>, config: &Ecconfigd) -> Result<Arc<Self>, PasswordError> {
+        let limits = Limits::from(&config.limits);
+        let accounts = Accounts::new(core.clone(), limits.password_checks)?;
+        let live = LiveLimits::new(limits.clone());
+        let outbound = Outbound::new(below(core.data_dir(), config.outbound.clone()));
+        let registry = Registry::new("ecconfigd", core.node_name().as_str());
+        core.register_metrics(&registry);
+        let app = Arc::new(Self {
+            accounts,
+            permits: Permits::new(&limits),
+            connections: ConnectionLimiter::new(&live),
+            metrics: Metrics::new(registry),
+            cluster: identity.current().cluster_name(),
+            console_addresses: config.console.iter().map(|server| server.as_str().to_owned()).collect(),
+            draining: CancellationToken::new(),
+            core,
+            limits: live,
+            identity,
+            backups: Arc::new(Schedule::new(config.backup.clone())),
+            entries: NodeEntries::default(),
+            outbound,
+            webhook: ArcSwapOption::from_pointee(config.webhook.clone()),
+            events: Arc::default(),
+            required_daemons: RequiredDaemonsCache::default(),
+        });
+        let certifier: Arc<dyn Certifier> = app.clone();
+        app.core.set_certifier(Arc::downgrade(&certifier));
+        Ok(app)
+    }
+
+    /// Starts recording logins and denials, and the scheduled backups. Both end when shutdown begins.
+    pub fn spawn_tasks(&self, tasks: &TaskTracker) {
+        let (events, core, stopping) = (self.events.clone(), self.core.clone(), self.draining.clone());
+        tasks.spawn(async move { events.run(core, stopping).await });
+        tasks.spawn(self.backups.clone().run(self.core.clone(), self.draining.clone()));
+    }
+
+    /// Applies the settings that may change while the server runs.
+    pub fn reconfigure(&self, config: &Ecconfigd) {
+        self.backups.set(config.backup.clone());
+        self.outbound.set(below(self.core.data_dir(), config.outbound.clone()));
+        self.webhook.store(config.webhook.clone().map(Arc::new));
+        self.limits.set(Limits::from(&config.limits));
+    }
+
+    pub fn cluster(&self) -> &str {
+        &self.cluster
+    }
+
+    pub fn node_name(&self) -> &NodeName {
+        self.core.node_name()
+    }
+
+    /// The URLs at which browsers reach the servers of the cluster.
+    pub fn browser_urls(&self) -> Vec<String> {
+        if !self.console_addresses.is_empty() {
+            return self.console_addresses.clone();
+        }
+        self.core.group().members.iter().map(|member| format!("https://{}", member.address)).collect()
+    }
+
+    /// Runs work on a blocking thread with a permit of its own: a request that times out is answered, but the
+    /// thread that it leaves behind is still busy and counts.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let permit = self.permits.readers.acquire().await?;
+        let task = blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        task.await.map_err(|error| ApiError::internal(&error))?
+    }
+}
+
+/// File names are relative to the file that has them.
+fn below(data: &Path, outbound: OutboundSettings) -> OutboundSettings {
+    OutboundSettings { ca: outbound.ca.map(|file| data.join(file)), ..outbound }
+}

@@ -1,0 +1,11 @@
+//! Backups: writing one of a running cluster, and the schedule. The program restores them.
+//!
+//! A backup is the replicated state at one log index, with all objects that its refs need and the CA's key.
+//! So a restored cluster has the users, tokens, nodes and histories of the old one, and its nodes return
+//! without being touched: they trust the CA, and its targets are newer than theirs ([`cluster::epoch`]).
+//! [`cluster::backup`] describes the file.
+//!
+//! Non-goals: the nodes' own data (journals, counts), and backups of single repositories, which git clones.
+
+pub mod schedule;
+pub mod write;

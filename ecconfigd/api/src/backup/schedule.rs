@@ -1,0 +1,258 @@
+//! Backups on a schedule: `[backup]` in the `ecconfigd.toml` of the servers that make them.
+//!
+//! The servers agree through the log which of them makes the next one, so a cluster has one backup per
+//! interval, wherever the leader is, and another server takes over from one that fails or is off. Their
+//! places and keys are settings of each machine: the right to commit is not the right to read a backup.
+//!
+//! While the cluster has programs of the first release, whose servers do not know these log entries, every
+//! server makes its own backups.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster::backup::{BadKey, Encryption};
+use cluster::documents::schema::ecconfigd::BackupSchedule;
+use cluster::error::Chain;
+use cluster::files;
+use cluster::sync::{blocking, locked};
+use cluster::version::Feature;
+use ecconfigd_replica::core::{Core, Readiness};
+use ecconfigd_replica::entry::{BackupRecord, rfc3339};
+use ecconfigd_replica::environment::now_ms;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::write::{WriteError, write};
+
+/// How often a server checks whether a backup is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How much is written between two syncs. A gigabyte at once would hold up the syncs of commits for seconds.
+const SYNC_BYTES: usize = 8 << 20;
+/// The names of our files in the directory; others are left alone.
+const PREFIX: &str = "eccluster-";
+const SUFFIX: &str = ".age";
+
+/// Why a scheduled backup failed.
+#[derive(Debug, thiserror::Error)]
+enum ScheduleError {
+    #[error("the keys cannot be used")]
+    Key(#[from] BadKey),
+    #[error("cannot read {}", path.display())]
+    Passphrase { path: PathBuf, source: io::Error },
+    #[error("cannot write to {}", path.display())]
+    Directory { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Files(#[from] files::FileError),
+}
+
+/// The schedule in force, and how the backups are doing.
+pub struct Schedule {
+    settings: watch::Sender<Option<BackupSchedule>>,
+    /// This server's own backups, as long as the cluster cannot agree on one.
+    own: Mutex<BackupRecord>,
+}
+
+impl Schedule {
+    pub fn new(settings: Option<BackupSchedule>) -> Self {
+        Self { settings: watch::Sender::new(settings), own: Mutex::default() }
+    }
+
+    pub fn set(&self, settings: Option<BackupSchedule>) {
+        self.settings.send_if_modified(|present| {
+            let is_new = *present != settings;
+            *present = settings;
+            is_new
+        });
+    }
+
+    /// The newest scheduled backup, as this server knows it. Empty as long as no server has a schedule.
+    pub fn status(&self, core: &Core) -> BackupRecord {
+        if core.supports(Feature::BackupSchedule) { core.backup_record() } else { locked(&self.own).clone() }
+    }
+
+    /// Lets the other servers know whether this one has a schedule: without any, no backup is missing.
+    async fn announce(&self, core: &Core, has_schedule: bool) {
+        if core.supports(Feature::BackupSchedule) {
+            core.announce_schedule(has_schedule).await;
+        } else if !has_schedule {
+            *locked(&self.own) = BackupRecord::default();
+        }
+    }
+
+    /// Whether this server is to make a backup now.
+    async fn begin(&self, core: &Core, every_ms: u64, retry: bool) -> bool {
+        let (node, clock_ms) = (core.node_name(), core.clock_ms());
+        let status = self.status(core);
+        // Only voters hold the CA's key.
+        let votes = || core.group().members.iter().any(|member| member.voter && member.node == node.as_str());
+        if !status.is_due(node, every_ms, retry, clock_ms) || !votes() {
+            return false;
+        }
+        if core.supports(Feature::BackupSchedule) {
+            return core.begin_backup(every_ms, retry).await;
+        }
+        *locked(&self.own) = status.begun(node, every_ms, clock_ms);
+        true
+    }
+
+    async fn end(&self, core: &Core, failure: &str) {
+        let ended = locked(&self.own).ended(failure, now_ms());
+        *locked(&self.own) = ended;
+        if core.supports(Feature::BackupSchedule) {
+            core.end_backup(failure).await;
+        }
+    }
+
+    /// Makes the backups that are due, until the server stops.
+    pub(crate) async fn run(self: Arc<Self>, core: Core, draining: CancellationToken) {
+        let mut settings = self.settings.subscribe();
+        loop {
+            let wait = async {
+                tokio::select! {
+                    () = tokio::time::sleep(CHECK_INTERVAL) => false,
+                    Ok(()) = settings.changed() => true,
+                }
+            };
+            let Some(is_new) = draining.run_until_cancelled(wait).await else { return };
+            let schedule = settings.borrow_and_update().clone();
+            if core.readiness() != Readiness::Ready {
+                continue;
+            }
+            self.announce(&core, schedule.is_some()).await;
+            let Some(schedule) = schedule else { continue };
+            if !self.begin(&core, schedule.every.as_millis(), is_new).await {
+                continue;
+            }
+            core.complete_audit_log().await;
+            let (making, stop) = (core.clone(), draining.clone());
+            let made = blocking(move || make(&making, &schedule, &stop)).await;
+            let failure = match made {
+                Ok(Ok(file)) => {
+                    tracing::info!(file = %file.display(), "made the scheduled backup");
+                    String::new()
+                }
+                Ok(Err(error)) => Chain(&error).to_string(),
+                Err(error) => error.to_string(),
+            };
+            if !failure.is_empty() {
+                tracing::error!(error = failure, "the scheduled backup failed; it is tried again");
+            }
+            self.end(&core, &failure).await;
+        }
+    }
+}
+
+/// Writes a backup into the directory, and removes the oldest ones there. Blocks.
+fn make(core: &Core, schedule: &BackupSchedule, stop: &CancellationToken) -> Result<PathBuf, ScheduleError> {
+    let directory = &schedule.directory;
+    let passphrase = schedule.passphrase_file.as_ref().map(|path| {
+        let text = files::read_text(path).map_err(|source| ScheduleError::Passphrase { path: path.clone(), source })?;
+        Ok::<_, ScheduleError>(zeroize::Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
+    });
+    let passphrase = passphrase.transpose()?;
+    let encryption = Encryption::new(&schedule.recipients, passphrase.as_ref().map(|text| text.as_str()))?;
+    files::create_dirs(directory, 0o700)?;
+    let io = |source| ScheduleError::Directory { path: directory.clone(), source };
+    // Several servers may share the directory. No name has a tilde, so none is the beginning of another one.
+    let unfinished = format!(".unfinished-{}~", core.node_name());
+    remove_unfinished(directory, &unfinished).map_err(io)?;
+    // Readable by its owner only, and removed again unless the backup is complete.
+    let file = tempfile::Builder::new().prefix(&unfinished).tempfile_in(directory).map_err(io)?;
+    let mut out = Careful { file: file.as_file(), unsynced: 0, core, stop };
+    let about = write(core, &mut out, &encryption, None, |_| ())?;
+    about.notes().iter().for_each(|note| tracing::warn!("the scheduled backup is not complete: {note}"));
+    file.as_file().sync_all().map_err(io)?;
+    let path = directory.join(file_name(now_ms()));
+    file.persist(&path).map_err(|error| io(error.error))?;
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(io)?;
+    remove_oldest(directory, schedule.keep as usize).map_err(io)?;
+    Ok(path)
+}
+
+/// `eccluster-20261223T233000Z.age`: names in the order of time, on every file system.
+fn file_name(time_ms: u64) -> String {
+    let time: String = rfc3339(time_ms).chars().take(19).filter(|c| !matches!(c, '-' | ':')).collect();
+    format!("{PREFIX}{time}Z{SUFFIX}")
+}
+
+/// Removes what this server left when it was killed.
+fn remove_unfinished(directory: &Path, prefix: &str) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(prefix) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_oldest(directory: &Path, keep: usize) -> io::Result<()> {
+    let mut backups = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let digits = name.strip_prefix(PREFIX).and_then(|name| name.strip_suffix(SUFFIX)).unwrap_or_default();
+        // Not those that a person has named.
+        if digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'T' | b'Z')) {
+            backups.push(path);
+        }
+    }
+    backups.sort_unstable();
+    let surplus = backups.len().saturating_sub(keep);
+    backups[..surplus].iter().try_for_each(fs::remove_file)
+}
+
+/// Writes to a file until the server stops, or until the file would take the disk space that the server needs.
+struct Careful<'a> {
+    file: &'a File,
+    /// Bytes written since the last sync.
+    unsynced: usize,
+    core: &'a Core,
+    stop: &'a CancellationToken,
+}
+
+impl Write for Careful<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.stop.is_cancelled() {
+            return Err(io::Error::other("the server stops"));
+        }
+        if let Some(why) = self.core.read_only() {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        let written = self.file.write(bytes)?;
+        self.unsynced += written;
+        if self.unsynced >= SYNC_BYTES {
+            self.file.sync_data()?;
+            self.unsynced = 0;
+        }
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn only_the_oldest_of_our_files_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(file_name(1_795_363_200_123), "eccluster-20261122T160000Z.age");
+        let names =
+            ["eccluster-20261120T160000Z.age", "eccluster-20261122T160000Z.age", "eccluster-20261121T160000Z.age"];
+        let others = ["eccluster-before-upgrade.age", "notes.txt", "eccluster-20251121T160000Z.age.old"];
+        names.iter().chain(&others).for_each(|name| fs::write(dir.path().join(name), "").unwrap());
+        remove_oldest(dir.path(), 2).unwrap();
+        assert!(!dir.path().join(names[0]).exists());
+        assert!(names[1..].iter().chain(&others).all(|name| dir.path().join(name).exists()));
+    }
+}

@@ -1,0 +1,335 @@
+//! Examines the whole cluster and streams the findings.
+//!
+//! The response has one JSON document per line. Servers report their own state; the node that received the
+//! request turns that into findings, because only it sees all of them: which server does not respond, whose
+//! clock is wrong, which replica differs. The last line has the kind `end`; without it the examination was
+//! cut off.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use bytes::Bytes;
+use cluster::api::{
+    Checkup, CheckupEvent, DoctorLine, Level, NodeHealth, Problem, ReportState, Target, missing_entries,
+};
+use cluster::version::Obstacle;
+use ecconfigd_replica::applied::{AGENT, Agent, parse_reports, printable};
+use ecconfigd_replica::entry::{NodeKind, rfc3339};
+use ecconfigd_replica::environment::now_ms;
+use http::{HeaderValue, header};
+use serde::Deserialize;
+use time::OffsetDateTime;
+use tokio::sync::mpsc;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::extract::Query;
+use crate::problem::ApiError;
+
+/// Lines that wait for the client. When the channel is full, the examination pauses.
+const QUEUE: usize = 32;
+/// Clocks that differ by more make logs hard to correlate …
+const SKEW_WARN_MS: u64 = 2_000;
+/// … and certificates not yet valid.
+const SKEW_BAD_MS: u64 = 60_000;
+/// Certificates are renewed when two thirds of their lifetime have passed, so one that expires so soon was
+/// not renewed.
+const CERTIFICATE_WARN_MS: u64 = 7 * 24 * 3600 * 1000;
+
+/// What is said about a disk that cannot be measured.
+pub const UNKNOWN_SPACE: &str = "the free space is unknown";
+
+/// Parameters of an examination.
+#[derive(Debug, Clone, Copy, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DoctorQuery {
+    /// Also read every object and every database row on every node.
+    #[serde(default)]
+    deep: bool,
+}
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(doctor))
+}
+
+/// Examines the cluster: servers, agents, certificates.
+#[utoipa::path(get, path = "/api/v1/doctor", tag = "operations", operation_id = "doctor", params(DoctorQuery), responses(
+    (status = 200, description = "One `DoctorLine` per line, streamed during the examination", body = DoctorLine,
+        content_type = "application/x-ndjson"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn doctor(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Query(query): Query<DoctorQuery>,
+) -> Result<Response, ApiError> {
+    authorize(&caller, Action::ManageNodes)?;
+    let (lines, receiver) = mpsc::channel(QUEUE);
+    // Not tied to the request: the task ends by itself when the client disconnects, because then it can send
+    // nothing.
+    tokio::spawn(async move { drop(examine(&app, query.deep, &lines).await) });
+    let body = futures::stream::unfold(receiver, |mut receiver| async move {
+        let line: DoctorLine = receiver.recv().await?;
+        let mut json = serde_json::to_vec(&line).unwrap_or_default();
+        json.push(b'\n');
+        Some((Ok::<_, std::convert::Infallible>(Bytes::from(json)), receiver))
+    });
+    let mut response = Response::new(Body::from_stream(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
+    Ok(response)
+}
+
+/// Sends findings to the client and counts them by level.
+struct Findings<'a> {
+    lines: &'a mpsc::Sender<DoctorLine>,
+    bad: u32,
+    warned: u32,
+}
+
+/// The client has disconnected.
+struct Disconnected;
+
+impl Findings<'_> {
+    async fn add(
+        &mut self,
+        node: &str,
+        check: &str,
+        level: Level,
+        words: impl Into<String>,
+    ) -> Result<(), Disconnected> {
+        self.bad += u32::from(level == Level::Bad);
+        self.warned += u32::from(level == Level::Warn);
+        let line = DoctorLine::Finding { node: node.to_owned(), check: check.to_owned(), level, message: words.into() };
+        self.lines.send(line).await.map_err(|_| Disconnected)
+    }
+}
+
+async fn examine(app: &App, deep: bool, lines: &mpsc::Sender<DoctorLine>) -> Result<(), Disconnected> {
+    let mut findings = Findings { lines, bad: 0, warned: 0 };
+    let (sender, mut events) = mpsc::channel(QUEUE);
+    let core = app.core.clone();
+    let examining = tokio::spawn(async move { core.examine_all(deep, sender).await });
+    while let Some((node, event)) = events.recv().await {
+        match event {
+            CheckupEvent::Checkup(checkup) => check_server(&mut findings, &node, &checkup, now_ms()).await?,
+            CheckupEvent::Progress { repo, objects, bytes } => {
+                let line = DoctorLine::Progress { node, repo, objects, bytes };
+                lines.send(line).await.map_err(|_| Disconnected)?;
+            }
+            CheckupEvent::Objects { objects, problems, .. } if problems.is_empty() => {
+                findings.add(&node, "objects", Level::Ok, format!("{objects} objects match their ids")).await?;
+            }
+            CheckupEvent::Objects { problems, .. } => {
+                for problem in problems {
+                    findings.add(&node, "objects", Level::Bad, problem).await?;
+                }
+            }
+            CheckupEvent::Failed { why } => findings.add(&node, "reachable", Level::Bad, why).await?,
+        }
+    }
+    drop(examining.await);
+    let own = app.core.node_name().to_string();
+    // Needs a digest of all members at one index, which no server's own report can contain.
+    match app.core.compare_replicas(deep).await {
+        Ok(()) => findings.add(&own, "replicas", Level::Ok, "all servers that answer have the same state").await?,
+        Err(error) => findings.add(&own, "replicas", Level::Bad, error.to_string()).await?,
+    }
+    check_voters(app, &mut findings).await?;
+    check_version(app, &mut findings, &own).await?;
+    check_backups(app, &mut findings).await?;
+    check_audit(app, &mut findings, &own).await?;
+    check_nodes(app, &mut findings).await?;
+    let end = DoctorLine::End { bad: findings.bad, warned: findings.warned };
+    lines.send(end).await.map_err(|_| Disconnected)
+}
+
+/// Findings from a server's report about itself, compared with this server's clock.
+async fn check_server(
+    findings: &mut Findings<'_>,
+    node: &str,
+    checkup: &Checkup,
+    now_ms: u64,
+) -> Result<(), Disconnected> {
+    match (&checkup.out, &checkup.not_ready) {
+        (Some(why), _) | (None, Some(why)) => findings.add(node, "ready", Level::Bad, why).await?,
+        (None, None) => findings.add(node, "ready", Level::Ok, "the server is ready").await?,
+    }
+    match &checkup.leader {
+        Some(leader) => findings.add(node, "leader", Level::Ok, format!("it follows the leader {leader}")).await?,
+        None => findings.add(node, "leader", Level::Bad, "it knows no leader").await?,
+    }
+    let skew_ms = checkup.wall_ms.abs_diff(now_ms);
+    let level = match skew_ms {
+        0..SKEW_WARN_MS => Level::Ok,
+        SKEW_WARN_MS..SKEW_BAD_MS => Level::Warn,
+        _ => Level::Bad,
+    };
+    let words = if level == Level::Ok {
+        "it agrees with this server's clock".to_owned()
+    } else {
+        format!("it differs by {} s from this server's clock", skew_ms / 1000)
+    };
+    findings.add(node, "clock", level, words).await?;
+    let mib = |bytes: u64| bytes >> 20;
+    match checkup.free_bytes {
+        Some(free) if free < checkup.reserve_bytes => {
+            findings
+                .add(node, "disk", Level::Bad, format!("{} MiB are free: the server is read-only", mib(free)))
+                .await?;
+        }
+        // Writes end at the reserve, so the operator is warned well above it.
+        Some(free) if free < checkup.reserve_bytes.saturating_mul(4) => {
+            findings.add(node, "disk", Level::Warn, format!("only {} MiB are free", mib(free))).await?;
+        }
+        Some(free) if free >> 30 < 10 => {
+            findings.add(node, "disk", Level::Ok, format!("{} MiB are free", mib(free))).await?;
+        }
+        Some(free) => findings.add(node, "disk", Level::Ok, format!("{} GiB are free", free >> 30)).await?,
+        None => findings.add(node, "disk", Level::Warn, UNKNOWN_SPACE).await?,
+    }
+    if let Some(why) = &checkup.disputed {
+        findings.add(node, "replicas", Level::Bad, why).await?;
+    }
+    Ok(())
+}
+
+/// Warns of a cluster whose servers all depend on one: only voters can take over from it.
+async fn check_voters(app: &App, findings: &mut Findings<'_>) -> Result<(), Disconnected> {
+    let members = app.core.group().members;
+    let voters: Vec<&str> = members.iter().filter(|member| member.voter).map(|member| member.node.as_str()).collect();
+    match voters.as_slice() {
+        _ if members.len() < 2 => Ok(()),
+        [only] => {
+            let message = format!(
+                "it is the only voter of {} servers: without it the cluster accepts no changes; `eccfg node promote \
+                 NODE` gives others a vote",
+                members.len()
+            );
+            findings.add(only, "voters", Level::Warn, message).await
+        }
+        several => {
+            let message = format!("{} of {} servers vote", several.len(), members.len());
+            findings.add(app.core.node_name().as_str(), "voters", Level::Ok, message).await
+        }
+    }
+}
+
+/// The cluster version. Holding it back is an operator's decision; programs that stay behind are forgotten
+/// ones.
+async fn check_version(app: &App, findings: &mut Findings<'_>, own: &str) -> Result<(), Disconnected> {
+    let reached = app.core.version();
+    let level = if matches!(reached.obstacle, Some(Obstacle::Programs(_))) { Level::Warn } else { Level::Ok };
+    let mut words = format!("the cluster is at version {}", reached.version);
+    if let Some(obstacle) = reached.obstacle {
+        words.push_str(&format!("; {obstacle}"));
+    }
+    findings.add(own, "version", level, words).await
+}
+
+/// The scheduled backups, if there is a schedule.
+async fn check_backups(app: &App, findings: &mut Findings<'_>) -> Result<(), Disconnected> {
+    let status = app.backups.status(&app.core);
+    let Some(node) = &status.node else { return Ok(()) };
+    let newest = match status.complete_time_ms {
+        0 => "there is none yet".to_owned(),
+        time_ms => format!("the newest is of {}", rfc3339(time_ms)),
+    };
+    let (level, words) = match status.failure.trim().lines().next() {
+        Some(why) => (Level::Bad, format!("the last backup failed: {}; {newest}", printable(why))),
+        None if status.is_overdue(app.core.clock_ms()) => (Level::Bad, format!("no backup was made in time; {newest}")),
+        None => (Level::Ok, newest),
+    };
+    findings.add(node.as_str(), "backup", level, words).await
+}
+
+/// Parts of the audit log that no server has. A complete log is no finding: `eccfg audit verify` verifies it.
+async fn check_audit(app: &App, findings: &mut Findings<'_>, own: &str) -> Result<(), Disconnected> {
+    let lost = app.core.lost_audit_entries().await.unwrap_or_default();
+    match missing_entries(&lost) {
+        Some(words) => findings.add(own, "audit", Level::Bad, words).await,
+        None => Ok(()),
+    }
+}
+
+/// Findings about certificates, and about the targets that programs have reached.
+async fn check_nodes(app: &App, findings: &mut Findings<'_>) -> Result<(), Disconnected> {
+    let contacts = app.core.contacts().await;
+    for record in app.core.nodes() {
+        let node = record.name.to_string();
+        let newest = record.certificates.iter().map(|certificate| certificate.not_after_time_ms).max();
+        let left_ms = newest.map(|until| until.saturating_sub(now_ms()));
+        match left_ms {
+            Some(0) => findings.add(&node, "certificate", Level::Bad, "it has expired").await?,
+            Some(left) if left < CERTIFICATE_WARN_MS => {
+                let words = format!("it expires in {} hours and was not renewed", left / 3_600_000);
+                findings.add(&node, "certificate", Level::Warn, words).await?;
+            }
+            Some(left) => {
+                let words = format!("it is valid for {} days", left / (24 * 3_600_000));
+                findings.add(&node, "certificate", Level::Ok, words).await?;
+            }
+            None => {}
+        }
+        let reports = parse_reports(&app.core.reports(&record.name).unwrap_or_default());
+        let target = app.core.target(&record.name).ok().map(|target| target.api());
+        let agent = Agent::new(&record.name, &reports, &contacts, OffsetDateTime::now_utc());
+        if agent.exists() {
+            check_agent(findings, &node, &agent, target.as_ref()).await?;
+        } else if reports.is_empty() && record.kind == NodeKind::Client {
+            findings.add(&node, "target", Level::Warn, "no program of this node has ever reported").await?;
+        }
+        let target = target.map_or(0, |target| target.serial);
+        for report in reports.iter().filter(|report| report.program != AGENT) {
+            let (program, serial) = (&report.program, report.serial);
+            match report.state {
+                ReportState::Failed | ReportState::Refused => {
+                    let words = format!("{program} could not apply target {serial}{}", reason(Some(&report.detail)));
+                    findings.add(&node, "target", Level::Bad, words).await?;
+                }
+                _ if serial < target => {
+                    let words = format!("{program} is at target {serial} of {target}");
+                    findings.add(&node, "target", Level::Warn, words).await?;
+                }
+                _ => findings.add(&node, "target", Level::Ok, format!("{program} is at its target")).await?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Findings about a node's agent: whether it is there, what it made of the target, and edits by hand.
+async fn check_agent(
+    findings: &mut Findings<'_>,
+    node: &str,
+    agent: &Agent,
+    target: Option<&Target>,
+) -> Result<(), Disconnected> {
+    let (health, why) = agent.health(target);
+    let why = reason(why.as_deref());
+    let heard = agent.heard().map_or_else(|| "for at least 30s".to_owned(), |ago| format!("for {ago}"));
+    let (level, words) = match health {
+        NodeHealth::Healthy => (Level::Ok, "agent is at its target".to_owned()),
+        NodeHealth::Pending => (Level::Warn, format!("agent has not reached its target{why}")),
+        NodeHealth::Failed => (Level::Bad, format!("agent could not apply its target{why}")),
+        NodeHealth::Silent => (Level::Bad, format!("agent is silent {heard}{why}")),
+        NodeHealth::Manual => (Level::Ok, format!("agent is not at its target{why}")),
+        NodeHealth::Unknown => (Level::Warn, format!("it is not known how the agent is doing{why}")),
+    };
+    findings.add(node, "target", level, words).await?;
+    let edited = agent.edited();
+    if !edited.is_empty() {
+        findings.add(node, "edits", Level::Warn, format!("edited by hand: {}", edited.join(", "))).await?;
+    }
+    Ok(())
+}
+
+/// The first line of a reason, to be appended to a sentence.
+fn reason(detail: Option<&str>) -> String {
+    let first = detail.and_then(|detail| detail.trim().lines().next());
+    first.map(|line| format!(": {}", printable(line))).unwrap_or_default()
+}

@@ -1,0 +1,29 @@
+//! The HTTP API of the configuration server, and the tasks that face the outside: alerts and scheduled backups.
+//!
+//! A request passes these layers, from the outside in: its connection ([`transport`]), its id, log line and metrics
+//! ([`web`]), the permits that bound concurrent requests ([`limits`]), authentication ([`accounts`]), and its handler
+//! ([`routes`]). Every failure becomes a problem document in [`problem`].
+//!
+//! Non-goals: HTML, which the console makes; Raft, which the replica hides.
+
+pub mod accounts;
+pub mod alerts;
+pub mod app;
+pub mod audit;
+pub mod backup;
+pub mod diagnosis;
+pub mod extract;
+pub mod limits;
+pub mod metrics;
+pub mod outbound;
+pub mod problem;
+pub mod routes;
+pub mod transport;
+pub mod web;
+
+/// Names and values of the replica that appear in requests and answers.
+pub mod terms {
+    pub use ecconfigd_replica::applied::{AGENT, coarse};
+    pub use ecconfigd_replica::delegation::OF_PAGE;
+    pub use ecconfigd_replica::entry::{NodeName, RepoName};
+}

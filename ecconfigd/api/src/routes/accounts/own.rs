@@ -1,0 +1,181 @@
+//! The caller's own account: identity, API tokens, password.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use cluster::api::{PasswordRequest, Problem, TokenCreated, TokenInfo, TokenRequest, Whoami};
+use ecconfigd_replica::entry::{GrantRecord, Limits, Role, TokenRecord, rfc3339};
+use ecconfigd_replica::environment::now_ms;
+use http::{HeaderValue, StatusCode, header};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{check_grant, grant, stored_role};
+use crate::accounts::password::Secret;
+use crate::accounts::{Action, Authentication, Caller, Principal, authorize, token};
+use crate::app::App;
+use crate::extract::{Json, Path, Payload};
+use crate::problem::{ApiError, Code};
+use crate::routes::nodes::trust::ttl;
+
+/// Lifetime of an API token unless the request names one.
+const TOKEN_TTL: Duration = Duration::from_secs(90 * 24 * 3600);
+/// The longest lifetime that a request may ask for.
+const TOKEN_TTL_MAX: Duration = Duration::from_secs(3660 * 24 * 3600);
+/// Live tokens per user. Stops a script that creates one per run and never revokes any.
+const TOKENS_MAX: usize = 500;
+
+impl Payload for TokenRequest {}
+impl Payload for PasswordRequest {}
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new()
+        .routes(routes!(whoami))
+        .routes(routes!(list, create))
+        .routes(routes!(revoke))
+        .routes(routes!(password))
+}
+
+/// Returns the identity that the server has authenticated.
+#[utoipa::path(get, path = "/api/v1/whoami", tag = "account", operation_id = "whoami", responses(
+    (status = 200, description = "The caller", body = Whoami),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn whoami(caller: Caller) -> JsonBody<Whoami> {
+    JsonBody(caller.whoami())
+}
+
+/// Lists the caller's API tokens, without their secrets; administrators get the tokens of all users.
+#[utoipa::path(get, path = "/api/v1/tokens", tag = "account", operation_id = "listTokens", responses(
+    (status = 200, description = "The tokens", body = Vec<TokenInfo>),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<TokenInfo>>, ApiError> {
+    let user = account_name(&caller)?;
+    let all = authorize(&caller, Action::AllAccounts).is_ok();
+    let tokens = app.core.tokens(if all { None } else { Some(user) })?;
+    tokens.into_iter().map(|token| token_info(&app, token)).collect::<Result<_, _>>().map(JsonBody)
+}
+
+/// Creates an API token for the caller.
+#[utoipa::path(post, path = "/api/v1/tokens", tag = "account", operation_id = "createToken",
+    request_body = TokenRequest, responses(
+    (status = 201, description = "The token, shown once", body = TokenCreated),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn create(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Json(request): Json<TokenRequest>,
+) -> Result<Response, ApiError> {
+    let user = account_name(&caller)?;
+    let invalid = |message: &str| ApiError::new(Code::Invalid, message);
+    let name = request.name.trim();
+    if name.is_empty() || name.len() > 200 || name.chars().any(char::is_control) {
+        return Err(invalid("a token's name must have 1 to 200 printable characters"));
+    }
+    // Not atomic with the creation below, so concurrent requests may exceed the limit by a few.
+    if app.core.tokens(Some(user))?.len() >= TOKENS_MAX {
+        return Err(ApiError::new(Code::TooMany, format!("{user} has {TOKENS_MAX} tokens")).hint("revoke some"));
+    }
+    let limit = limit(&request)?;
+    let ttl = ttl(request.ttl.as_deref(), TOKEN_TTL, TOKEN_TTL_MAX)?;
+    let fresh = token::new().map_err(|error| ApiError::internal(&error))?;
+    let ttl_ms = ttl.as_millis() as u64;
+    let record = TokenRecord {
+        id: fresh.id.clone(),
+        secret_sha256: fresh.secret_sha256,
+        user: user.to_owned(),
+        name: name.to_owned(),
+        created_time_ms: now_ms(),
+        expires_time_ms: now_ms() + ttl_ms,
+        // Expiry is checked by the cluster clock, which cannot jump; the wall clock above is for display.
+        expires_clock_ms: app.core.clock_ms() + ttl_ms,
+    };
+    let expires = rfc3339(record.expires_time_ms);
+    match limit {
+        None => app.core.put_token(record).await?,
+        Some(limit) => app.core.put_limited_token(record, limit).await?,
+    }
+    tracing::info!(by = caller.name(), id = fresh.id, "an API token was created");
+    let body = TokenCreated { id: fresh.id, name: name.to_owned(), token: fresh.text.expose().to_owned(), expires };
+    let no_store = [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
+    Ok((StatusCode::CREATED, no_store, JsonBody(body)).into_response())
+}
+
+/// Revokes an API token, with immediate effect.
+#[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "account", operation_id = "revokeToken", params(
+    ("id" = String, Path, description = "The token's id"),
+), responses(
+    (status = 204, description = "Revoked"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+    let user = account_name(&caller)?;
+    let unknown = || ApiError::not_found(format!("no such token: {id}"));
+    let record = app.core.token(&id)?.ok_or_else(unknown)?;
+    if record.user != user && authorize(&caller, Action::AllAccounts).is_err() {
+        return Err(unknown());
+    }
+    app.core.delete_token(&id).await?;
+    tracing::info!(by = caller.name(), %id, "an API token was revoked");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Changes the caller's password. Needs a login with the old password: a leaked token must not be enough to
+/// take over the account.
+#[utoipa::path(put, path = "/api/v1/password", tag = "account", operation_id = "changePassword",
+    request_body = PasswordRequest, responses(
+    (status = 204, description = "Changed"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn password(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Json(request): Json<PasswordRequest>,
+) -> Result<StatusCode, ApiError> {
+    let user = account_name(&caller)?;
+    if !matches!(caller.authentication, Authentication::Password { .. }) {
+        return Err(ApiError::new(
+            Code::Forbidden,
+            "changing the password needs a login with the old password, not a token",
+        ));
+    }
+    let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
+    app.core.set_password(user, hash).await?;
+    tracing::info!(user, "a password was changed");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn account_name(caller: &Caller) -> Result<&str, ApiError> {
+    authorize(caller, Action::OwnAccount)?;
+    match &caller.principal {
+        Principal::User { name, .. } => Ok(name),
+        Principal::Node { name, .. } => Err(ApiError::new(Code::Forbidden, format!("the node {name} has no account"))),
+    }
+}
+
+/// What a new token is limited to. Paths alone limit what it may write.
+fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
+    if request.role.is_none() && request.paths.is_empty() {
+        return Ok(None);
+    }
+    let limits = Limits { paths: request.paths.clone(), ..Limits::default() };
+    let record = GrantRecord { role: request.role.map_or(Role::Committer, stored_role), limits };
+    check_grant(&record)?;
+    Ok(Some(record))
+}
+
+fn token_info(app: &App, record: TokenRecord) -> Result<TokenInfo, ApiError> {
+    Ok(TokenInfo {
+        limit: app.core.token_limit(&record.id)?.map(grant),
+        id: record.id,
+        name: record.name,
+        user: record.user,
+        created: rfc3339(record.created_time_ms),
+        expires: rfc3339(record.expires_time_ms),
+    })
+}

@@ -1,0 +1,439 @@
+//! The cluster and its nodes: membership, roles, reports.
+
+pub(super) mod commands;
+pub(super) mod effective;
+pub(super) mod rendered;
+pub(super) mod rollouts;
+pub(super) mod trust;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use axum::response::Response;
+use cluster::api::{ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeInfo, NodeReport, NodeRole, Problem};
+use cluster::documents::SearchPath;
+use cluster::documents::schema::cluster::{Cluster, Node};
+use cluster::version::{Obstacle, Reached};
+use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
+use ecconfigd_replica::core::{Core, Group, Retried};
+use ecconfigd_replica::entry::{Head, NodeKind, NodeName, NodeRecord, RepoName, ReportRecord, rfc3339};
+use ecconfigd_replica::environment::now_ms;
+use http::StatusCode;
+use time::OffsetDateTime;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::nodes::effective::named_nodes;
+use super::repos::MinRevision;
+use super::repos::read::with_revision;
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::app::required_daemons::RequiredDaemons;
+use crate::extract::{Json, Path, Payload, Query};
+use crate::problem::{ApiError, Code};
+
+/// Bytes that are kept of a command's output: its end, where errors are.
+const OUTPUT_MAX_BYTES: usize = 16 << 10;
+/// Results of commands per report.
+const STEPS_MAX: usize = 200;
+
+impl Payload for NodeReport {}
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new()
+        .routes(routes!(cluster_info))
+        .routes(routes!(member_states))
+        .routes(routes!(list))
+        .routes(routes!(node))
+        .routes(routes!(report))
+        .routes(routes!(retry))
+        .routes(routes!(promote))
+        .routes(routes!(demote))
+        .routes(routes!(remove))
+}
+
+/// Returns the Raft group as this server sees it.
+#[utoipa::path(get, path = "/api/v1/cluster", tag = "nodes", operation_id = "getCluster", responses(
+    (status = 200, description = "Members, leader, applied state", body = ClusterInfo),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn cluster_info(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<ClusterInfo>, ApiError> {
+    authorize(&caller, Action::ReadCluster)?;
+    let group = app.core.group();
+    let members = group.members.into_iter().map(|member| ClusterMember {
+        id: member.raft_id,
+        node: member.node,
+        address: member.address,
+        role: if member.voter { NodeRole::Voter } else { NodeRole::Learner },
+        matched: member.matched,
+        out: member.out_of_service,
+    });
+    Ok(JsonBody(ClusterInfo {
+        cluster: group.cluster,
+        node: app.core.node_name().to_string(),
+        leader: group.leader,
+        term: group.term,
+        pinned: group.pinned,
+        applied: group.applied,
+        members: members.collect(),
+        read_only: app.core.read_only(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        cluster_version: Some(cluster_version(app.core.version())),
+        epoch: app.core.epoch(),
+    }))
+}
+
+fn cluster_version(Reached { version, obstacle }: Reached) -> ClusterVersion {
+    let held = obstacle == Some(Obstacle::Held);
+    let older = match obstacle {
+        Some(Obstacle::Programs(programs)) => programs,
+        _ => Vec::new(),
+    };
+    ClusterVersion { reached: version, known: cluster::version::known(), held, older }
+}
+
+/// Queries the present state of every member of the Raft group.
+#[utoipa::path(get, path = "/api/v1/cluster/members", tag = "nodes", operation_id = "listMembers", responses(
+    (status = 200, description = "The members", body = Vec<MemberState>),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn member_states(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<MemberState>>, ApiError> {
+    authorize(&caller, Action::ReadCluster)?;
+    Ok(JsonBody(app.core.member_states().await))
+}
+
+/// Lists every node that joined, enrolled, or is named in `global/cluster.toml`.
+#[utoipa::path(get, path = "/api/v1/nodes", tag = "nodes", operation_id = "listNodes", params(MinRevision), responses(
+    (status = 200, description = "The nodes by name", body = Vec<NodeInfo>,
+        headers(("X-Revision" = u64, description = "The revision of global, whose cluster.toml was read"))),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn list(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Query(min): Query<MinRevision>,
+) -> Result<Response, ApiError> {
+    let nodes_view = app.nodes_view(caller, min.min_revision).await?;
+    app.blocking(move || Ok(with_revision(nodes_view.head, JsonBody(nodes_view.all()?)))).await
+}
+
+/// Returns one node.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}", tag = "nodes", operation_id = "getNode", params(
+    ("node" = String, Path, description = "The node"), MinRevision,
+), responses(
+    (status = 200, description = "The node", body = NodeInfo,
+        headers(("X-Revision" = u64, description = "The revision of global, whose cluster.toml was read"))),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn node(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+    Query(min): Query<MinRevision>,
+) -> Result<Response, ApiError> {
+    let nodes_view = app.nodes_view(caller, min.min_revision).await?;
+    app.blocking(move || Ok(with_revision(nodes_view.head, JsonBody(nodes_view.node(&node)?)))).await
+}
+
+/// Reports what a program on a node did with its target. The newest report of each program is kept.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/report", tag = "nodes", operation_id = "report", params(
+    ("node" = String, Path, description = "The node"),
+), request_body = NodeReport, responses(
+    (status = 204, description = "Stored"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn report(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+    Json(mut report): Json<NodeReport>,
+) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::Report(&node))?;
+    app.core.node(&node)?;
+    sanitize(&mut report)?;
+    report.time = Some(rfc3339(now_ms()));
+    let json = serde_json::to_vec(&report).map_err(|error| ApiError::internal(&error))?;
+    app.core.report(ReportRecord { node, program: report.program, json }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Has a node's agent try its target again after it failed.
+///
+/// The request reaches the agent over its open target watch, on whichever server that is. The agent reports the
+/// result.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/retry", tag = "nodes", operation_id = "retryTarget", params(
+    ("node" = String, Path, description = "The node"),
+), responses(
+    (status = 204, description = "The agent was asked"),
+    (status = 409, description = "The agent is not connected", body = Problem, content_type = "application/problem+json"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn retry(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::RetryTarget(&node))?;
+    match app.core.retry_target(&node).await? {
+        Retried::Asked => Ok(StatusCode::NO_CONTENT),
+        Retried::Unsupported => {
+            Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is of a version that cannot be asked"))
+                .hint("restart the agent there; it tries a failed target again at its start"))
+        }
+        Retried::NotConnected => {
+            Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is not connected to any server"))
+                .hint("its log on the node says why"))
+        }
+    }
+}
+
+/// Makes a member a voter. It votes once it has caught up.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/promote", tag = "nodes", operation_id = "promoteNode", params(
+    ("node" = String, Path, description = "The member"),
+), responses(
+    (status = 204, description = "Recorded"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn promote(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+) -> Result<StatusCode, ApiError> {
+    app.set_voter(&caller, &node, true).await
+}
+
+/// Makes a member a learner. It keeps all data and goes on serving requests.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/demote", tag = "nodes", operation_id = "demoteNode", params(
+    ("node" = String, Path, description = "The member"),
+), responses(
+    (status = 204, description = "Recorded"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn demote(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+) -> Result<StatusCode, ApiError> {
+    app.set_voter(&caller, &node, false).await
+}
+
+/// Removes a node for good, whether it runs or not. Its certificate is no longer accepted.
+#[utoipa::path(delete, path = "/api/v1/nodes/{node}", tag = "nodes", operation_id = "removeNode", params(
+    ("node" = String, Path, description = "The node"),
+), responses(
+    (status = 204, description = "Removed"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn remove(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::ManageNodes)?;
+    app.core.remove_node(&node).await?;
+    app.entries.remove(&app.core, &node).await;
+    tracing::info!(by = caller.name(), %node, "a node was removed");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Validates a report and truncates what is too long.
+fn sanitize(report: &mut NodeReport) -> Result<(), ApiError> {
+    let word = |text: &str| {
+        (1..=32).contains(&text.len())
+            && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+    };
+    if !word(&report.program) {
+        return Err(ApiError::new(Code::Invalid, "program: 1 to 32 characters of a-z, 0-9 and '-'"));
+    }
+    let revisions = report.repos.values().map(|head| head.revision);
+    let mut numbers = revisions.chain(report.steps.iter().map(|step| step.duration_ms)).chain([report.serial]);
+    // Clients in many languages could not read the report back.
+    if numbers.any(|number| i64::try_from(number).is_err()) {
+        return Err(ApiError::new(Code::Invalid, "a number is larger than 2^63 - 1"));
+    }
+    let mut commands = 0;
+    report.steps.retain(|step| {
+        commands += usize::from(step.is_command());
+        !step.is_command() || commands <= STEPS_MAX
+    });
+    keep_end(&mut report.detail);
+    report.steps.iter_mut().for_each(|step| keep_end(&mut step.output));
+    Ok(())
+}
+
+fn keep_end(text: &mut String) {
+    if text.len() > OUTPUT_MAX_BYTES {
+        let mut from = text.len() - OUTPUT_MAX_BYTES;
+        while !text.is_char_boundary(from) {
+            from += 1;
+        }
+        text.replace_range(..from, "…");
+    }
+}
+
+impl App {
+    async fn set_voter(&self, caller: &Caller, node: &NodeName, voter: bool) -> Result<StatusCode, ApiError> {
+        authorize(caller, Action::ManageNodes)?;
+        self.core.set_voter(node, voter).await?;
+        tracing::info!(by = caller.name(), %node, voter, "a member's vote was changed");
+        Ok(StatusCode::NO_CONTENT)
+    }
+
+    /// The nodes as this caller may see them.
+    async fn nodes_view(&self, caller: Caller, min: Option<u64>) -> Result<NodesView, ApiError> {
+        authorize(&caller, Action::ReadCluster)?;
+        let global = RepoName::global();
+        self.wait_min_revision(&global, min).await?;
+        let (contacts, needs) = tokio::join!(self.core.contacts(), self.required_daemons());
+        let (group, head) = (self.core.group(), self.core.head(&global)?);
+        Ok(NodesView { core: self.core.clone(), caller, group, head, contacts, needs, now: OffsetDateTime::now_utc() })
+    }
+
+    /// The address of a node, from the replicated state or else from `cluster.toml`.
+    pub(crate) async fn node_address(&self, node: &NodeName) -> Option<String> {
+        if let Some(address) = self.core.node(node).ok().and_then(|record| record.address.clone()) {
+            return Some(address);
+        }
+        let head = self.core.head(&RepoName::global()).ok()?;
+        let named = self.named_nodes(head).await.ok()?;
+        Some(named.nodes.get(node.as_str())?.address.as_ref()?.to_string())
+    }
+}
+
+/// Snapshot of the nodes for one caller: those of the replicated state, and those that `cluster.toml` names
+/// in advance. A client node does not see the targets of other nodes or the output of their commands. All
+/// methods block.
+struct NodesView {
+    core: Core,
+    caller: Caller,
+    group: Group,
+    head: Head,
+    contacts: Contacts,
+    needs: Arc<RequiredDaemons>,
+    now: OffsetDateTime,
+}
+
+impl NodesView {
+    /// All nodes, by name.
+    fn all(&self) -> Result<Vec<NodeInfo>, ApiError> {
+        let mut infos = BTreeMap::new();
+        for record in self.core.nodes() {
+            infos.insert(record.name.to_string(), self.registered(&record)?);
+        }
+        for node in self.named().nodes.into_values() {
+            let info = infos.entry(node.name.clone()).or_insert_with(|| unregistered(&node));
+            add_named(info, node);
+        }
+        Ok(infos.into_values().collect())
+    }
+
+    fn node(&self, name: &NodeName) -> Result<NodeInfo, ApiError> {
+        let registered = self.core.node(name).ok().map(|record| self.registered(&record)).transpose()?;
+        let named = self.named().nodes.into_values().find(|node| node.name == name.as_str());
+        let mut info = registered
+            .or_else(|| named.as_ref().map(unregistered))
+            .ok_or_else(|| ApiError::not_found(format!("no such node: {name}")))?;
+        if let Some(node) = named {
+            add_named(&mut info, node);
+        }
+        Ok(info)
+    }
+
+    /// The nodes of `cluster.toml`. Empty if the file cannot be parsed, which must not hide the registered
+    /// nodes.
+    fn named(&self) -> Cluster {
+        named_nodes(&self.core, self.head).unwrap_or_default()
+    }
+
+    fn registered(&self, record: &NodeRecord) -> Result<NodeInfo, ApiError> {
+        let mut info = NodeInfo {
+            name: record.name.to_string(),
+            subcluster: record.subcluster.to_string(),
+            role: Some(role(record, &self.group)),
+            address: record.address.clone(),
+            labels: Vec::new(),
+            groups: Vec::new(),
+            witness: false,
+            search_path: SearchPath::of_node(record.name.as_str(), &[]).directories().to_vec(),
+            target: None,
+            reports: Vec::new(),
+            health: None,
+            reason: None,
+            heard: None,
+            edited: Vec::new(),
+            installs: Vec::new(),
+            needs: Vec::new(),
+        };
+        if authorize(&self.caller, Action::ReadReports(&record.name)).is_ok() {
+            self.add_reports(record, &mut info)?;
+        }
+        Ok(info)
+    }
+
+    /// Adds the node's target and what became of it.
+    fn add_reports(&self, record: &NodeRecord, info: &mut NodeInfo) -> Result<(), ApiError> {
+        info.reports = parse_reports(&self.core.reports(&record.name)?);
+        info.target = self.core.target(&record.name).ok().map(|event| event.api());
+        let agent = Agent::new(&record.name, &info.reports, &self.contacts, self.now);
+        let (health, reason) = agent.health(info.target.as_ref());
+        (info.health, info.reason) = (Some(health), reason);
+        (info.heard, info.edited) = (agent.heard(), agent.edited());
+        info.installs = agent.installs();
+        info.needs = self.needs.get(&record.name).cloned().unwrap_or_default();
+        Ok(())
+    }
+}
+
+/// Adds what `cluster.toml` says about a node.
+fn add_named(info: &mut NodeInfo, node: Node) {
+    info.address = info.address.take().or(node.address.map(|host| host.to_string()));
+    info.search_path = SearchPath::of_node(&node.name, &node.groups).directories().to_vec();
+    (info.labels, info.groups, info.witness) = (node.labels.into_iter().collect(), node.groups, node.witness);
+}
+
+fn unregistered(node: &Node) -> NodeInfo {
+    NodeInfo {
+        name: node.name.clone(),
+        subcluster: node.subcluster.clone(),
+        role: None,
+        address: None,
+        labels: Vec::new(),
+        groups: Vec::new(),
+        witness: false,
+        search_path: Vec::new(),
+        target: None,
+        reports: Vec::new(),
+        health: None,
+        reason: None,
+        heard: None,
+        edited: Vec::new(),
+        installs: Vec::new(),
+        needs: Vec::new(),
+    }
+}
+
+/// A node's present role.
+fn role(record: &NodeRecord, group: &Group) -> NodeRole {
+    match record.kind {
+        NodeKind::Client => NodeRole::Client,
+        NodeKind::Server => {
+            let member = group.members.iter().find(|member| member.node == record.name.as_str());
+            if member.is_some_and(|member| member.voter) { NodeRole::Voter } else { NodeRole::Learner }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_output_is_truncated_at_the_start() {
+        let mut text = "ü".repeat(OUTPUT_MAX_BYTES);
+        text.push_str("the error");
+        keep_end(&mut text);
+        assert!(text.len() <= OUTPUT_MAX_BYTES + 4 && text.starts_with('…') && text.ends_with("the error"));
+    }
+}

@@ -1,0 +1,131 @@
+//! The files that a node's services install, as the node gets them.
+
+use std::sync::Arc;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use cluster::api::{Problem, RenderedFile};
+use cluster::documents::{FileKind, Files as _};
+use cluster::templates::Renderer;
+use ecconfigd_replica::applied::{AGENT, parse_reports};
+use ecconfigd_replica::entry::{NodeName, RepoName};
+use http::{HeaderValue, header};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::effective::document_error;
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::app::node_repos::NodeRepos;
+use crate::extract::{Path, Query};
+use crate::problem::ApiError;
+use crate::routes::repos::MinRevision;
+use crate::routes::repos::read::with_revision;
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(list)).routes(routes!(file))
+}
+
+/// Lists the files that a node's services install, as its agent reports them, with where each comes from.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}/files", tag = "files", operation_id = "listRendered", params(
+    ("node" = String, Path, description = "The node"), MinRevision,
+), responses(
+    (status = 200, description = "The files by name", body = Vec<RenderedFile>,
+        headers(("X-Revision" = u64, description = "The revision of the subcluster's repository"))),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn list(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+    Query(min): Query<MinRevision>,
+) -> Result<Response, ApiError> {
+    let (subcluster, view) = app.view_of(&caller, &node, &min).await?;
+    let directories = app.installed_directories(&node)?;
+    let work = move || {
+        let files = view.open()?;
+        let renderer = Renderer::new(&files, node.as_str(), Some(subcluster.as_str())).map_err(document_error)?;
+        let mut found = Vec::new();
+        for directory in directories {
+            let set = renderer.install_set(&directory).map_err(document_error)?;
+            found.extend(set.into_iter().map(|(name, file)| RenderedFile {
+                name: format!("{directory}/{name}"),
+                template: file.is_template(),
+                path: file.path,
+            }));
+        }
+        Ok(with_revision(view.head(), JsonBody(found)))
+    };
+    app.blocking(work).await
+}
+
+/// Returns a file as the node's services get it: a template is rendered.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}/files/{*file}", tag = "files", operation_id = "getRendered", params(
+    ("node" = String, Path, description = "The node"),
+    ("file" = String, Path, description = "The file's name, relative to the directories of the search path"),
+    MinRevision,
+), responses(
+    (status = 200, description = "The file", content((Vec<u8> = "application/octet-stream"), (String = "text/plain"))),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn file(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path((node, file)): Path<(NodeName, String)>,
+    Query(min): Query<MinRevision>,
+) -> Result<Response, ApiError> {
+    let (subcluster, view) = app.view_of(&caller, &node, &min).await?;
+    let directories = app.installed_directories(&node)?;
+    let work = move || {
+        let files = view.open()?;
+        let missing = || ApiError::not_found(format!("{node} installs no {file}"));
+        let within = |directory: &String| Some((directory.clone(), file.strip_prefix(directory)?.strip_prefix('/')?));
+        let (directory, name) = directories.iter().find_map(within).ok_or_else(missing)?;
+        let mut renderer = Renderer::new(&files, node.as_str(), Some(subcluster.as_str())).map_err(document_error)?;
+        let set = renderer.install_set(&directory).map_err(document_error)?;
+        let found = set.get(name).ok_or_else(missing)?;
+        let data = match &found.kind {
+            _ if found.is_template() => renderer.render(&found.path).map_err(document_error)?.into_bytes(),
+            FileKind::Link(target) => target.clone(),
+            FileKind::File { .. } => {
+                let data = files.read(&found.path).map_err(|error| ApiError::internal(&error))?;
+                data.ok_or_else(missing)?
+            }
+        };
+        let is_text = std::str::from_utf8(&data).is_ok();
+        let content_type = if is_text { "text/plain; charset=utf-8" } else { "application/octet-stream" };
+        let headers = [
+            (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
+            (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+            (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
+        ];
+        Ok(with_revision(view.head(), (headers, data).into_response()))
+    };
+    app.blocking(work).await
+}
+
+impl App {
+    /// The directories of the layers that the node's services install, as its agent reports them.
+    fn installed_directories(&self, node: &NodeName) -> Result<Vec<String>, ApiError> {
+        let reports = parse_reports(&self.core.reports(node)?);
+        Ok(reports.iter().filter(|report| report.program == AGENT).flat_map(|report| report.installs()).collect())
+    }
+
+    /// The configuration that a node reads, if the caller may see it.
+    async fn view_of(
+        &self,
+        caller: &Caller,
+        node: &NodeName,
+        min: &MinRevision,
+    ) -> Result<(RepoName, NodeRepos), ApiError> {
+        authorize(caller, Action::Follow(node))?;
+        let subcluster = self.core.node(node)?.subcluster.clone();
+        // A template may quote any file.
+        authorize(caller, Action::Read(&subcluster))?;
+        authorize(caller, Action::Read(&RepoName::global()))?;
+        self.wait_min_revision(&subcluster, min.min_revision).await?;
+        let view = NodeRepos::current(self, &subcluster)?;
+        Ok((subcluster, view))
+    }
+}

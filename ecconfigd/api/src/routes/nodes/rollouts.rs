@@ -1,0 +1,300 @@
+//! What became of a revision on the nodes, as a document or as a stream of changes.
+//!
+//! The stream reads the nodes' reports again after applied entries, at most ten times a second: a thousand nodes
+//! that report within a second are a few events. Silence has no entry, so the stream also looks from time to
+//! time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use cluster::api::{
+    ConfirmRequest, ConfirmResponse, NodeHealth, NodeReport, Problem, RevisionSpec, Rollout, RolloutAction,
+    RolloutNode, RolloutRequest, RolloutStage, RolloutState, SubclusterRollout,
+};
+use cluster::documents::schema::rollout_policy;
+use ecconfigd_replica::applied::{AGENT, Agent, Contacts, parse_reports};
+use ecconfigd_replica::entry::{NodeName, NodeRecord, Origin, RepoName, ReportRecord};
+use ecconfigd_replica::origin;
+use futures::Stream;
+use http::{HeaderMap, StatusCode};
+use time::OffsetDateTime;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::extract::{Json, Path, Payload, accepts};
+use crate::problem::{ApiError, Code};
+use crate::routes::repos::watch::{EVENT_STREAM, event_stream};
+
+/// The shortest time between two events of a stream.
+const EVENT_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the servers are asked which nodes they hear.
+const CONTACTS_INTERVAL: Duration = Duration::from_secs(3);
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(rollout))
+}
+
+/// Says what became of a revision on every node that it concerns and that has an agent.
+///
+/// Where revisions come in rings, `nodes` are those that it has reached, and `state` is `done` when they have ended;
+/// `subclusters` says what is still to come.
+///
+/// With `Accept: text/event-stream` a stream of events `rollout`, each with all nodes, whenever a node's state has
+/// changed. It has no end, because a node that failed may be mended.
+#[utoipa::path(get, path = "/api/v1/repos/{repo}/rollouts/{revision}", tag = "nodes", operation_id = "getRollout",
+    params(
+        ("repo" = String, Path, description = "The repository"),
+        ("revision" = String, Path, description = "`47`, `r47` or a commit id"),
+    ), responses(
+    (status = 200, description = "The nodes, or a stream of them", content(
+        (Rollout = "application/json"), (String = "text/event-stream"),
+    )),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn rollout(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path((repo, revision)): Path<(RepoName, RevisionSpec)>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    authorize(&caller, Action::Read(&repo))?;
+    app.core.ensure_connected()?;
+    let permit = app.permits.watchers.acquire().await?;
+    app.core.repo_or_catch_up(&repo).await?;
+    let revision = app.revision_number(&repo, &revision).await?;
+    let mut progress = Progress::new(app.clone(), caller.clone(), repo, revision).await?;
+    // Also before a stream, which could not say that the caller may not read the reports.
+    let first = progress.read().await?;
+    if !accepts(&headers, EVENT_STREAM) {
+        return Ok(JsonBody(first).into_response());
+    }
+    Ok(event_stream(app, caller, revision, progress.into_events(first), permit))
+}
+
+impl App {
+    /// The number of a revision, which the client may have from another server.
+    async fn revision_number(&self, repo: &RepoName, spec: &RevisionSpec) -> Result<u64, ApiError> {
+        if let RevisionSpec::Number(number) = spec
+            && self.core.head(repo)?.revision < *number
+        {
+            self.core.catch_up().await?;
+        }
+        self.core.resolve(repo, spec).await?.revision.ok_or_else(|| {
+            ApiError::new(
+                Code::NotFound,
+                format!("{spec} was never the head of {repo}, so no node has it as its target"),
+            )
+            .hint("`eccfg log` lists the revisions")
+        })
+    }
+}
+
+/// Follows a revision on the nodes.
+struct Progress {
+    app: Arc<App>,
+    caller: Caller,
+    origin: Option<Arc<Origin>>,
+    repo: RepoName,
+    revision: u64,
+    contacts: Contacts,
+    contacts_read: Instant,
+    /// Changes with every applied batch.
+    applied: watch::Receiver<u64>,
+}
+
+impl Progress {
+    async fn new(app: Arc<App>, caller: Caller, repo: RepoName, revision: u64) -> Result<Self, ApiError> {
+        let contacts = app.core.contacts().await;
+        let (applied, origin) = (app.core.applied_batches(), origin::current());
+        Ok(Self { app, caller, origin, repo, revision, contacts, contacts_read: Instant::now(), applied })
+    }
+
+    async fn read(&mut self) -> Result<Rollout, ApiError> {
+        if self.contacts_read.elapsed() >= CONTACTS_INTERVAL {
+            (self.contacts, self.contacts_read) = (self.app.core.contacts().await, Instant::now());
+        }
+        // Before the reports are read, so that one that is applied meanwhile is read the next time.
+        self.applied.borrow_and_update();
+        let (app, caller, repo, revision) = (self.app.clone(), self.caller.clone(), self.repo.clone(), self.revision);
+        let (contacts, origin) = (self.contacts.clone(), self.origin.clone());
+        let read = move || {
+            let mut rollout = nodes_of(&app, &caller, &repo, revision, &contacts)?;
+            rollout.may_confirm = rollout.confirm_within.is_some()
+                && authorize(&caller, Action::Commit(&repo)).is_ok()
+                && app.core.may_confirm(&repo, revision, origin);
+            Ok(rollout)
+        };
+        self.app.blocking(read).await
+    }
+
+    /// Waits until the state of a node differs from what the client knows. `None` when this server should not
+    /// be asked any longer.
+    async fn change_since(&mut self, known: &Rollout) -> Option<Rollout> {
+        loop {
+            let begun = Instant::now();
+            // Without an entry, a node may have fallen silent.
+            let _ = tokio::time::timeout(CONTACTS_INTERVAL, self.applied.changed()).await;
+            self.app.core.ensure_connected().ok()?;
+            tokio::time::sleep_until(begun + EVENT_INTERVAL).await;
+            let now = self.read().await.ok()?;
+            if differs(known, &now) {
+                return Some(now);
+            }
+        }
+    }
+
+    fn into_events(self, first: Rollout) -> impl Stream<Item = Bytes> + Send + 'static {
+        futures::stream::unfold((self, first, false), |(mut progress, mut newest, is_sent)| async move {
+            if is_sent {
+                newest = progress.change_since(&newest).await?;
+            }
+            let json = serde_json::to_vec(&newest).ok()?;
+            let event = [b"event: rollout\ndata: ", &json[..], b"\n\n"].concat();
+            Some((Bytes::from(event), (progress, newest, true)))
+        })
+    }
+}
+
+/// Whether a client wants to know. It does not for the time since a node was heard.
+fn differs(known: &Rollout, now: &Rollout) -> bool {
+    let same = |(known, now): (&RolloutNode, &RolloutNode)| {
+        (known.state, known.revision, &known.reason) == (now.state, now.revision, &now.reason)
+    };
+    known.state != now.state
+        || known.confirm_within.is_some() != now.confirm_within.is_some()
+        || known.subclusters != now.subclusters
+        || !known.nodes.keys().eq(now.nodes.keys())
+        || !known.nodes.values().zip(now.nodes.values()).all(same)
+}
+
+/// The nodes that follow the repository, have an agent, and have got the revision or never will. Blocks.
+fn nodes_of(
+    app: &App,
+    caller: &Caller,
+    repo: &RepoName,
+    revision: u64,
+    contacts: &Contacts,
+) -> Result<Rollout, ApiError> {
+    let concerned = |record: &NodeRecord| repo.is_global() || record.subcluster == *repo;
+    let stages = app.core.rollout_stages(repo, revision)?;
+    let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
+    // The others say which program an unnamed watch may be of.
+    let counts = |record: &ReportRecord| record.program == AGENT || contacts.unnamed.contains_key(&record.node);
+    for record in app.core.all_reports()?.into_iter().filter(counts) {
+        reports.entry(record.node.clone()).or_default().extend(parse_reports(&[record]));
+    }
+    let mut nodes = BTreeMap::new();
+    for record in app.core.nodes().iter().filter(|record| concerned(record)) {
+        // An answer without some of the nodes would look like success.
+        authorize(caller, Action::ReadReports(&record.name))?;
+        let reports = reports.remove(&record.name).unwrap_or_default();
+        let agent = Agent::new(&record.name, &reports, contacts, OffsetDateTime::now_utc());
+        if !agent.exists() {
+            continue;
+        }
+        let target = app.core.target(&record.name).ok().map(|event| event.api());
+        let mut node = agent.rollout(repo.as_str(), revision, target.as_ref());
+        if let Some(stage) = stages.get(&record.subcluster).filter(|stage| stage.state != RolloutStage::Done) {
+            let ring = stage.rings.iter().find(|ring| ring.nodes.iter().any(|name| *name == *record.name.as_str()));
+            if ring.is_some_and(|ring| !ring.reached) || stage.state == RolloutStage::Waiting {
+                continue;
+            }
+            if matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted) {
+                let why = stage.reason.as_deref().unwrap_or("it was reverted");
+                (node.state, node.reason) = (NodeHealth::Failed, Some(format!("the rollout has stopped: {why}")));
+            }
+        }
+        nodes.insert(record.name.to_string(), node);
+    }
+    // The next ring of a rollout whose first rings have no agents begins at once.
+    let is_beginning = |stage: &SubclusterRollout| match stage.state {
+        RolloutStage::Waiting => !stage.blocked,
+        RolloutStage::Running => {
+            let mut reached = stage.rings.iter().filter(|ring| ring.reached).flat_map(|ring| &ring.nodes);
+            stage.rings.iter().any(|ring| !ring.reached) && !reached.any(|node| nodes.contains_key(node))
+        }
+        _ => false,
+    };
+    let running = nodes.values().any(|node| node.state.is_pending()) || stages.values().any(is_beginning);
+    let state = if running { RolloutState::Running } else { RolloutState::Done };
+    let subclusters = stages.into_values().collect();
+    let confirm_within = app.core.confirm_within(repo, revision);
+    Ok(Rollout { repo: repo.to_string(), revision, state, nodes, subclusters, confirm_within, may_confirm: false })
+}
+
+impl Payload for RolloutRequest {}
+impl Payload for ConfirmRequest {}
+
+/// The commands of operators.
+pub(crate) fn commands() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(change_rollout)).routes(routes!(confirm))
+}
+
+/// Pauses, resumes, aborts or promotes the running rollouts of a repository.
+///
+/// For `global` those of all subclusters that bring a revision of it.
+#[utoipa::path(post, path = "/api/v1/repos/{repo}/rollout", tag = "nodes", operation_id = "changeRollout",
+    params(("repo" = String, Path, description = "The repository")), request_body = RolloutRequest, responses(
+    (status = 204, description = "Done"),
+    (status = 409, description = "No rollout is running", body = Problem, content_type = "application/problem+json"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn change_rollout(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(repo): Path<RepoName>,
+    Json(request): Json<RolloutRequest>,
+) -> Result<StatusCode, ApiError> {
+    let policy = rollout_policy::FILE.as_bytes();
+    let right = match request.action {
+        RolloutAction::Pause | RolloutAction::Resume | RolloutAction::Abort => Action::WritePath(&repo, policy),
+        // It has the effect of another policy.
+        RolloutAction::Promote => Action::Control(&repo, policy),
+    };
+    authorize(&caller, right)?;
+    app.core.repo_or_catch_up(&repo).await?;
+    if app.core.command_rollout(&repo, request.action, caller.name()).await? {
+        return Ok(StatusCode::NO_CONTENT);
+    }
+    let message = match request.action {
+        RolloutAction::Resume => format!("no rollout of {repo} is running, and no revert is in conflict"),
+        _ => format!("no rollout of {repo} is running"),
+    };
+    Err(ApiError::new(Code::NotPossible, message).hint("`eccfg rollout` shows the newest revision"))
+}
+
+/// Confirms a commit that would be reverted otherwise.
+///
+/// It takes the rights that the commit took.
+#[utoipa::path(post, path = "/api/v1/repos/{repo}/confirm", tag = "commits", operation_id = "confirm",
+    params(("repo" = String, Path, description = "The repository")), request_body = ConfirmRequest, responses(
+    (status = 200, description = "Confirmed", body = ConfirmResponse),
+    (status = 409, description = "No commit waits for it", body = Problem, content_type = "application/problem+json"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn confirm(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(repo): Path<RepoName>,
+    Json(request): Json<ConfirmRequest>,
+) -> Result<JsonBody<ConfirmResponse>, ApiError> {
+    authorize(&caller, Action::Commit(&repo))?;
+    app.core.repo_or_catch_up(&repo).await?;
+    let Some(confirmed) = app.core.confirm(&repo, request.revision).await? else {
+        let which = request.revision.map_or_else(String::new, |revision| format!("revision {revision} of "));
+        let message = format!("{which}{repo} does not wait for a confirmation");
+        return Err(ApiError::new(Code::NotPossible, message).hint("it was confirmed, or reverted: see `eccfg log`"));
+    };
+    let revisions: BTreeMap<String, u64> =
+        confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect();
+    Ok(JsonBody(ConfirmResponse { revisions, to_come: confirmed.to_come.iter().map(ToString::to_string).collect() }))
+}

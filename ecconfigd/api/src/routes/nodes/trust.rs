@@ -1,0 +1,289 @@
+//! How nodes get their identity: one-time tokens, enrolment, renewal, the CA's certificate.
+//!
+//! A token is valid once, for one subcluster, until it expires. The log entry that registers the node also
+//! uses the token up, so two nodes cannot both enrol with it. A registered name can be enrolled again with a
+//! new token (the machine was reinstalled), but not into another subcluster, and never the name of a node
+//! that runs ecconfigd.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use cluster::api::{
+    EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeTokenRequest, NodeTokenResponse, Problem,
+    ReissueRequest, RenewRequest, RenewResponse,
+};
+use cluster::error::Chain;
+use cluster::identity::{self, JoinToken};
+use cluster::version;
+use ecconfigd_replica::entry::{NodeName, NodeTokenRecord, Origin, RepoName, rfc3339};
+use ecconfigd_replica::environment::now_ms;
+use ecconfigd_replica::origin;
+use http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::accounts::{Action, Caller, Principal, authorize};
+use crate::app::App;
+use crate::app::certify::{CertificateRequest, Issued};
+use crate::extract;
+use crate::extract::{Json, Path, Payload};
+use crate::problem::{ApiError, Code};
+
+/// Lifetime of a node token unless the request names one: a day of installing machines.
+const NODE_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
+/// The longest lifetime that a request may ask for.
+const NODE_TOKEN_TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+
+impl Payload for EnrollRequest {}
+impl Payload for JoinRequest {}
+impl Payload for RenewRequest {}
+impl Payload for ReissueRequest {}
+impl Payload for NodeTokenRequest {}
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new()
+        .routes(routes!(node_token))
+        .routes(routes!(replace))
+        .routes(routes!(enroll))
+        .routes(routes!(join))
+        .routes(routes!(renew))
+        .routes(routes!(reissue))
+        .routes(routes!(ca))
+}
+
+/// Creates a one-time token for a new node.
+#[utoipa::path(post, path = "/api/v1/node-tokens", tag = "trust", operation_id = "createNodeToken",
+    request_body = NodeTokenRequest, responses(
+    (status = 201, description = "The token, shown once", body = NodeTokenResponse),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn node_token(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Json(request): Json<NodeTokenRequest>,
+) -> Result<Response, ApiError> {
+    authorize(&caller, Action::IssueNodeToken)?;
+    let invalid = |message: String| ApiError::new(Code::Invalid, message);
+    let subcluster: RepoName =
+        request.subcluster.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))?;
+    if subcluster.is_global() {
+        return Err(invalid("global is no subcluster: a node belongs to one of the others".into()));
+    }
+    app.core.repo_or_catch_up(&subcluster).await?;
+    let ttl = ttl(request.ttl.as_deref(), NODE_TOKEN_TTL, NODE_TOKEN_TTL_MAX)?;
+    let (token, mut record) = new_token(&app, &caller, &subcluster, ttl);
+    if let Some(node) = &request.node {
+        cluster::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
+        record.secret_sha256 = token.secret().sha256_for(node);
+    }
+    app.core.put_node_token(record).await?;
+    tracing::info!(by = caller.name(), id = token.id(), %subcluster, "a node token was created");
+    let body = NodeTokenResponse {
+        token: token.expose().to_string(),
+        subcluster: subcluster.to_string(),
+        expires: rfc3339(now_ms() + ttl.as_millis() as u64),
+    };
+    Ok((StatusCode::CREATED, no_store(), JsonBody(body)).into_response())
+}
+
+fn new_token(app: &App, caller: &Caller, subcluster: &RepoName, ttl: Duration) -> (JoinToken, NodeTokenRecord) {
+    let token = JoinToken::generate(app.identity.current().ca_fingerprint());
+    let record = NodeTokenRecord {
+        id: token.id(),
+        secret_sha256: token.secret().sha256(),
+        subcluster: subcluster.clone(),
+        created_by: caller.name().to_owned(),
+        expires_clock_ms: app.core.clock_ms() + ttl.as_millis() as u64,
+    };
+    (token, record)
+}
+
+/// Creates a token for a machine that takes over a member's name, because the old machine has failed or will
+/// be switched off.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/replace", tag = "trust", operation_id = "replaceNode", params(
+    ("node" = String, Path, description = "The member to replace"),
+), responses(
+    (status = 201, description = "The token, shown once", body = NodeTokenResponse),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn replace(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+) -> Result<Response, ApiError> {
+    authorize(&caller, Action::ManageNodes)?;
+    let subcluster = app.core.node(&node)?.subcluster.clone();
+    let (token, record) = new_token(&app, &caller, &subcluster, NODE_TOKEN_TTL);
+    app.core.allow_replace(&node, record).await?;
+    tracing::info!(by = caller.name(), id = token.id(), %node, "a node may be replaced");
+    let body = NodeTokenResponse {
+        token: token.expose().to_string(),
+        subcluster: subcluster.to_string(),
+        expires: rfc3339(now_ms() + NODE_TOKEN_TTL.as_millis() as u64),
+    };
+    Ok((StatusCode::CREATED, no_store(), JsonBody(body)).into_response())
+}
+
+/// Exchanges a one-time token and a key for a certificate. Needs no credentials besides the token.
+#[utoipa::path(post, path = "/api/v1/enroll", tag = "trust", operation_id = "enroll", security(()),
+    request_body = EnrollRequest, responses(
+    (status = 200, description = "The certificate", body = EnrollResponse),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn enroll(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    extensions: Extensions,
+    Json(request): Json<EnrollRequest>,
+) -> Result<Response, ApiError> {
+    // A script that enrols a machine does not say what runs there.
+    if program(&headers).starts_with("eccluster/") {
+        check_known_version(&app, program(&headers), ENROLLING_VERSION)?;
+    }
+    let node = request.node.clone();
+    match app.certify(CertificateRequest::Enroll(request)).await? {
+        Issued::Enroll(mut body) => {
+            body.note = app.add_entry(&node, &extensions).await?;
+            Ok((no_store(), JsonBody(body)).into_response())
+        }
+        _ => Err(unexpected_certificate()),
+    }
+}
+
+/// Makes a server a member of the cluster. Needs no credentials besides the token. Idempotent for the same
+/// key.
+#[utoipa::path(post, path = "/api/v1/join", tag = "trust", operation_id = "join", security(()),
+    request_body = JoinRequest, responses(
+    (status = 200, description = "The certificate, and the member's id in the Raft group", body = JoinResponse),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn join(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    extensions: Extensions,
+    Json(request): Json<JoinRequest>,
+) -> Result<Response, ApiError> {
+    check_known_version(&app, program(&headers), version::NEWEST)?;
+    let node = request.node.clone();
+    match app.certify(CertificateRequest::Join(request)).await? {
+        Issued::Join(mut body) => {
+            body.note = app.add_entry(&node, &extensions).await?;
+            Ok((no_store(), JsonBody(body)).into_response())
+        }
+        _ => Err(unexpected_certificate()),
+    }
+}
+
+/// The cluster version that a machine has to know to enrol: every enrolled node gets the key `duravip` in
+/// `cluster.toml`. Later versions add no key to a document unasked.
+const ENROLLING_VERSION: u32 = version::Feature::DuravipKey.version();
+
+/// Refuses a machine whose programs could not read the cluster's log or documents: it has to know the cluster's
+/// version, or at least the version `enough`. The request has no field for its version, because former releases
+/// refuse unknown fields; all builds name theirs in the user agent.
+fn check_known_version(app: &App, program: &str, enough: u32) -> Result<(), ApiError> {
+    let (known, version) = (version::known_by(program), app.core.version().version);
+    if known >= version.min(enough) {
+        return Ok(());
+    }
+    // The former release does not print hints of the server here.
+    let message = format!(
+        "the cluster is at version {version}, and the eccluster of this machine knows {known}: install the release \
+         of the servers there, which is {}",
+        env!("CARGO_PKG_VERSION")
+    );
+    Err(ApiError::new(Code::Invalid, message))
+}
+
+/// The program that sent a request, as it names itself.
+fn program(headers: &HeaderMap) -> &str {
+    headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Issues a new certificate to a node that authenticates with its present one.
+#[utoipa::path(post, path = "/api/v1/renew", tag = "trust", operation_id = "renew",
+    request_body = RenewRequest, responses(
+    (status = 200, description = "The certificate", body = RenewResponse),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn renew(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Json(request): Json<RenewRequest>,
+) -> Result<Response, ApiError> {
+    authorize(&caller, Action::Renew)?;
+    let Principal::Node { name, .. } = &caller.principal else {
+        return Err(ApiError::new(Code::Forbidden, "only a node can renew its certificate"));
+    };
+    app.renew(name, request.csr_pem, Vec::new()).await
+}
+
+/// Issues a new certificate to a node whose present one is not valid yet, because a clock was ahead when it was
+/// issued. The request proves that the node has that certificate's key.
+#[utoipa::path(post, path = "/api/v1/reissue", tag = "trust", operation_id = "reissue", security(()),
+    request_body = ReissueRequest, responses(
+    (status = 200, description = "The certificate", body = RenewResponse),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn reissue(State(app): State<Arc<App>>, Json(request): Json<ReissueRequest>) -> Result<Response, ApiError> {
+    let claim = identity::reissue::verify(&request, app.identity.current().ca_pem());
+    let claim = claim.map_err(|error| ApiError::new(Code::Forbidden, Chain(&error).to_string()))?;
+    let caller = app.accounts.node(&claim.peer).await?;
+    if !claim.peer.is_of_the_future() {
+        let message = format!("the certificate of {} is valid here since {}", caller.name(), claim.peer.not_before);
+        return Err(ApiError::new(Code::Invalid, message).hint("is the clock of that machine behind?"));
+    }
+    let Principal::Node { name, .. } = &caller.principal else { return Err(unexpected_certificate()) };
+    app.renew(name, request.csr_pem, claim.names).await
+}
+
+impl App {
+    async fn renew(&self, node: &NodeName, csr_pem: String, names: Vec<String>) -> Result<Response, ApiError> {
+        match self.certify(CertificateRequest::Renew { node: node.clone(), csr_pem, names }).await? {
+            Issued::Renew(body) => Ok((no_store(), JsonBody(body)).into_response()),
+            _ => Err(unexpected_certificate()),
+        }
+    }
+
+    /// Names a node that was just added in `global/cluster.toml`. Returns what is left to the operator.
+    async fn add_entry(&self, node: &str, extensions: &Extensions) -> Result<Option<String>, ApiError> {
+        let from = extract::connection(extensions)?.remote.ip();
+        // The machine has no login, but the audit log knows it by now.
+        let client = origin::current().map_or_else(Origin::default, |client| (*client).clone());
+        origin::set(Origin { user: format!("node:{node}"), ..client });
+        let node = node.parse().map_err(|error: ecconfigd_replica::entry::BadName| ApiError::internal(&error))?;
+        Ok(self.entries.add(&self.core, &node, from).await)
+    }
+}
+
+fn unexpected_certificate() -> ApiError {
+    ApiError::internal(&"another certificate than the one asked for was issued")
+}
+
+/// Returns the CA's certificate. Needs no credentials; a client that has no other proof of it must compare
+/// its fingerprint.
+#[utoipa::path(get, path = "/api/v1/ca", tag = "trust", operation_id = "getCa", security(()), responses(
+    (status = 200, description = "The certificate as PEM", content_type = "application/x-pem-file", body = String),
+))]
+async fn ca(State(app): State<Arc<App>>) -> Response {
+    let content_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/x-pem-file"));
+    ([content_type], app.identity.current().ca_pem().to_owned()).into_response()
+}
+
+fn no_store() -> [(http::HeaderName, HeaderValue); 1] {
+    [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))]
+}
+
+/// Parses the lifetime that a request asks for and checks its bounds.
+pub(crate) fn ttl(asked: Option<&str>, default: Duration, max: Duration) -> Result<Duration, ApiError> {
+    let Some(text) = asked else { return Ok(default) };
+    let invalid = |message: String| ApiError::new(Code::Invalid, message);
+    let asked: cluster::units::HumanDuration = text.parse().map_err(|error| invalid(format!("ttl: {error}")))?;
+    if asked.get() > max || asked.get() < Duration::from_secs(1) {
+        return Err(invalid(format!("ttl: between 1s and {}d", max.as_secs() / 86_400)));
+    }
+    Ok(asked.get())
+}

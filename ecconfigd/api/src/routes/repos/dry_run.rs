@@ -1,0 +1,58 @@
+//! Dry runs: what a commit would do. For editors, which ask while their user types.
+
+use std::sync::Arc;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use cluster::api::{CommitRequest, DryRun, Problem};
+use ecconfigd_replica::commit;
+use ecconfigd_replica::entry::{NodeName, RepoName};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::commits::repo_change;
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::extract::{Json, Path, Query};
+use crate::problem::ApiError;
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(dry_run))
+}
+
+/// Options of a dry run.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DryRunQuery {
+    /// Also return the first changed file as this node would get it.
+    #[param(value_type = Option<String>)]
+    node: Option<NodeName>,
+}
+
+/// Says what a commit would do, and commits nothing: its difference, conflicts, and what the gate finds.
+#[utoipa::path(post, path = "/api/v1/repos/{repo}/dry-run", tag = "commits", operation_id = "dryRun", params(
+    ("repo" = String, Path, description = "The repository"), DryRunQuery,
+), request_body = CommitRequest, responses(
+    (status = 200, description = "What the commit would do", body = DryRun),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn dry_run(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(repo): Path<RepoName>,
+    Query(query): Query<DryRunQuery>,
+    Json(request): Json<CommitRequest>,
+) -> Result<JsonBody<DryRun>, ApiError> {
+    authorize(&caller, Action::Commit(&repo))?;
+    app.core.repo(&repo)?;
+    // What a node gets is merged from files that the caller may not read.
+    let reads_layers = caller.reads_all(&repo) && caller.reads_all(&RepoName::global());
+    let node = query.node.filter(|_| reads_layers);
+    let author = caller.author(app.cluster());
+    let repos = [repo_change((repo, (request.base, request.changes)))?].into();
+    let request = commit::CommitRequest { author, message: request.message, idempotency_key: None, repos };
+    let _permit = app.permits.readers.acquire().await?;
+    Ok(JsonBody(app.core.dry_run(request, node).await?))
+}

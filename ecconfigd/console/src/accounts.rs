@@ -1,0 +1,251 @@
+//! Accounts: one's own with its tokens, and for administrators all accounts and groups.
+
+mod grant;
+mod group;
+mod user;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::{get, post};
+use cluster::api::{GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami};
+use cluster::http_client::escape;
+use ecconfigd_api::accounts::password::Secret;
+use ecconfigd_api::accounts::{Action, authorize};
+use ecconfigd_api::extract::Path;
+use ecconfigd_api::problem::{ApiError, Code};
+use http::Method;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use self::grant::{role_choice, summary};
+use super::Console;
+use super::frame::{Page, Section};
+use super::parts::{ago, day};
+use super::submission::Submission;
+use super::visit::Visit;
+
+pub(super) fn routes() -> Router<Arc<Console>> {
+    Router::new()
+        .route("/accounts", get(page))
+        .route("/accounts/password", post(change_password))
+        .route("/accounts/tokens", post(create_token))
+        .route("/accounts/tokens/{id}/revoke", post(revoke_token))
+        .route("/accounts/users", get(user::new).post(user::submit))
+        .route("/accounts/users/{name}", get(user::page))
+        .route("/accounts/groups", get(group::new).post(group::submit))
+        .route("/accounts/groups/{name}", get(group::page))
+}
+
+#[derive(Serialize)]
+struct Accounts {
+    own: Whoami,
+    tokens: Vec<TokenInfo>,
+    /// For administrators.
+    #[serde(flatten)]
+    all: Option<All>,
+    /// Shown once.
+    #[serde(skip)]
+    created: Option<TokenCreated>,
+}
+
+#[derive(Serialize)]
+struct All {
+    users: Vec<UserInfo>,
+    groups: Vec<GroupInfo>,
+}
+
+async fn page(visit: Visit) -> Result<Response, ApiError> {
+    Ok(visit.show(&Accounts::read(&visit).await?))
+}
+
+async fn change_password(Submission { mut visit, fields }: Submission) -> Result<Response, ApiError> {
+    if fields.get("password") != fields.get("password2") {
+        return Err(
+            ApiError::new(Code::Invalid, "the new password is not twice the same").hint("go back, and type it again")
+        );
+    }
+    let accounts = &visit.console.app.accounts;
+    let old = Secret::new(fields.get("password0").to_owned());
+    // A session is not enough: an open browser would otherwise be enough to take over the account.
+    visit.caller = accounts.confirm(&visit.caller, old, visit.connection.remote.ip()).await?;
+    let request = PasswordRequest { password: fields.get("password").to_owned() };
+    visit.send(Method::PUT, "/api/v1/password", &request).await?;
+    // All sessions have ended with the old password, this one, too.
+    Ok(Redirect::to("/login?next=/accounts").into_response())
+}
+
+async fn create_token(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
+    let role = grant::role(fields.get("role"))?;
+    let ttl = Some(fields.get("ttl").trim().to_owned()).filter(|ttl| !ttl.is_empty());
+    let request = TokenRequest { name: fields.get("name").to_owned(), ttl, role, paths: fields.lines("paths") };
+    let created = visit.post("/api/v1/tokens", &request).await?;
+    Ok(visit.show(&Accounts { created: Some(created), ..Accounts::read(&visit).await? }))
+}
+
+async fn revoke_token(Path(id): Path<String>, Submission { visit, .. }: Submission) -> Result<Response, ApiError> {
+    visit.order(Method::DELETE, &format!("/api/v1/tokens/{}", escape(&id))).await?;
+    Ok(Redirect::to("/accounts").into_response())
+}
+
+impl Accounts {
+    async fn read(visit: &Visit) -> Result<Self, ApiError> {
+        let (own, tokens) = tokio::join!(visit.get("/api/v1/whoami"), visit.get("/api/v1/tokens"));
+        let all = if authorize(&visit.caller, Action::AllAccounts).is_ok() {
+            let (users, groups) = tokio::join!(visit.get("/api/v1/users"), visit.get("/api/v1/groups"));
+            Some(All { users: users?, groups: groups? })
+        } else {
+            None
+        };
+        Ok(Self { own: own?, tokens: tokens?, all, created: None })
+    }
+}
+
+impl Page for Accounts {
+    fn title(&self) -> String {
+        "Accounts".into()
+    }
+
+    fn section(&self) -> Section {
+        Section::Accounts
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        html! {
+            h1 { "Accounts" }
+            @if let Some(created) = &self.created {
+                div.note role="alert" {
+                    p { b { "The token " (created.name) } ", which is shown only now:" }
+                    pre tabindex="0" { (created.token) }
+                    p { "Valid until " (day(&created.expires)) ". A program sends it as " code { "Authorization: Bearer TOKEN" } "." }
+                }
+            }
+            @if let Some(all) = &self.all { (users(&all.users)) (groups(&all.groups)) }
+            (self.tokens(visit))
+            (new_token(visit))
+            (new_password(visit))
+        }
+    }
+}
+
+fn users(users: &[UserInfo]) -> Markup {
+    html! {
+        section {
+            h2 { "People and programs" }
+            table.rows {
+                thead { tr { th { "Account" } th { "May" } th { "Groups" } th { "Since" } } }
+                tbody {
+                    @for user in users {
+                        tr {
+                            th scope="row" {
+                                a href={ "/accounts/users/" (escape(&user.name)) } { (user.name) }
+                                @if !user.full_name.is_empty() { " " span.reason { (user.full_name) } }
+                            }
+                            td { (summary(&user.grant)) }
+                            td data-label="Groups" { (user.groups.join(", ")) }
+                            td data-label="Since" { (day(&user.created)) }
+                        }
+                    }
+                }
+            }
+            p { a.button href="/accounts/users" { "New account" } }
+        }
+    }
+}
+
+fn groups(groups: &[GroupInfo]) -> Markup {
+    html! {
+        section {
+            h2 { "Groups" }
+            @if groups.is_empty() { p.empty { "None. The accounts in a group have its rights besides their own." } }
+            @else {
+                table.rows {
+                    thead { tr { th { "Group" } th { "May" } th { "Accounts" } } }
+                    tbody {
+                        @for group in groups {
+                            tr {
+                                th scope="row" { a href={ "/accounts/groups/" (escape(&group.name)) } { (group.name) } }
+                                td { (summary(&group.grant)) }
+                                td { (group.members.join(", ")) }
+                            }
+                        }
+                    }
+                }
+            }
+            p { a.button href="/accounts/groups" { "New group" } }
+        }
+    }
+}
+
+impl Accounts {
+    fn tokens(&self, visit: &Visit) -> Markup {
+        html! {
+            section {
+                h2 { "Tokens and sessions" }
+                table.rows {
+                    thead { tr { th { "For" } th { "Account" } th { "May" } th { "Created" } th { "Ends" } td {} } }
+                    tbody {
+                        @for token in &self.tokens {
+                            tr {
+                                th scope="row" { (token.name) }
+                                td { (token.user) }
+                                td { @match &token.limit { Some(limit) => { (summary(limit)) } None => { "all of the account" } } }
+                                td data-label="Created" { (ago(&token.created)) }
+                                td data-label="Ends" { (day(&token.expires)) }
+                                td {
+                                    @if visit.session.is_some() {
+                                        form.inline method="post" action={ "/accounts/tokens/" (escape(&token.id)) "/revoke" } {
+                                            input type="hidden" name="csrf" value=(visit.csrf());
+                                            button.quiet aria-label={ "End " (token.name) " of " (token.user) } { "End" }
+                                        }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn new_token(visit: &Visit) -> Markup {
+    html! {
+        details.form {
+            summary { "New token for a program" }
+            form.fields method="post" action="/accounts/tokens" {
+                input type="hidden" name="csrf" value=(visit.csrf());
+                label for="name" { "What it is for" }
+                input #name name="name" required maxlength="200";
+                label for="ttl" { "Valid for" }
+                input #ttl name="ttl" value="90d" size="8";
+                label for="role" { "May" }
+                select #role name="role" { option value="" { "all that you may" } (role_choice(None)) }
+                label for="paths" { "Only these files, one " code { "REPO:GLOB" } " a line" }
+                textarea #paths name="paths" rows="2" spellcheck="false" {}
+                button.primary { "Create" }
+            }
+        }
+    }
+}
+
+fn new_password(visit: &Visit) -> Markup {
+    html! {
+        details.form {
+            summary { "Change your password" }
+            form.fields method="post" action="/accounts/password" {
+                input type="hidden" name="csrf" value=(visit.csrf());
+                input name="username" value=(visit.caller.name()) autocomplete="username" aria-label="User" hidden readonly;
+                label for="password0" { "Old password" }
+                input #password0 name="password0" type="password" autocomplete="current-password" required;
+                label for="password" { "New password" }
+                input #password name="password" type="password" autocomplete="new-password" required;
+                label for="password2" { "New password again" }
+                input #password2 name="password2" type="password" autocomplete="new-password" required;
+                p.hint { "It ends all of your sessions, and this one, too. Tokens of programs go on working." }
+                button.primary { "Change" }
+            }
+        }
+    }
+}

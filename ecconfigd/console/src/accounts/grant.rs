@@ -1,0 +1,83 @@
+//! What an account or a group may do: in words, and in a form.
+
+use cluster::api::{AccountRole, Grant};
+use ecconfigd_api::problem::{ApiError, Code};
+use maud::{Markup, html};
+
+use crate::submission::Fields;
+
+const ROLES: [(AccountRole, &str, &str); 3] = [
+    (AccountRole::Reader, "reader", "read"),
+    (AccountRole::Committer, "committer", "read and commit"),
+    (AccountRole::Admin, "admin", "do everything"),
+];
+
+/// The role of a form's field; `None` if nothing is chosen.
+pub(super) fn role(value: &str) -> Result<Option<AccountRole>, ApiError> {
+    if value.is_empty() {
+        return Ok(None);
+    }
+    let known = ROLES.into_iter().find(|(_, name, _)| *name == value).map(|(role, ..)| role);
+    known.map(Some).ok_or_else(|| ApiError::new(Code::Invalid, format!("there is no role {value:?}")))
+}
+
+/// The rights in a few words.
+pub(super) fn summary(grant: &Grant) -> Markup {
+    let words = ROLES.into_iter().find(|(role, ..)| *role == grant.role).map_or("", |(_, _, words)| words);
+    html! {
+        (words)
+        @if !grant.paths.is_empty() { ": " span.reason { (grant.paths.join(", ")) } }
+        @if grant.control { ", and what runs commands" }
+    }
+}
+
+pub(super) fn role_choice(chosen: Option<AccountRole>) -> Markup {
+    html! {
+        @for (role, name, words) in ROLES {
+            option value=(name) selected[Some(role) == chosen] { (words) }
+        }
+    }
+}
+
+/// The fields of a grant. [`from_form`] reads them.
+pub(super) fn fields(grant: &Grant) -> Markup {
+    html! {
+        label for="role" { "May" }
+        select #role name="role" { (role_choice(Some(grant.role))) }
+        label for="paths" { "Only these files, one " code { "REPO:GLOB" } " a line: those that it may write, or a reader may read" }
+        textarea #paths name="paths" rows="3" spellcheck="false" placeholder="all" { "\n" (grant.paths.join("\n")) }
+        label for="read" { "What a committer may read besides" }
+        textarea #read name="read" rows="2" spellcheck="false" placeholder="all" { "\n" (grant.read.join("\n")) }
+        label.check {
+            input type="checkbox" name="control" value="true" checked[grant.control];
+            " May also change what runs commands on the nodes"
+        }
+    }
+}
+
+pub(super) fn from_form(fields: &Fields) -> Result<Grant, ApiError> {
+    let role = role(fields.get("role"))?.ok_or_else(|| ApiError::new(Code::Invalid, "choose what it may do"))?;
+    // Administrators always may, so the field says nothing about them.
+    let control = fields.get("control") == "true" && role != AccountRole::Admin;
+    Ok(Grant { role, paths: fields.lines("paths"), read: fields.lines("read"), control })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn form_returns_the_grant_it_shows() {
+        let sent = Fields::parse(b"role=committer&paths=default%3Aweb%0D%0A%0D%0A+global%3A**+&read=&control=true");
+        let grant = from_form(&sent).unwrap();
+        let expected = Grant {
+            role: AccountRole::Committer,
+            paths: vec!["default:web".into(), "global:**".into()],
+            read: Vec::new(),
+            control: true,
+        };
+        assert_eq!(grant, expected);
+        assert!(from_form(&Fields::parse(b"role=root")).is_err() && from_form(&Fields::default()).is_err());
+    }
+}

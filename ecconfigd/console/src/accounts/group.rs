@@ -1,0 +1,76 @@
+//! The form for a group of accounts.
+
+use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster::api::{AccountRole, Grant, GroupInfo, GroupRequest};
+use cluster::http_client::escape;
+use ecconfigd_api::accounts::{Action, authorize};
+use ecconfigd_api::extract::Path;
+use ecconfigd_api::problem::ApiError;
+use http::Method;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use super::grant;
+use super::user::removal;
+use crate::frame::{Page, Section};
+use crate::submission::Submission;
+use crate::visit::Visit;
+
+#[derive(Serialize)]
+struct Group {
+    #[serde(flatten)]
+    info: GroupInfo,
+    #[serde(skip)]
+    is_new: bool,
+}
+
+pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
+    authorize(&visit.caller, Action::AllAccounts)?;
+    let grant = Grant { role: AccountRole::Committer, paths: Vec::new(), read: Vec::new(), control: false };
+    Ok(visit.show(&Group { info: GroupInfo { name: String::new(), grant, members: Vec::new() }, is_new: true }))
+}
+
+pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Response, ApiError> {
+    let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
+    let info = groups.into_iter().find(|group| group.name == name);
+    let info = info.ok_or_else(|| ApiError::not_found(format!("no such group: {name}")))?;
+    Ok(visit.show(&Group { info, is_new: false }))
+}
+
+pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
+    let address = format!("/api/v1/groups/{}", escape(fields.get("name").trim()));
+    if fields.get("step") == "remove" {
+        visit.order(Method::DELETE, &address).await?;
+    } else {
+        let Grant { role, paths, read, control } = grant::from_form(&fields)?;
+        visit.send(Method::PUT, &address, &GroupRequest { role, paths, read, control }).await?;
+    }
+    Ok(Redirect::to("/accounts").into_response())
+}
+
+impl Page for Group {
+    fn title(&self) -> String {
+        if self.is_new { "New group".into() } else { self.info.name.clone() }
+    }
+
+    fn section(&self) -> Section {
+        Section::Accounts
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        let info = &self.info;
+        html! {
+            nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
+            h1 { (self.title()) }
+            @if !info.members.is_empty() { p { "Accounts in it: " (info.members.join(", ")) } }
+            form.fields method="post" action="/accounts/groups" {
+                input type="hidden" name="csrf" value=(visit.csrf());
+                label for="name" { "Name" }
+                input #name name="name" value=(info.name) required readonly[!self.is_new] autocapitalize="none" autocomplete="off";
+                (grant::fields(&info.grant))
+                button.primary { "Save" }
+            }
+            @if !self.is_new { (removal(visit, "/accounts/groups", &info.name, "Its accounts lose its rights at once.")) }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The form for an account.
+
+use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster::api::{AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
+use cluster::http_client::escape;
+use ecconfigd_api::extract::Path;
+use ecconfigd_api::problem::ApiError;
+use http::Method;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use super::grant;
+use crate::frame::{Page, Section};
+use crate::submission::Submission;
+use crate::visit::Visit;
+
+#[derive(Serialize)]
+struct User {
+    #[serde(flatten)]
+    info: UserInfo,
+    /// Those that there are.
+    #[serde(skip)]
+    groups: Vec<String>,
+    #[serde(skip)]
+    is_new: bool,
+}
+
+pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
+    let info = UserInfo {
+        name: String::new(),
+        grant: Grant { role: AccountRole::Committer, paths: Vec::new(), read: Vec::new(), control: false },
+        groups: Vec::new(),
+        full_name: String::new(),
+        email: String::new(),
+        created: String::new(),
+    };
+    show(&visit, info, true).await
+}
+
+pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Response, ApiError> {
+    let users: Vec<UserInfo> = visit.get("/api/v1/users").await?;
+    let info = users.into_iter().find(|user| user.name == name);
+    show(&visit, info.ok_or_else(|| ApiError::not_found(format!("no such user: {name}")))?, false).await
+}
+
+async fn show(visit: &Visit, info: UserInfo, is_new: bool) -> Result<Response, ApiError> {
+    let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
+    Ok(visit.show(&User { info, groups: groups.into_iter().map(|group| group.name).collect(), is_new }))
+}
+
+pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
+    let address = format!("/api/v1/users/{}", escape(fields.get("name").trim()));
+    if fields.get("step") == "remove" {
+        visit.order(Method::DELETE, &address).await?;
+        return Ok(Redirect::to("/accounts").into_response());
+    }
+    let Grant { role, paths, read, control } = grant::from_form(&fields)?;
+    let text = |name: &str| Some(fields.get(name).to_owned());
+    let request = UserRequest {
+        role: Some(role),
+        paths: Some(paths),
+        read: Some(read),
+        control: Some(control),
+        groups: Some(fields.all("group")),
+        full_name: text("full_name"),
+        email: text("email"),
+        password: text("password").filter(|password| !password.is_empty()),
+    };
+    let method = if fields.get("step") == "create" { Method::POST } else { Method::PATCH };
+    visit.send(method, &address, &request).await?;
+    Ok(Redirect::to("/accounts").into_response())
+}
+
+impl Page for User {
+    fn title(&self) -> String {
+        if self.is_new { "New account".into() } else { self.info.name.clone() }
+    }
+
+    fn section(&self) -> Section {
+        Section::Accounts
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        let info = &self.info;
+        html! {
+            nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
+            h1 { (self.title()) }
+            form.fields method="post" action="/accounts/users" {
+                input type="hidden" name="csrf" value=(visit.csrf());
+                label for="name" { "Login name" }
+                input #name name="name" value=(info.name) required readonly[!self.is_new] autocapitalize="none" autocomplete="username";
+                label for="full_name" { "Name in commits" }
+                input #full_name name="full_name" value=(info.full_name) autocomplete="off";
+                label for="email" { "Mail address in commits" }
+                input #email name="email" type="email" value=(info.email) autocomplete="off";
+                (grant::fields(&info.grant))
+                @if !self.groups.is_empty() {
+                    fieldset {
+                        legend { "Groups" }
+                        @for group in &self.groups {
+                            label.check {
+                                input type="checkbox" name="group" value=(group) checked[info.groups.contains(group)];
+                                " " (group)
+                            }
+                        }
+                    }
+                }
+                label for="password" { @if self.is_new { "Password" } @else { "New password, if the old one is lost" } }
+                input #password name="password" type="password" autocomplete="new-password" required[self.is_new];
+                @if self.is_new { button.primary name="step" value="create" { "Create" } }
+                @else { button.primary name="step" value="change" { "Save" } }
+            }
+            @if !self.is_new { (removal(visit, "/accounts/users", &info.name, "Its tokens and sessions end at once.")) }
+        }
+    }
+}
+
+/// The form that removes an account or a group. It has to be opened first, so that no click does it by
+/// accident.
+pub(super) fn removal(visit: &Visit, action: &str, name: &str, effect: &str) -> Markup {
+    html! {
+        details.form {
+            summary { "Remove " (name) }
+            form method="post" action=(action) {
+                input type="hidden" name="csrf" value=(visit.csrf());
+                input type="hidden" name="name" value=(name);
+                p { (effect) }
+                button.danger name="step" value="remove" { "Remove " (name) }
+            }
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! Commands to the programs of nodes, and their answers.
+
+use std::collections::BTreeMap;
+
+use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster::api::{AccountRole, CommandInfo, CommandRequest, CommandState, NodeAnswer, NodeInfo, ProgramInfo};
+use cluster::delegation::text::lines;
+use cluster::http_client::escape;
+use ecconfigd_api::accounts::Action;
+use ecconfigd_api::extract::{Path, Query, work_on};
+use ecconfigd_api::problem::{ApiError, Code};
+use http::{Method, StatusCode};
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::failure::message;
+use super::frame::{Page, Section};
+use super::overview::names;
+use super::parts::{Tone, ago, badge};
+use super::submission::Submission;
+use super::visit::Visit;
+
+/// How long the form waits for answers, so that most commands are done when their page comes.
+const WAIT_S: u64 = 1;
+/// Commands and different answers on a page.
+const COMMANDS: usize = 50;
+const ANSWERS: usize = 100;
+/// Characters of all answers on a page together, and of each at least.
+const ANSWERS_CHARS: usize = 40_000;
+const ANSWER_CHARS: usize = 400;
+
+/// What the form begins with.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Wanted {
+    #[serde(default)]
+    command: String,
+    /// As in [`select`].
+    #[serde(default)]
+    to: String,
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Commands {
+    commands: Vec<CommandInfo>,
+    #[serde(skip)]
+    programs: Vec<ProgramInfo>,
+    #[serde(skip)]
+    nodes: Vec<NodeInfo>,
+    #[serde(skip)]
+    wanted: Wanted,
+    #[serde(skip)]
+    problem: Option<ApiError>,
+}
+
+pub(super) async fn page(visit: Visit, Query(wanted): Query<Wanted>) -> Result<Response, ApiError> {
+    Ok(visit.show(&Commands::read(&visit, wanted, None).await?))
+}
+
+pub(super) async fn send(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
+    let wanted = Wanted { command: fields.get("command").trim().to_owned(), to: fields.get("to").to_owned() };
+    match visit.command(&select(&wanted), WAIT_S).await {
+        Ok(sent) => Ok(Redirect::to(&format!("/commands/{}", sent.id)).into_response()),
+        Err(error) if error.code() == Code::Invalid => {
+            let mut page = visit.show(&Commands::read(&visit, wanted, Some(error)).await?);
+            *page.status_mut() = StatusCode::UNPROCESSABLE_ENTITY;
+            Ok(page)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The request of a form: `to` is empty for all nodes, or `node:`, `label:` or `subcluster:` with a name.
+fn select(wanted: &Wanted) -> CommandRequest {
+    let request = CommandRequest { command: wanted.command.clone(), ..CommandRequest::default() };
+    match wanted.to.split_once(':') {
+        Some(("node", name)) => CommandRequest { nodes: vec![name.to_owned()], ..request },
+        Some(("label", name)) => CommandRequest { label: Some(name.to_owned()), ..request },
+        Some(("subcluster", name)) => CommandRequest { subcluster: Some(name.to_owned()), ..request },
+        _ => request,
+    }
+}
+
+impl Commands {
+    async fn read(visit: &Visit, wanted: Wanted, problem: Option<ApiError>) -> Result<Self, ApiError> {
+        let newest = format!("/api/v1/commands?limit={COMMANDS}");
+        let (commands, programs, nodes) =
+            tokio::join!(visit.get(&newest), visit.get("/api/v1/programs"), visit.get("/api/v1/nodes"));
+        Ok(Self { commands: commands?, programs: programs?, nodes: nodes?, wanted, problem })
+    }
+
+    /// Values and texts of the choice of nodes.
+    fn choices(&self) -> Vec<(String, String)> {
+        let mut groups: BTreeMap<String, String> = BTreeMap::new();
+        for node in &self.nodes {
+            groups.insert(format!("subcluster:{}", node.subcluster), format!("all of {}", node.subcluster));
+            for label in &node.labels {
+                groups.insert(format!("label:{label}"), format!("label {label}"));
+            }
+        }
+        let joined = self.nodes.iter().filter(|node| node.role.is_some());
+        let nodes = joined.map(|node| (format!("node:{}", node.name), node.name.clone()));
+        [(String::new(), "all nodes".to_owned())].into_iter().chain(groups).chain(nodes).collect()
+    }
+}
+
+impl Page for Commands {
+    fn title(&self) -> String {
+        "Commands".into()
+    }
+
+    fn section(&self) -> Section {
+        Section::Commands
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        html! {
+            h1 { "Commands" }
+            @if let Some(problem) = &self.problem { (message(problem.problem())) }
+            @if visit.session.is_some() {
+                form.filter method="post" action="/commands" {
+                    input type="hidden" name="csrf" value=(visit.csrf());
+                    span.field {
+                        label for="command" { "Command" }
+                        input #command.wide name="command" value=(self.wanted.command) list="known" required
+                            spellcheck="false" autocapitalize="none" autocomplete="off" placeholder="duravip show";
+                    }
+                    datalist #known {
+                        @for program in &self.programs {
+                            @for command in &program.commands {
+                                option value={ @if !program.program.is_empty() { (program.program) " " } (command.name) } {
+                                    (command.help)
+                                }
+                            }
+                        }
+                    }
+                    span.field {
+                        label for="to" { "on" }
+                        select #to name="to" {
+                            @for (value, text) in self.choices() { option value=(value) selected[value == self.wanted.to] { (text) } }
+                        }
+                    }
+                    button.primary { "Send" }
+                }
+            }
+            div #live data-live {
+                @if self.commands.is_empty() { p.empty { "No command was sent lately." } } @else { (self.table()) }
+            }
+            (self.known(visit))
+        }
+    }
+}
+
+impl Commands {
+    fn table(&self) -> Markup {
+        html! {
+            table.rows {
+                thead { tr { th { "Command" } th { "On" } th { "State" } th { "Sent" } } }
+                tbody {
+                    @for command in &self.commands {
+                        tr {
+                            th scope="row" { a href={ "/commands/" (command.id) } { (command.command) } }
+                            td { (nodes(&command.nodes)) }
+                            td { (state(command)) }
+                            td { (ago(&command.time)) " by " (command.user) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn known(&self, visit: &Visit) -> Markup {
+        html! {
+            details.form {
+                summary { "All commands" }
+                @for program in &self.programs {
+                    h2 { @if program.program.is_empty() { "Every program" } @else { (program.program) } }
+                    table.rows {
+                        tbody {
+                            @for command in program.commands.iter().filter(|command| visit.may(Action::Command(command.role))) {
+                                tr {
+                                    th scope="row" { code { (command.usage) } }
+                                    td { (command.help) @if command.role != AccountRole::Reader { " " span.reason { "recorded" } } }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn nodes(nodes: &[String]) -> String {
+    match nodes {
+        [] | [_] | [_, _] | [_, _, _] => nodes.join(", "),
+        [first, ..] => format!("{first} and {} more", nodes.len() - 1),
+    }
+}
+
+fn state(command: &CommandInfo) -> Markup {
+    match command.state {
+        CommandState::Running => badge(Tone::Busy, &format!("{} to answer", command.waiting.len())),
+        CommandState::Done if command.failed.is_empty() => badge(Tone::Good, "done"),
+        CommandState::Done => badge(Tone::Bad, &format!("{} failed", command.failed.len())),
+        CommandState::Forgotten => badge(Tone::Plain, "answers gone"),
+    }
+}
+
+/// The first answer on the page.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Start {
+    #[serde(default)]
+    from: usize,
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Command {
+    info: CommandInfo,
+    #[serde(skip)]
+    from: usize,
+}
+
+pub(super) async fn one(
+    visit: Visit,
+    Path(id): Path<String>,
+    Query(Start { from }): Query<Start>,
+) -> Result<Response, ApiError> {
+    let answer = visit.get_raw(&format!("/api/v1/commands/{}", escape(&id)), "application/json").await?;
+    // Hundreds of nodes may have answered at length.
+    let shown = work_on(answer.body.len(), move || {
+        serde_json::from_slice(&answer.body).map(|info| visit.show(&Command { info, from }))
+    });
+    shown.await?.map_err(|error| ApiError::internal(&error))
+}
+
+pub(super) async fn stop(Path(id): Path<String>, Submission { visit, .. }: Submission) -> Result<Response, ApiError> {
+    visit.order(Method::DELETE, &format!("/api/v1/commands/{}", escape(&id))).await?;
+    Ok(Redirect::to(&format!("/commands/{}", escape(&id))).into_response())
+}
+
+impl Page for Command {
+    fn title(&self) -> String {
+        self.info.command.clone()
+    }
+
+    fn section(&self) -> Section {
+        Section::Commands
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        let info = &self.info;
+        let is_running = info.state == CommandState::Running;
+        let outcomes = outcomes(&info.answers);
+        let chars = (ANSWERS_CHARS / outcomes.len().max(1)).max(ANSWER_CHARS);
+        let next = self.from.saturating_add(ANSWERS);
+        html! {
+            nav.path aria-label="Commands" { a href="/commands" { "commands" } " / " b { (info.id) } }
+            h1 { (info.command) }
+            div #live data-live data-every=[is_running.then_some("1")] {
+                p { (state(info)) " " span.quiet { "sent " (ago(&info.time)) " by " (info.user) " to " (nodes(&info.nodes)) } }
+                @if is_running {
+                    p { "No answer yet: " (names(&info.waiting.iter().map(String::as_str).collect::<Vec<_>>())) }
+                    @if visit.session.is_some() {
+                        form method="post" action={ "/commands/" (info.id) "/stop" } {
+                            input type="hidden" name="csrf" value=(visit.csrf());
+                            button { "Stop" }
+                        }
+                    }
+                }
+                div.answers {
+                    @for (outcome, nodes) in outcomes.iter().skip(self.from).take(ANSWERS) {
+                        section {
+                            h2 { (badge(if outcome.is_good { Tone::Good } else { Tone::Bad }, &nodes.len().to_string())) " " (nodes.join(", ")) }
+                            pre.answer tabindex="0" role="region" aria-label={ "Answer of " (names(nodes)) } { (shown(&outcome.text, chars)) }
+                        }
+                    }
+                }
+            }
+            p.actions {
+                @if outcomes.len() > next { a.button href={ "?from=" (next) } { "More answers" } }
+                a.button href={ "/commands?command=" (escape(&info.command)) } { "Send again" }
+            }
+        }
+    }
+}
+
+/// An answer, as it is shown. Errors are the first ones.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Outcome {
+    is_good: bool,
+    text: String,
+}
+
+/// The answers, each with the nodes that gave it: hundreds of nodes often say the same.
+fn outcomes(answers: &BTreeMap<String, NodeAnswer>) -> BTreeMap<Outcome, Vec<&str>> {
+    let mut all: BTreeMap<Outcome, Vec<&str>> = BTreeMap::new();
+    for (node, answer) in answers {
+        let ok = answer.ok.as_ref().filter(|value| !value.is_null());
+        let mut text: Vec<String> = answer.parts.iter().chain(ok).flat_map(lines).collect();
+        text.extend(answer.error.clone());
+        text.extend(answer.hint.clone());
+        if text.is_empty() {
+            text.push(if answer.ok.is_some() { "Done." } else { "…" }.to_owned());
+        }
+        all.entry(Outcome { is_good: answer.error.is_none(), text: text.join("\n") }).or_default().push(node);
+    }
+    all
+}
+
+/// The beginning of a long answer. As JSON, the page has all of it.
+fn shown(text: &str, chars: usize) -> String {
+    match text.char_indices().nth(chars) {
+        Some((end, _)) => format!("{}\n… {} more bytes", &text[..end], text.len() - end),
+        None => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_answers_are_shown_once() {
+        let good = |text: &str| NodeAnswer { ok: Some(text.into()), ..NodeAnswer::default() };
+        let bad = NodeAnswer { error: Some("silent".into()), ..NodeAnswer::default() };
+        let answers = BTreeMap::from([
+            ("n1".to_owned(), good("a")),
+            ("n2".to_owned(), bad),
+            ("n3".to_owned(), good("a\n")),
+            ("n4".to_owned(), good("b")),
+        ]);
+        let shown: Vec<_> = outcomes(&answers).into_iter().map(|(outcome, nodes)| (outcome.text, nodes)).collect();
+        assert_eq!(shown, [("silent".into(), vec!["n2"]), ("a".into(), vec!["n1", "n3"]), ("b".into(), vec!["n4"])]);
+    }
+
+    #[test]
+    fn long_answer_is_cut() {
+        assert_eq!((shown("äö", 2), shown("äöü", 2)), ("äö".to_owned(), "äö\n… 2 more bytes".to_owned()));
+    }
+
+    #[test]
+    fn form_selects_nodes() {
+        let of = |to: &str| select(&Wanted { command: "version".into(), to: to.into() });
+        assert_eq!(of("node:n1").nodes, ["n1"]);
+        assert_eq!(of("label:web").label.as_deref(), Some("web"));
+        assert_eq!(of("subcluster:east").subcluster.as_deref(), Some("east"));
+        assert_eq!(of(""), CommandRequest { command: "version".into(), ..CommandRequest::default() });
+    }
+}

@@ -1,0 +1,102 @@
+//! The lines of a file with the commits that they come from.
+
+use axum::response::Response;
+use cluster::api::{Blame, BlamedLines};
+use cluster::http_client::escape_path;
+use ecconfigd_api::extract::{Path, Query};
+use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::terms::RepoName;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use super::file::{Content, SHOWN, Start};
+use super::{At, api_address};
+use crate::frame::{Page, Section};
+use crate::parts::{ago, breadcrumbs, commit_link, highlighted, person, subject};
+use crate::visit::Visit;
+
+#[derive(Serialize)]
+struct Blamed {
+    #[serde(flatten)]
+    blame: Blame,
+    text: String,
+    #[serde(skip)]
+    repo: RepoName,
+    #[serde(skip)]
+    path: String,
+    #[serde(skip)]
+    at: At,
+    #[serde(skip)]
+    from: usize,
+}
+
+pub(crate) async fn page(
+    visit: Visit,
+    Path((repo, path)): Path<(RepoName, String)>,
+    Query(at): Query<At>,
+    Query(Start { from }): Query<Start>,
+) -> Result<Response, ApiError> {
+    let content = Content::read(&visit, &repo, &path, &at).await?;
+    let text = content.text.ok_or_else(|| ApiError::new(Code::NotPossible, format!("{path} is no text")))?;
+    // The same revision, also if there is a newer one by now.
+    let at = match content.revision {
+        Some(revision) if at.revision.is_empty() => At { revision: revision.to_string() },
+        _ => at,
+    };
+    let address = format!("blame/{}{}", escape_path(path.as_bytes()), at.query());
+    let blame = visit.get(&api_address(&repo, &address)).await?;
+    Ok(visit.show(&Blamed { blame, text, repo, path, at, from }))
+}
+
+impl Page for Blamed {
+    fn title(&self) -> String {
+        format!("Blame of {}", self.path)
+    }
+
+    fn section(&self) -> Section {
+        Section::Configuration
+    }
+
+    fn main(&self, _: &Visit) -> Markup {
+        let first = self.from.saturating_sub(1);
+        let lines: Vec<&str> = self.text.lines().collect();
+        html! {
+            (breadcrumbs(self.repo.as_str(), &self.path, &self.at.query()))
+            h1 { (self.title()) }
+            div.scroll tabindex="0" role="region" aria-label=(self.title()) {
+                table.blame {
+                    thead { tr { th { "Commit" } th { "Line" } th { "Text" } } }
+                    tbody {
+                        @for (index, text) in lines.iter().enumerate().skip(first).take(SHOWN) {
+                            tr {
+                                td { @if let Some(origin) = self.origin(index) { (self.commit(origin)) } }
+                                td { (index + 1) }
+                                td { code { (highlighted(text)) } }
+                            }
+                        }
+                    }
+                }
+            }
+            @if first + SHOWN < lines.len() { p { a href={ "?from=" (first + SHOWN + 1) } { "More lines" } } }
+        }
+    }
+}
+
+impl Blamed {
+    /// The lines that begin here and come from one commit.
+    fn origin(&self, index: usize) -> Option<&BlamedLines> {
+        let number = u32::try_from(index + 1).ok()?;
+        let found = self.blame.lines.binary_search_by_key(&number, |lines| lines.first).ok()?;
+        self.blame.lines.get(found)
+    }
+
+    fn commit(&self, lines: &BlamedLines) -> Markup {
+        let commit = self.blame.commits.iter().find(|commit| commit.commit == lines.commit);
+        html! {
+            @if let Some(commit) = commit {
+                (commit_link(self.repo.as_str(), commit)) " " (person(&commit.author)) " "
+                span.quiet title=(subject(&commit.message)) { (ago(&commit.time)) }
+            }
+        }
+    }
+}

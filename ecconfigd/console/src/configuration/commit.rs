@@ -1,0 +1,141 @@
+//! One commit: what it changed, and what became of it on the nodes.
+
+use axum::response::Response;
+use cluster::api::{CommitDetail, NodeHealth, NodeInfo, Rollout};
+use cluster::http_client::escape;
+use ecconfigd_api::accounts::Action;
+use ecconfigd_api::extract::Path;
+use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::terms::{AGENT, RepoName};
+use maud::{Markup, html};
+use serde::Serialize;
+
+use super::{api_address, rollback};
+use crate::frame::{Page, Section};
+use crate::parts::{ago, bars, breadcrumbs, commit_name, health, heard, patch, person, subject};
+use crate::rollouts::confirmation;
+use crate::visit::Visit;
+
+/// Nodes that are named. Those with a problem come first, and the overview has the others.
+const SHOWN: usize = 100;
+
+#[derive(Serialize)]
+struct Commit {
+    #[serde(flatten)]
+    detail: CommitDetail,
+    /// Absent for a commit that was never the newest, so that no node has it as its target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rollout: Option<Rollout>,
+    /// How long the services of each node took to check and take over the files, in milliseconds. Only for
+    /// the revision that the node has now.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    durations_ms: Vec<(String, i64)>,
+    #[serde(skip)]
+    repo: RepoName,
+    #[serde(skip)]
+    may_commit: bool,
+    #[serde(skip)]
+    is_newest: bool,
+}
+
+pub(crate) async fn page(visit: Visit, Path((repo, revision)): Path<(RepoName, String)>) -> Result<Response, ApiError> {
+    let detail: CommitDetail = visit.get(&api_address(&repo, &format!("commits/{}", escape(&revision)))).await?;
+    let rollout = match detail.commit.revision {
+        Some(revision) => visit.get(&api_address(&repo, &format!("rollouts/{revision}"))).await.ok(),
+        None => None,
+    };
+    let durations_ms = match detail.commit.revision {
+        Some(revision) => durations(&repo, revision, visit.get("/api/v1/nodes").await?),
+        None => Vec::new(),
+    };
+    let head: cluster::api::Head = visit.get(&api_address(&repo, "head")).await?;
+    let is_newest = detail.commit.commit == head.commit;
+    let may_commit = visit.may(Action::Commit(&repo));
+    Ok(visit.show(&Commit { detail, rollout, durations_ms, repo, may_commit, is_newest }))
+}
+
+/// The slowest nodes first.
+fn durations(repo: &RepoName, revision: u64, nodes: Vec<NodeInfo>) -> Vec<(String, i64)> {
+    let duration = |node: NodeInfo| {
+        let report = node.reports.iter().find(|report| report.program == AGENT)?;
+        report.repos.get(repo.as_str()).filter(|head| head.revision == revision)?;
+        let ms: u64 = report.steps.iter().filter(|step| step.is_command()).map(|step| step.duration_ms).sum();
+        Some((node.name, i64::try_from(ms).ok().filter(|ms| *ms > 0)?))
+    };
+    let mut durations: Vec<_> = nodes.into_iter().filter_map(duration).collect();
+    durations.sort_by_key(|(_, ms)| std::cmp::Reverse(*ms));
+    durations.truncate(SHOWN);
+    durations
+}
+
+impl Page for Commit {
+    fn title(&self) -> String {
+        format!("{} {}", self.repo, commit_name(&self.detail.commit))
+    }
+
+    fn section(&self) -> Section {
+        Section::Configuration
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        let commit = &self.detail.commit;
+        let body = commit.message.trim().strip_prefix(subject(&commit.message)).unwrap_or_default().trim();
+        html! {
+            (breadcrumbs(self.repo.as_str(), "", ""))
+            h1 { span.quiet { (commit_name(commit)) } " " (subject(&commit.message)) }
+            p.quiet {
+                (person(&commit.author)) ", " (ago(&commit.time))
+                @if let Some(account) = commit.pushed_by.as_deref().filter(|account| *account != commit.author) {
+                    ", pushed by " (person(account))
+                }
+                ", " code { (commit.commit.chars().take(10).collect::<String>()) }
+            }
+            @if !body.is_empty() { pre.message tabindex="0" { (body) } }
+            @if let (true, Some(revision)) = (self.may_commit, commit.revision) {
+                p.actions {
+                    @if !self.is_newest { (rollback::button(visit, &self.repo, revision, "", "Roll back to this")) }
+                    @else if revision > 1 {
+                        (rollback::button(visit, &self.repo, revision - 1, "", &format!("Undo: roll back to r{}", revision - 1)))
+                    }
+                }
+            }
+            div #live data-live {
+                @if let Some(rollout) = &self.rollout {
+                    (confirmation(visit, rollout))
+                    (nodes(rollout))
+                }
+                @if !self.durations_ms.is_empty() { (bars("Time to check and reload, in milliseconds", &self.durations_ms)) }
+            }
+            h2 { "Changes" }
+            (patch(&self.detail.diff.patch, self.detail.diff.truncated))
+        }
+    }
+}
+
+fn nodes(rollout: &Rollout) -> Markup {
+    let healthy = rollout.nodes.values().filter(|node| node.state == NodeHealth::Healthy).count();
+    let mut others: Vec<_> = rollout.nodes.iter().filter(|(_, node)| node.state != NodeHealth::Healthy).collect();
+    others.sort_by_key(|(_, node)| node.state.is_pending());
+    html! {
+        section aria-labelledby="nodes" {
+            h2 #nodes { "On the nodes" }
+            @if rollout.nodes.is_empty() { p.empty { "No node with an agent follows this repository." } }
+            @else {
+                p.progress {
+                    meter min="0" max=(rollout.nodes.len()) value=(healthy) aria-label="Nodes that run it" {}
+                    " " (healthy) " of " (rollout.nodes.len()) " run it"
+                }
+            }
+            ul.plain {
+                @for (name, node) in others.iter().take(SHOWN) {
+                    li {
+                        a href={ "/nodes/" (escape(name)) } { (name) } " " (health(Some(node.state)))
+                        @if let Some(reason) = &node.reason { " " (reason) }
+                        @if node.state == NodeHealth::Silent { " heard " (heard(node.heard)) }
+                    }
+                }
+            }
+            @if others.len() > SHOWN { p.quiet { "and " (others.len() - SHOWN) " more" } }
+        }
+    }
+}

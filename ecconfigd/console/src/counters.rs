@@ -1,0 +1,388 @@
+//! Counters: which blocks of addresses a series has counted, from the largest down to one address.
+
+mod wanted;
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use cidr_blocks::Block;
+use cluster::api::{EffectiveDocument, NodeInfo};
+use cluster::command_line::shell_word;
+use cluster::http_client::escape;
+use ecconfigd_api::extract::Query;
+use ecconfigd_api::problem::{ApiError, Code};
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use self::wanted::{Wanted, is_address, parents};
+use super::ask::groups_with;
+use super::daemons::Notices;
+use super::frame::{Page, Section};
+use super::overview::heard;
+use super::parts::{Tone, badge, bars};
+use super::visit::Visit;
+
+const PROGRAM: &str = "cidr";
+/// A trend with more rows is shown by day.
+const TREND_ROWS: usize = 200;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Series {
+    series: String,
+    first: Option<String>,
+    /// `None` until its first window is stored.
+    last: Option<String>,
+}
+
+/// An answer to a query.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Counts {
+    columns: Vec<String>,
+    rows: Vec<Row>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Row {
+    block: String,
+    /// One for each column.
+    counts: Vec<i64>,
+    /// When the time of a row of a trend began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    start: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    day: Option<String>,
+    /// The lists of blocks that have it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lists: Vec<String>,
+}
+
+impl Row {
+    fn count(&self) -> i64 {
+        self.counts.iter().sum()
+    }
+}
+
+/// What is known about a single address.
+#[derive(Debug, Default, Serialize)]
+struct Known {
+    /// Its count in each series that has it.
+    counts: Vec<(String, i64)>,
+    lists: Vec<Listed>,
+}
+
+/// The most specific block of a list that has the address.
+#[derive(Debug, Serialize, Deserialize)]
+struct Listed {
+    list: String,
+    block: String,
+    text: String,
+}
+
+#[derive(Default, Serialize)]
+struct Counters {
+    series: Vec<Series>,
+    blocks: Vec<Row>,
+    trend: Vec<Row>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    address: Option<Known>,
+    #[serde(skip)]
+    stores: Stores,
+    #[serde(skip)]
+    notices: Notices,
+    #[serde(skip)]
+    wanted: Wanted,
+    #[serde(skip)]
+    block: Option<Block>,
+    #[serde(skip)]
+    problem: Option<ApiError>,
+}
+
+/// The nodes that have the same counts, by what the form calls them.
+type Stores = BTreeMap<String, Vec<String>>;
+
+/// Where the counts are. Without servers in `cidr.toml` each node has its own.
+async fn stores(visit: &Visit, nodes: &[NodeInfo]) -> Stores {
+    let mut stores = Stores::new();
+    for (subcluster, nodes) in groups_with(nodes, PROGRAM) {
+        let Some(node) = nodes.first() else { continue };
+        let address = format!("/api/v1/effective/{}/{}/cidr.toml", escape(&subcluster), escape(node));
+        let document = visit.get::<EffectiveDocument>(&address).await.ok();
+        let servers =
+            document.and_then(|document| Vec::<String>::deserialize(&document.value["servers"]["nodes"]).ok());
+        match servers {
+            Some(servers) if !servers.is_empty() => {
+                stores.insert(servers.join(", "), servers);
+            }
+            _ => stores.extend(nodes.into_iter().map(|node| (node.clone(), vec![node]))),
+        }
+    }
+    stores
+}
+
+pub(super) async fn page(visit: Visit, Query(wanted): Query<Wanted>) -> Result<Response, ApiError> {
+    let notices = heard(&visit).await.notices(PROGRAM);
+    let stores = stores(&visit, &visit.nodes().await?).await;
+    let mut page = Counters { stores, notices, wanted, ..Counters::default() };
+    if let Err(error) = page.read(&visit).await {
+        // Most often a time or a block that cannot be read. A person gets the form back.
+        if visit.wants_json() || error.code() == Code::Forbidden {
+            return Err(error);
+        }
+        page.problem = Some(error);
+    }
+    Ok(visit.show(&page))
+}
+
+/// Runs a query on one of the servers.
+async fn count(visit: &Visit, servers: &[String], query: &str) -> Result<Counts, ApiError> {
+    let told = visit.ask_any(servers, &format!("cidr query --format=json -- {}", shell_word(query))).await?;
+    serde_json::from_str(&told.text()).map_err(|error| ApiError::internal(&error))
+}
+
+impl Counters {
+    async fn read(&mut self, visit: &Visit) -> Result<(), ApiError> {
+        if let Some(silent) = self.notices.nothing() {
+            return Err(silent);
+        }
+        let chosen = self.stores.get_key_value(&self.wanted.on).or_else(|| self.stores.first_key_value());
+        let Some((name, servers)) = chosen.map(|(name, servers)| (name.clone(), servers.clone())) else {
+            return Ok(());
+        };
+        self.series = visit.ask_any(&servers, "cidr series").await?.read()?;
+        let stored = self.series.iter().find(|series| series.last.is_some()).map(|series| &*series.series);
+        self.wanted = std::mem::take(&mut self.wanted).completed(stored);
+        // In links only where there is a choice.
+        self.wanted.on = if self.stores.len() > 1 { name } else { String::new() };
+        self.count(visit, &servers).await
+    }
+
+    /// Reads the counts that are wanted, and what is known about a single address.
+    async fn count(&mut self, visit: &Visit, servers: &[String]) -> Result<(), ApiError> {
+        let wanted = &self.wanted;
+        self.block = match wanted.block.as_str() {
+            "" => None,
+            text => Some(text.parse::<Block>().map_err(|error| ApiError::new(Code::Invalid, error.to_string()))?),
+        };
+        let stored: Vec<&str> =
+            self.series.iter().filter(|series| series.last.is_some()).map(|series| &*series.series).collect();
+        if let Some(address) = self.block.filter(|block| is_address(*block)) {
+            self.address = Some(known(visit, servers, wanted, address, &stored).await?);
+        }
+        if stored.contains(&&*wanted.series) {
+            let (rows, trend) = (wanted.rows_query(self.block), wanted.trend_query(self.block));
+            let (rows, trend) = tokio::join!(count(visit, servers, &rows), count(visit, servers, &trend));
+            (self.blocks, self.trend) = (rows?.rows, trend?.rows);
+        }
+        Ok(())
+    }
+}
+
+async fn known(
+    visit: &Visit,
+    servers: &[String],
+    wanted: &Wanted,
+    address: Block,
+    series: &[&str],
+) -> Result<Known, ApiError> {
+    #[derive(Deserialize)]
+    struct Lookup {
+        found: Vec<Listed>,
+    }
+    let told = visit.ask_any(servers, &format!("cidr lookup {}", name(address))).await?;
+    let lookup: Lookup = serde_json::from_str(told.text().trim()).map_err(|error| ApiError::internal(&error))?;
+    let mut counts = Vec::new();
+    if !series.is_empty() {
+        let Counts { columns, rows } = count(visit, servers, &wanted.everywhere_query(address, series)).await?;
+        let of_rows = |column: usize| rows.iter().filter_map(|row| row.counts.get(column)).sum::<i64>();
+        counts = columns.into_iter().enumerate().map(|(column, series)| (series, of_rows(column))).collect();
+        counts.retain(|(_, count)| *count > 0);
+    }
+    Ok(Known { counts, lists: lookup.found })
+}
+
+/// A single address has no prefix length.
+fn name(block: Block) -> String {
+    let text = block.to_string();
+    match text.split_once('/') {
+        Some((address, _)) if is_address(block) => address.to_owned(),
+        _ => text,
+    }
+}
+
+impl Page for Counters {
+    fn title(&self) -> String {
+        "Counters".into()
+    }
+
+    fn section(&self) -> Section {
+        Section::Counters
+    }
+
+    fn main(&self, _: &Visit) -> Markup {
+        html! {
+            h1 { "Counters" }
+            @if self.stores.is_empty() {
+                p { "No node runs cidr, so nothing is counted." }
+                p.hint { "Add a series to " code { "cidr.toml" } ", and start " code { "cidr run" } " on the nodes." }
+            } @else {
+                (self.form())
+                // A window of counts ends every minute.
+                div #live data-live="timed" data-every="20" {
+                    (self.notices.show())
+                    @if let Some(problem) = self.problem.as_ref().filter(|_| self.notices.nothing().is_none()) {
+                        p.problem role="alert" { (problem.problem().detail) }
+                    }
+                    @if let Some(block) = self.block { (self.path(block)) }
+                    @if let Some(known) = &self.address { (self.address(known)) }
+                    @if self.problem.is_none() { (self.counts()) }
+                }
+            }
+        }
+    }
+}
+
+impl Counters {
+    fn form(&self) -> Markup {
+        let Wanted { on, series, block, since, least, per, .. } = &self.wanted;
+        html! {
+            form.filter role="search" {
+                @if self.stores.len() > 1 {
+                    span.field {
+                        label for="on" { "Counts of" }
+                        select #on name="on" {
+                            @for name in self.stores.keys() { option value=(name) selected[name == on] { (name) } }
+                        }
+                    }
+                }
+                span.field {
+                    label for="block" { "Address or block" }
+                    input #block.wide name="block" type="search" value=(block) placeholder="all, 10.0.0.0/8 or 10.1.2.3" spellcheck="false";
+                }
+                @if !self.series.is_empty() {
+                    span.field {
+                        label for="series" { "in" }
+                        select #series name="series" {
+                            @for known in &self.series { option value=(known.series) selected[known.series == *series] { (known.series) } }
+                        }
+                    }
+                }
+                span.field {
+                    label for="since" { "since" }
+                    input #since name="since" value=(since) size="6";
+                }
+                span.field {
+                    label for="least" { "minimum" }
+                    input #least name="least" inputmode="numeric" pattern="[0-9]*" value=(least) size="6";
+                }
+                span.field {
+                    label for="limit" { "rows" }
+                    input #limit name="limit" inputmode="numeric" pattern="[0-9]*" value=(self.wanted.rows()) size="4";
+                }
+                @if !per.is_empty() { input type="hidden" name="per" value=(per); }
+                button { "Count" }
+            }
+        }
+    }
+
+    fn path(&self, block: Block) -> Markup {
+        html! {
+            nav.path aria-label="Blocks" {
+                a href=(self.wanted.at("")) { "all" }
+                @for parent in parents(block) { " / " a href=(self.wanted.at(&parent.to_string())) { (parent) } }
+                " / " b { (name(block)) }
+            }
+        }
+    }
+
+    /// The lists and the series that have a single address.
+    fn address(&self, known: &Known) -> Markup {
+        html! {
+            dl.facts {
+                dt { "Lists" }
+                dd {
+                    @if known.lists.is_empty() { "No list has it." }
+                    @for Listed { list, block, text } in &known.lists {
+                        div { (badge(Tone::Warn, list)) " " (block) @if !text.is_empty() { " " span.reason { (text) } } }
+                    }
+                }
+                @if !self.series.is_empty() {
+                    dt { "Series" }
+                    dd {
+                        @if known.counts.is_empty() { "No series has it." }
+                        @for (series, count) in &known.counts {
+                            span.item { a href=(self.wanted.of(series)) { (series) } " " b.number { (count) } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn counts(&self) -> Markup {
+        let is_daily = self.wanted.is_daily();
+        html! {
+            @if self.series.is_empty() {
+                p.empty { "Nothing has been counted yet. Counts appear when their time window has ended." }
+            } @else {
+                nav.tabs aria-label="Counts" {
+                    a href=(self.wanted.per("")) aria-current=[(!is_daily).then_some("page")] { "Total" }
+                    a href=(self.wanted.per("day")) aria-current=[is_daily.then_some("page")] { "Daily" }
+                }
+                @if self.blocks.is_empty() {
+                    p.empty { "Nothing was counted there in that time. Counts appear when their time window has ended." }
+                } @else {
+                    (self.pictured())
+                    @if is_daily || self.address.is_none() { (self.table()) }
+                }
+            }
+        }
+    }
+
+    /// The sum of each hour, or of each day. Rows of both families have the same times.
+    fn pictured(&self) -> Markup {
+        let is_daily = self.wanted.is_daily() || self.trend.len() > TREND_ROWS;
+        // Up to the day, or to the minute.
+        let length = if is_daily { 10 } else { 16 };
+        let mut bars_of: Vec<(String, i64)> = Vec::new();
+        let mut rows: Vec<&Row> = self.trend.iter().collect();
+        rows.sort_by(|one, other| one.start.cmp(&other.start));
+        for row in rows {
+            let start: String = row.start.iter().flat_map(|start| start.chars().take(length)).collect();
+            let start = start.replace('T', " ");
+            match bars_of.last_mut().filter(|(last, _)| *last == start) {
+                Some((_, sum)) => *sum += row.count(),
+                None => bars_of.push((start, row.count())),
+            }
+        }
+        bars(if is_daily { "Each day" } else { "Each hour" }, &bars_of)
+    }
+
+    fn table(&self) -> Markup {
+        let most = self.blocks.iter().map(Row::count).max().unwrap_or(1).max(1);
+        let is_daily = self.wanted.is_daily();
+        html! {
+            table.rows {
+                thead { tr { @if is_daily { th { "Day" } } th { "Addresses" } th { "Count" } td {} th { "Lists" } } }
+                tbody {
+                    @for row in &self.blocks {
+                        tr {
+                            @if is_daily { td { (row.day.as_deref().unwrap_or_default()) } }
+                            th scope="row" { (self.link(&row.block)) }
+                            td.number { (row.count()) }
+                            td { meter min="0" max=(most) value=(row.count()) aria-hidden="true" {} }
+                            td { (row.lists.join(", ")) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// The page with what is in a block, or about an address. Of the address on the page there is none.
+    fn link(&self, block: &str) -> Markup {
+        let Ok(block) = block.parse::<Block>() else { return html! { (block) } };
+        html! {
+            @if self.block == Some(block) { (name(block)) } @else { a href=(self.wanted.at(&name(block))) { (name(block)) } }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Problems, as pages for browsers. Programs get the API's problem documents.
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts as _, Request};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster::api::Problem;
+use cluster::http_client::escape;
+use ecconfigd_api::extract::accepts;
+use ecconfigd_api::problem::ProblemBody;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use maud::{Markup, html};
+
+use super::Console;
+use super::frame::{Section, document, html_response};
+use super::parts::with_code;
+use super::visit::Visit;
+
+/// Whether a browser asks for a page.
+pub(crate) fn is_for_page(request: &Request) -> bool {
+    !request.uri().path().starts_with("/api/") && accepts(request.headers(), "text/html")
+}
+
+/// Replaces a problem document by a page with the same status. A visitor without a login is led to the form.
+pub(crate) async fn problem_as_page(console: &Arc<Console>, mut parts: Parts, response: Response) -> Response {
+    let Some(ProblemBody(problem)) = response.extensions().get().cloned() else { return response };
+    let status = response.status();
+    if status == StatusCode::UNAUTHORIZED && parts.method == Method::GET {
+        let wanted = parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        return Redirect::to(&format!("/login?next={}", escape(&wanted))).into_response();
+    }
+    let visit = Visit::from_request_parts(&mut parts, console).await.ok();
+    let user = visit.as_ref().map(|visit| (visit, section_of(parts.uri.path())));
+    let mut page = html_response(console, document(console, user, &problem.title, message(&problem)));
+    *page.status_mut() = status;
+    page
+}
+
+fn section_of(path: &str) -> Section {
+    let section =
+        Section::ALL.into_iter().find(|section| section.address() != "/" && path.starts_with(section.address()));
+    section.unwrap_or(Section::Overview)
+}
+
+/// What went wrong, where, and the way out.
+pub(super) fn message(problem: &Problem) -> Markup {
+    html! {
+        div.problem role="alert" {
+            h1 { (problem.title) }
+            p { (problem.detail) }
+            @if let Some(hint) = &problem.hint { p.hint { (with_code(hint)) } }
+            @if !problem.findings.is_empty() {
+                ul { @for finding in &problem.findings { li { (finding.to_string()) } } }
+            }
+            @if !problem.paths.is_empty() {
+                ul { @for path in &problem.paths { li { (path.repo) "/" (path.path) ": " (path.reason) } } }
+            }
+        }
+    }
+}

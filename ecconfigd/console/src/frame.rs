@@ -1,0 +1,176 @@
+//! The frame around all pages: navigation, the user, and what scripts have to know.
+
+use axum::response::{IntoResponse as _, Response};
+use cluster::api::AccountRole;
+use ecconfigd_api::accounts::{Action, authorize};
+use http::{HeaderValue, header};
+use maud::{DOCTYPE, Markup, html};
+
+use super::visit::Visit;
+use super::{Console, assets};
+
+/// A page: the data that it shows, and how.
+pub(super) trait Page {
+    /// What the browser's tab is called.
+    fn title(&self) -> String;
+
+    /// The entry of the navigation that the page belongs to.
+    fn section(&self) -> Section;
+
+    fn main(&self, visit: &Visit) -> Markup;
+}
+
+/// An entry of the navigation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Section {
+    Overview,
+    Nodes,
+    Configuration,
+    Rollouts,
+    Addresses,
+    Logs,
+    Counters,
+    Commands,
+    Accounts,
+    Audit,
+}
+
+impl Section {
+    pub(super) const ALL: [Self; 10] = [
+        Self::Overview,
+        Self::Nodes,
+        Self::Configuration,
+        Self::Rollouts,
+        Self::Addresses,
+        Self::Logs,
+        Self::Counters,
+        Self::Commands,
+        Self::Accounts,
+        Self::Audit,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Overview => "Overview",
+            Self::Nodes => "Nodes",
+            Self::Configuration => "Configuration",
+            Self::Rollouts => "Rollouts",
+            Self::Addresses => "Addresses",
+            Self::Logs => "Logs",
+            Self::Counters => "Counters",
+            Self::Commands => "Commands",
+            Self::Accounts => "Accounts",
+            Self::Audit => "Audit",
+        }
+    }
+
+    pub(super) fn address(self) -> &'static str {
+        match self {
+            Self::Overview => "/",
+            Self::Nodes => "/nodes",
+            Self::Configuration => "/configuration",
+            Self::Rollouts => "/rollouts",
+            Self::Addresses => "/addresses",
+            Self::Logs => "/logs",
+            Self::Counters => "/counters",
+            Self::Commands => "/commands",
+            Self::Accounts => "/accounts",
+            Self::Audit => "/audit",
+        }
+    }
+
+    /// Whether there is anything in it for this user.
+    fn is_for(self, visit: &Visit) -> bool {
+        let may = |action| authorize(&visit.caller, action).is_ok();
+        match self {
+            Self::Overview | Self::Nodes | Self::Configuration | Self::Rollouts => true,
+            Self::Addresses | Self::Logs | Self::Counters | Self::Commands => may(Action::Command(AccountRole::Reader)),
+            Self::Accounts => may(Action::OwnAccount),
+            Self::Audit => may(Action::ReadAudit),
+        }
+    }
+}
+
+/// Returns a page as HTML.
+pub(super) fn respond(visit: &Visit, page: &impl Page) -> Response {
+    let user = Some((visit, page.section()));
+    html_response(&visit.console, document(&visit.console, user, &page.title(), page.main(visit)))
+}
+
+/// The whole document. Without a user it has no navigation.
+pub(super) fn document(console: &Console, user: Option<(&Visit, Section)>, title: &str, main: Markup) -> Markup {
+    let node = console.app.node_name();
+    let csrf = user.map(|(visit, _)| visit.csrf());
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (title) " · " (console.app.cluster()) }
+                link rel="icon" href=(assets::address("icon.svg"));
+                link rel="stylesheet" href=(assets::address("console.css"));
+                script src=(assets::address("console.js")) defer {}
+            }
+            body data-node=(node) data-csrf=[csrf] data-servers=(console.app.browser_urls().join(" ")) {
+                a.skip href="#main" { "Skip to the page" }
+                header.top {
+                    a.brand href="/" { "eccluster" }
+                    @if let Some((visit, section)) = user {
+                        (navigation(visit, section))
+                        (account(visit))
+                    }
+                }
+                p #offline role="status" hidden {}
+                main #main tabindex="-1" { (main) }
+                footer {
+                    "Cluster " b { (console.app.cluster()) } ", answered by " b { (node) }
+                    ", version " (env!("CARGO_PKG_VERSION"))
+                }
+            }
+        }
+    }
+}
+
+fn navigation(visit: &Visit, current: Section) -> Markup {
+    html! {
+        nav aria-label="Pages" {
+            @for section in Section::ALL.into_iter().filter(|section| section.is_for(visit)) {
+                a href=(section.address()) aria-current=[(section == current).then_some("page")] { (section.name()) }
+            }
+        }
+    }
+}
+
+fn account(visit: &Visit) -> Markup {
+    html! {
+        @if visit.session.is_some() {
+            form.account method="post" action="/logout" {
+                input type="hidden" name="csrf" value=(visit.csrf());
+                span { (visit.caller.name()) }
+                button.quiet { "Log out" }
+            }
+        }
+    }
+}
+
+/// Adds the headers that every HTML response has.
+pub(super) fn html_response(console: &Console, document: Markup) -> Response {
+    let mut response = document.into_string().into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    // `no-referrer` would have browsers send forms without their origin.
+    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+    // When this server ends, a script looks for another one, and sends an unfinished form there.
+    let policy = format!(
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self' {0}; \
+         form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'",
+        console.app.browser_urls().join(" ")
+    );
+    if let Ok(policy) = HeaderValue::from_str(&policy) {
+        headers.insert(header::CONTENT_SECURITY_POLICY, policy);
+    }
+    response
+}

@@ -1,0 +1,239 @@
+//! Logs: how far their readers got, now and during the last hours.
+
+mod concerns;
+mod lines;
+mod past;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::Response;
+use cluster::api::{EffectiveDocument, NodeInfo};
+use cluster::http_client::escape;
+use cluster::units::HumanSize;
+use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::terms::coarse;
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use self::concerns::stopped;
+pub(super) use self::concerns::{LATE_S, concerns};
+pub(super) use self::lines::page as lines;
+pub(super) use self::past::PastLag;
+use self::past::{past_lag, pictures};
+use super::ask::nodes_with;
+use super::daemons::Notices;
+use super::failure::message;
+use super::frame::{Page, Section};
+use super::overview::{heard, names};
+use super::parts::{Tone, badge, with_code};
+use super::visit::Visit;
+
+const PROGRAM: &str = "logd";
+
+/// What `logd logs` says about a node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct NodeLogs {
+    pub(super) node: String,
+    pub(super) logs: Vec<Journal>,
+    pub(super) error: Option<String>,
+    /// What an operator should know.
+    #[serde(default)]
+    pub(super) notes: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Journal {
+    pub(super) log: String,
+    #[serde(default)]
+    pub(super) blocked: bool,
+    /// The disk is full.
+    #[serde(default)]
+    pub(super) full: bool,
+    #[serde(default)]
+    pub(super) subscribers: Vec<Subscriber>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Subscriber {
+    pub(super) name: String,
+    records: u64,
+    bytes: u64,
+    pub(super) seconds: u64,
+    dropped: u64,
+}
+
+/// What every node with the daemon says; empty if there is none.
+pub(super) async fn journals(visit: &Visit, nodes: &[NodeInfo]) -> Result<Vec<NodeLogs>, ApiError> {
+    let with = nodes_with(nodes, PROGRAM);
+    if with.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut journals: Vec<NodeLogs> = visit.ask_any(&with, "logd logs --all").await?.read()?;
+    // The daemon that answers asks all nodes of the cluster.
+    journals.retain(|node| node.error.is_none() || with.contains(&node.node));
+    Ok(journals)
+}
+
+/// The nodes whose files have the lines of others, by the configuration. First those that will probably answer.
+async fn managers(visit: &Visit, nodes: &[NodeInfo]) -> Vec<String> {
+    let with = nodes_with(nodes, PROGRAM);
+    let one_of_each: BTreeMap<&str, &str> = nodes
+        .iter()
+        .filter(|node| with.contains(&node.name))
+        .map(|node| (node.subcluster.as_str(), node.name.as_str()))
+        .collect();
+    let mut managers = BTreeSet::new();
+    for (subcluster, node) in one_of_each {
+        let address = format!("/api/v1/effective/{}/{}/logd.toml", escape(subcluster), escape(node));
+        let Ok(document) = visit.get::<EffectiveDocument>(&address).await else { continue };
+        managers.extend(document.value["managers"].as_object().into_iter().flatten().map(|(name, _)| name.clone()));
+    }
+    let mut managers: Vec<String> = managers.into_iter().collect();
+    managers.sort_by_key(|manager| with.iter().position(|node| node == manager).unwrap_or(usize::MAX));
+    managers
+}
+
+#[derive(Default, Serialize)]
+struct Logs {
+    nodes: Vec<NodeLogs>,
+    past: Arc<Vec<PastLag>>,
+    /// Whether a manager has the lines.
+    #[serde(skip)]
+    is_managed: bool,
+    #[serde(skip)]
+    notices: Notices,
+    #[serde(skip)]
+    problem: Option<ApiError>,
+}
+
+pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
+    let notices = heard(&visit).await.notices(PROGRAM);
+    let read = match notices.nothing() {
+        Some(silent) => Err(silent),
+        None => read(&visit).await,
+    };
+    let logs = match read {
+        Ok(logs) => Logs { notices, ..logs },
+        Err(error) if visit.wants_json() || error.code() != Code::NotPossible => return Err(error),
+        Err(error) => Logs { notices, problem: Some(error), ..Logs::default() },
+    };
+    Ok(visit.show(&logs))
+}
+
+async fn read(visit: &Visit) -> Result<Logs, ApiError> {
+    let nodes = visit.nodes().await?;
+    let (journals, managers, past) =
+        tokio::join!(journals(visit, &nodes), managers(visit, &nodes), past_lag(visit, &nodes));
+    Ok(Logs { nodes: journals?, past, is_managed: !managers.is_empty(), ..Logs::default() })
+}
+
+/// What a reader of a log still has to read, over all nodes.
+#[derive(Default)]
+struct Lag {
+    records: u64,
+    bytes: u64,
+    seconds: u64,
+    dropped: u64,
+}
+
+impl Logs {
+    /// The readers of each log.
+    fn lags(&self) -> BTreeMap<&str, BTreeMap<&str, Lag>> {
+        let mut logs: BTreeMap<&str, BTreeMap<&str, Lag>> = BTreeMap::new();
+        for journal in self.nodes.iter().flat_map(|node| &node.logs) {
+            let readers = logs.entry(&journal.log).or_default();
+            for subscriber in &journal.subscribers {
+                let lag = readers.entry(&subscriber.name).or_default();
+                lag.records += subscriber.records;
+                lag.bytes += subscriber.bytes;
+                lag.seconds = lag.seconds.max(subscriber.seconds);
+                lag.dropped += subscriber.dropped;
+            }
+        }
+        logs
+    }
+}
+
+impl Page for Logs {
+    fn title(&self) -> String {
+        "Logs".into()
+    }
+
+    fn section(&self) -> Section {
+        Section::Logs
+    }
+
+    fn main(&self, _: &Visit) -> Markup {
+        html! {
+            h1 { "Logs" }
+            div #live data-live="timed" data-every="5" {
+                (self.notices.show())
+                @if let Some(problem) = &self.problem {
+                    @if self.notices.nothing().is_none() { (message(problem.problem())) }
+                } @else if self.nodes.is_empty() {
+                    p { "No node runs logd." }
+                    p.hint { "Add " code { "logd.toml" } " to the configuration, and start " code { "logd run" } " on the nodes." }
+                }
+                @for concern in stopped(&self.nodes) { (concern.notice()) }
+                @for (note, nodes) in self.notes() { p.note { b { (names(&nodes)) } ": " (with_code(note)) } }
+                @if !self.nodes.is_empty() { (self.table()) (pictures(&self.past)) }
+            }
+        }
+    }
+}
+
+impl Logs {
+    fn table(&self) -> Markup {
+        html! {
+            table.rows {
+                thead { tr { th { "Log" } th { "Read by" } th { "Behind" } th { "Lost" } } }
+                tbody {
+                    @for (log, readers) in self.lags() {
+                        @if readers.is_empty() { tr { (self.name(log)) td { "no reader" } td {} td {} } }
+                        @for (index, (reader, lag)) in readers.iter().enumerate() {
+                            tr {
+                                @if index == 0 { (self.name(log)) } @else { td {} }
+                                td data-label="Read by" { (reader) }
+                                td { (behind(lag)) }
+                                td data-label="Lost" { @if lag.dropped > 0 { (badge(Tone::Bad, &format!("{} lines", lag.dropped))) } @else { "none" } }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// What an operator should know, each with the nodes that say it.
+    fn notes(&self) -> BTreeMap<&str, Vec<&str>> {
+        let mut notes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for node in &self.nodes {
+            for note in node.error.iter().chain(&node.notes) {
+                notes.entry(note).or_default().push(&node.node);
+            }
+        }
+        notes
+    }
+
+    fn name(&self, log: &str) -> Markup {
+        html! {
+            th scope="row" {
+                @if self.is_managed { a href={ "/logs/" (escape(log)) } { (log) } } @else { (log) }
+            }
+        }
+    }
+}
+
+fn behind(lag: &Lag) -> Markup {
+    const LATE_S: u64 = 60;
+    if lag.records == 0 {
+        return badge(Tone::Good, "up to date");
+    }
+    let tone = if lag.seconds > LATE_S { Tone::Warn } else { Tone::Busy };
+    html! {
+        (badge(tone, &coarse(Duration::from_secs(lag.seconds)).to_string()))
+        " " (lag.records) " lines, " (HumanSize::approximate(lag.bytes))
+    }
+}

@@ -1,0 +1,174 @@
+//! All nodes in a table.
+
+use axum::response::Response;
+use cluster::api::{NodeHealth, NodeInfo};
+use cluster::http_client::escape;
+use ecconfigd_api::accounts::Action;
+use ecconfigd_api::extract::Query;
+use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::terms::AGENT;
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::frame::{Page, Section};
+use super::parts::{health, heard};
+use super::visit::Visit;
+
+/// Which nodes to show.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Filter {
+    /// A part of the name, of a label or of a group.
+    #[serde(default)]
+    find: String,
+    /// A state, or `edited`.
+    #[serde(default)]
+    show: String,
+    /// The node after which the page begins.
+    #[serde(default)]
+    after: String,
+}
+
+impl Filter {
+    fn matches(&self, node: &NodeInfo) -> bool {
+        let words = || [&node.name, &node.subcluster].into_iter().chain(&node.labels).chain(&node.groups);
+        let is_found = self.find.is_empty() || words().any(|word| word.contains(self.find.trim()));
+        is_found
+            && match self.show.as_str() {
+                "" => true,
+                "edited" => !node.edited.is_empty(),
+                state => node.health.is_some_and(|health| health.to_string() == state),
+            }
+    }
+}
+
+/// Nodes on a page.
+const SHOWN: usize = 300;
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Nodes {
+    nodes: Vec<NodeInfo>,
+    #[serde(skip)]
+    filter: Filter,
+    #[serde(skip)]
+    all: usize,
+}
+
+pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<Response, ApiError> {
+    let mut nodes: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
+    let all = nodes.len();
+    nodes.retain(|node| filter.matches(node) && node.name > filter.after);
+    Ok(visit.show(&Nodes { nodes, filter, all }))
+}
+
+/// The choices of the filter: value and text.
+const STATES: [(&str, &str); 8] = [
+    ("", "all states"),
+    ("healthy", "healthy"),
+    ("pending", "pending"),
+    ("failed", "failed"),
+    ("silent", "silent"),
+    ("manual", "by hand"),
+    ("unknown", "unknown"),
+    ("edited", "with edits"),
+];
+
+impl Page for Nodes {
+    fn title(&self) -> String {
+        "Nodes".into()
+    }
+
+    fn section(&self) -> Section {
+        Section::Nodes
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        html! {
+            h1 { "Nodes" }
+            form.filter role="search" {
+                span.field {
+                    label for="find" { "Name, label or group" }
+                    input #find name="find" type="search" value=(self.filter.find);
+                }
+                span.field {
+                    label for="show" { "State" }
+                    select #show name="show" {
+                        @for (value, text) in STATES {
+                            option value=(value) selected[value == self.filter.show] { (text) }
+                        }
+                    }
+                }
+                button { "Filter" }
+                @if visit.may(Action::ManageNodes) { a.button href="/examination" { "Disks, certificates, clocks" } }
+            }
+            // That a node is silent causes no event.
+            div #live data-live data-every="10" {
+                @if self.nodes.len() < self.all { p.quiet { (self.nodes.len()) " of " (self.all) " nodes" } }
+                @if self.nodes.is_empty() { p.empty { "No node matches." } } @else { (self.table()) }
+                @if let (true, Some(last)) = (self.nodes.len() > SHOWN, self.nodes.get(SHOWN - 1)) {
+                    @let Filter { find, show, .. } = &self.filter;
+                    p { a href={ "?find=" (escape(find)) "&show=" (escape(show)) "&after=" (escape(&last.name)) } { "More" } }
+                }
+            }
+        }
+    }
+}
+
+impl Nodes {
+    fn table(&self) -> Markup {
+        // Little markup for each: a page has hundreds.
+        html! {
+            table.nodes {
+                thead { tr { th { "Node" } th { "State" } th { "Revision" } th { "Heard" } th { "Subcluster" } } }
+                tbody { @for node in self.nodes.iter().take(SHOWN) { (row(node)) } }
+            }
+        }
+    }
+}
+
+fn row(node: &NodeInfo) -> Markup {
+    let report = node.reports.iter().find(|report| report.program == AGENT);
+    let revision = report.and_then(|report| report.repos.get(&node.subcluster)).map(|head| head.revision);
+    let reason = node.reason.as_deref().filter(|_| node.health != Some(NodeHealth::Healthy));
+    html! {
+        tr {
+            th scope="row" { a href={ "/nodes/" (escape(&node.name)) } { (node.name) } }
+            td {
+                (health(node.health))
+                @if let Some(reason) = reason { " " span.reason { (first_line(reason)) } }
+                @if !node.edited.is_empty() { " " span.reason { (node.edited.len()) " edited by hand" } }
+            }
+            td { @if let Some(revision) = revision { "r" (revision) } }
+            td { @if node.health.is_some() { (heard(node.heard)) } }
+            td { (node.subcluster) @if let Some(role) = node.role { ", " (role) } }
+        }
+    }
+}
+
+fn first_line(text: &str) -> String {
+    const CHARS: usize = 80;
+    let line = text.lines().next().unwrap_or_default();
+    if line.chars().count() > CHARS { line.chars().take(CHARS).chain(['…']).collect() } else { line.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn filter_finds_names_labels_and_states() {
+        let node = serde_json::json!({
+            "name": "web1", "subcluster": "east", "labels": ["rack-a"], "groups": ["relays"], "health": "failed",
+            "edited": ["default/a"],
+        });
+        let node: NodeInfo = serde_json::from_value(node).unwrap();
+        let matches = |find: &str, show: &str| {
+            Filter { find: find.into(), show: show.into(), ..Filter::default() }.matches(&node)
+        };
+        for (find, show) in [("", ""), ("web", "failed"), ("rack", ""), (" relays ", "edited"), ("east", "")] {
+            assert!(matches(find, show), "{find} {show}");
+        }
+        assert!(!matches("db", "") && !matches("web", "healthy"));
+    }
+}

@@ -1,0 +1,412 @@
+//! The overview: is all well, and if not, what is wrong and how to mend it.
+
+mod concerns;
+mod programs;
+mod servers;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use cluster::api::{ClusterInfo, Head, LogEntry, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo, ReportState};
+use cluster::http_client::escape;
+use ecconfigd_api::accounts::{Action, authorize};
+use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::terms::{AGENT, coarse};
+use futures::future::join_all;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use self::concerns::concerns;
+pub(super) use self::concerns::{Concern, names};
+use self::programs::{Coverage, Lag, LastHeard, Owned};
+pub(super) use self::programs::{Heard, heard};
+use super::examination::{self, EXAMINED, latest_findings};
+use super::frame::{Page, Section};
+use super::latest::Age;
+use super::parts::{Tone, ago, badge, commit_link, person, subject};
+use super::visit::Visit;
+use super::{Console, login};
+
+/// Commits on the page, of all repositories together.
+const COMMITS: usize = 6;
+/// Virtual addresses and logs on the page.
+const ADDRESSES: usize = 8;
+const LOGS: usize = 8;
+/// More nodes need the width of the page.
+const FEW_NODES: usize = 24;
+
+#[derive(Serialize)]
+struct Overview {
+    concerns: Vec<Concern>,
+    /// Whether the concerns are also about rollouts, addresses, logs and counts.
+    daemons: Coverage,
+    /// Whether they are also about disks, certificates, clocks and backups.
+    #[serde(skip)]
+    examined: Coverage,
+    /// How old the oldest of that is.
+    #[serde(skip)]
+    age: Duration,
+    cluster: ClusterInfo,
+    servers: Vec<MemberState>,
+    nodes: Vec<NodeState>,
+    commits: Vec<Arrival>,
+    addresses: Vec<Owned>,
+    logs: Vec<Lag>,
+}
+
+/// A node in one look.
+#[derive(Serialize)]
+struct NodeState {
+    name: String,
+    health: Option<NodeHealth>,
+    reason: Option<String>,
+}
+
+/// A commit, and how far it got.
+#[derive(Serialize)]
+struct Arrival {
+    repo: String,
+    #[serde(flatten)]
+    commit: LogEntry,
+    healthy: usize,
+    failed: usize,
+    /// Nodes with an agent that the commit concerns.
+    nodes: usize,
+}
+
+/// The overview, or the form for the login.
+pub(super) async fn page(
+    State(console): State<Arc<Console>>,
+    visit: Result<Visit, ApiError>,
+) -> Result<Response, ApiError> {
+    let visit = match visit {
+        Ok(visit) => visit,
+        Err(error) if error.code() == Code::Unauthorized => return Ok(login::instead_of_overview(&console)),
+        Err(error) => return Ok(error.into_response()),
+    };
+    let (cluster, servers, nodes, repos, last, findings) = tokio::join!(
+        visit.get::<ClusterInfo>("/api/v1/cluster"),
+        member_states(&visit),
+        visit.get::<Vec<NodeInfo>>("/api/v1/nodes"),
+        visit.get::<Vec<RepoInfo>>("/api/v1/repos"),
+        heard(&visit),
+        latest_findings(&visit),
+    );
+    let (cluster, mut servers, nodes) = (cluster?, servers?, nodes?);
+    servers.sort_by(|one, other| one.node.cmp(&other.node));
+    // A server that is out of service has no repositories to show, and says why among its states.
+    let repos = repos.unwrap_or_default();
+    let commits = newest_commits(&visit, &repos, &nodes).await;
+    let examined = match &findings {
+        Some(findings) if findings.age < EXAMINED => Coverage::Complete,
+        Some(_) => Coverage::Outdated,
+        None if authorize(&visit.caller, Action::ManageNodes).is_ok() => Coverage::Awaited,
+        None => Coverage::Hidden,
+    };
+    let LastHeard { heard, coverage: daemons, age } = last;
+    let age = findings.as_ref().map_or(age, |findings| findings.age.max(age));
+    let mut concerns = concerns(&cluster, &servers, &nodes, &repos);
+    concerns.extend(heard.concerns.iter().cloned());
+    concerns.extend(findings.iter().flat_map(|findings| examination::concerns(&findings.answer, &cluster.node)));
+    concerns.sort_by_key(|concern| concern.tone);
+    let (addresses, logs) = (heard.addresses.clone(), heard.logs.clone());
+    let nodes = nodes.into_iter().map(|NodeInfo { name, health, reason, .. }| NodeState { name, health, reason });
+    let nodes = nodes.collect();
+    Ok(visit.show(&Overview { concerns, daemons, age, examined, cluster, servers, nodes, commits, addresses, logs }))
+}
+
+/// The servers, which all visitors may see. One whose machine is off takes most of a second to say nothing.
+async fn member_states(visit: &Visit) -> Result<Vec<MemberState>, ApiError> {
+    const ADDRESS: &str = "/api/v1/cluster/members";
+    const AGE: Age =
+        Age { fresh: Duration::from_secs(1), outdated: Duration::from_secs(10), wait: Duration::from_secs(2) };
+    const AGE_FOR_PROGRAM: Age = Age::for_program(Duration::from_secs(1), Duration::from_secs(2));
+    let (asker, age) = (visit.clone(), if visit.wants_json() { &AGE_FOR_PROGRAM } else { &AGE });
+    match visit.console.servers.read(age, async move { asker.get(ADDRESS).await.ok() }).await {
+        Some(states) => Ok(states.answer.to_vec()),
+        // With the reason, if there is one.
+        None => visit.get(ADDRESS).await,
+    }
+}
+
+async fn newest_commits(visit: &Visit, repos: &[RepoInfo], nodes: &[NodeInfo]) -> Vec<Arrival> {
+    let logs = join_all(repos.iter().map(|repo| log(visit, &repo.name))).await;
+    let all = repos.iter().zip(logs).flat_map(|(repo, log)| log.into_iter().map(|commit| (repo.name.clone(), commit)));
+    let mut commits: Vec<(String, LogEntry)> = all.collect();
+    commits.sort_by(|(_, one), (_, other)| other.time.cmp(&one.time));
+    commits.truncate(COMMITS);
+    let mut blamed = BTreeSet::new();
+    commits.into_iter().map(|(repo, commit)| arrival(repo, commit, nodes, &mut blamed)).collect()
+}
+
+async fn log(visit: &Visit, repo: &str) -> Vec<LogEntry> {
+    let path = format!("/api/v1/repos/{}/log?limit={COMMITS}&first_parent=true", escape(repo));
+    visit.get(&path).await.unwrap_or_default()
+}
+
+/// How far a commit got. A node that failed blames the newest commit that it has tried: it goes on with those
+/// before. `blamed` has the nodes whose failure an earlier call has counted.
+fn arrival<'a>(repo: String, commit: LogEntry, nodes: &'a [NodeInfo], blamed: &mut BTreeSet<&'a str>) -> Arrival {
+    let mut arrival = Arrival { repo, commit, healthy: 0, failed: 0, nodes: 0 };
+    for node in nodes.iter().filter(|node| arrival.repo == "global" || node.subcluster == arrival.repo) {
+        let Some(report) = node.reports.iter().find(|report| report.program == AGENT) else { continue };
+        arrival.nodes += 1;
+        let at = report.repos.get(&arrival.repo).map(|Head { revision, .. }| *revision);
+        if at < arrival.commit.revision || arrival.commit.revision.is_none() {
+            continue;
+        }
+        match report.state {
+            ReportState::Healthy => arrival.healthy += 1,
+            ReportState::Failed | ReportState::Refused if blamed.insert(&node.name) => arrival.failed += 1,
+            ReportState::Failed | ReportState::Refused => arrival.healthy += 1,
+            ReportState::Fetched | ReportState::Checked | ReportState::Applied => {}
+        }
+    }
+    arrival
+}
+
+impl Page for Overview {
+    fn title(&self) -> String {
+        match self.concerns.len() {
+            0 if self.is_awaited() => "Asking the nodes …".into(),
+            0 if self.daemons == Coverage::Hidden => "The servers are well".into(),
+            0 => "All is well".into(),
+            1 => "1 problem".into(),
+            several => format!("{several} problems"),
+        }
+    }
+
+    fn section(&self) -> Section {
+        Section::Overview
+    }
+
+    fn main(&self, _: &Visit) -> Markup {
+        let every = if self.is_awaited() { "1" } else { "5" };
+        html! {
+            // Addresses and logs change without an event.
+            div #live data-live data-every=(every) {
+                (self.verdict())
+                div.cards {
+                    section.card.full[self.nodes.len() > FEW_NODES] aria-labelledby="nodes" {
+                        h2 #nodes { a href="/nodes" { "Nodes" } }
+                        (self.node_map())
+                    }
+                    section.card aria-labelledby="servers" { h2 #servers { "Servers" } (self.server_list()) }
+                    @if !self.addresses.is_empty() { section.card { (self.address_list()) } }
+                    @if !self.logs.is_empty() { section.card { (self.log_list()) } }
+                }
+                section aria-labelledby="commits" {
+                    h2 #commits { a href="/configuration" { "Last commits" } }
+                    (self.commit_list())
+                }
+            }
+        }
+    }
+}
+
+impl Overview {
+    /// Whether answers are about to come that may change the verdict.
+    fn is_awaited(&self) -> bool {
+        [self.daemons, self.examined].iter().any(|part| matches!(part, Coverage::Awaited | Coverage::Outdated))
+    }
+
+    fn verdict(&self) -> Markup {
+        let best = if self.is_awaited() { Tone::Busy } else { Tone::Good };
+        let worst = self.concerns.iter().map(|concern| concern.tone).min().unwrap_or(best);
+        html! {
+            section.verdict.(worst.class()) aria-labelledby="verdict" {
+                h1 #verdict { (self.title()) }
+                @if self.concerns.is_empty() {
+                    p {
+                        @if self.daemons != Coverage::Hidden { "Nodes that run their configuration: " (self.healthy()) ". " }
+                        "Servers that agree: " (self.servers.len()) "."
+                    }
+                } @else {
+                    ul.concerns { @for concern in &self.concerns { li { (concern.show()) } } }
+                }
+                @if let Some(reservation) = self.reservation() {
+                    p.quiet { (reservation) @if self.is_awaited() { noscript { " " a href="/" { "Load it again." } } } }
+                }
+            }
+        }
+    }
+
+    /// What the verdict does not cover.
+    fn reservation(&self) -> Option<String> {
+        Some(match (self.daemons, self.examined) {
+            (Coverage::Awaited, _) => "Whether rollouts, addresses, logs and counts are well is not known yet.".into(),
+            (Coverage::Outdated, _) | (_, Coverage::Outdated) => {
+                format!("A part of this is {} old. The nodes are being asked.", coarse(self.age))
+            }
+            (_, Coverage::Awaited) => "Disks, certificates, clocks and backups are being examined.".into(),
+            (Coverage::Hidden, _) => {
+                "How nodes, rollouts, addresses, logs and counts are doing, your account may not see.".into()
+            }
+            (_, Coverage::Hidden) => "Disks, certificates, clocks and backups, your account may not see.".into(),
+            (Coverage::Complete, Coverage::Complete) => return None,
+        })
+    }
+
+    /// `3`, or `2 of 3`. Nodes without an agent do not count.
+    fn healthy(&self) -> String {
+        let has_agent = |node: &&NodeState| node.health.is_some_and(|health| health != NodeHealth::Unknown);
+        let (all, healthy) = (
+            self.nodes.iter().filter(has_agent).count(),
+            self.nodes.iter().filter(|node| node.health == Some(NodeHealth::Healthy)).count(),
+        );
+        if healthy == all { healthy.to_string() } else { format!("{healthy} of {all}") }
+    }
+
+    /// One square for each node, so that three hundred fit into one look.
+    fn node_map(&self) -> Markup {
+        let count = |tone: Tone| self.nodes.iter().filter(|node| node.health.map(Tone::from) == Some(tone)).count();
+        let words = [
+            (Tone::Good, "healthy"),
+            (Tone::Busy, "pending"),
+            (Tone::Bad, "failed or silent"),
+            (Tone::Warn, "unknown"),
+            (Tone::Plain, "by hand"),
+        ];
+        html! {
+            p.counts {
+                @for (tone, word) in words {
+                    @if count(tone) > 0 { (badge(tone, &format!("{} {word}", count(tone)))) " " }
+                }
+            }
+            ul.map {
+                @for node in &self.nodes {
+                    li {
+                        @let tone = node.health.map_or(Tone::Plain, Tone::from);
+                        a class=(tone.class()) href={ "/nodes/" (escape(&node.name)) } title=[node.reason.as_deref()] {
+                            (node.name)
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn server_list(&self) -> Markup {
+        let is_learner = |node: &str| {
+            self.cluster.members.iter().any(|member| member.node == node && member.role == NodeRole::Learner)
+        };
+        html! {
+            ul.plain {
+                @for server in &self.servers {
+                    li {
+                        a href={ "/nodes/" (escape(&server.node)) } { (server.node) } " "
+                        @match (&server.trouble, server.leads) {
+                            (Some(_), _) => { (badge(Tone::Bad, "in trouble")) }
+                            (None, true) => { (badge(Tone::Good, "leader")) }
+                            (None, false) if is_learner(&server.node) => { (badge(Tone::Plain, "learner")) }
+                            (None, false) => { (badge(Tone::Good, "follower")) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn address_list(&self) -> Markup {
+        html! {
+            h2 { a href="/addresses" { "Addresses" } }
+            ul.plain {
+                @for owned in self.addresses.iter().take(ADDRESSES) {
+                    li {
+                        a href={ "/addresses/" (owned.address) } { (owned.address) } " "
+                        (badge(owned.tone, owned.owner.as_deref().unwrap_or("no node")))
+                    }
+                }
+            }
+            @if self.addresses.len() > ADDRESSES { p.quiet { "and " (self.addresses.len() - ADDRESSES) " more" } }
+        }
+    }
+
+    fn log_list(&self) -> Markup {
+        html! {
+            h2 { a href="/logs" { "Logs" } }
+            ul.plain { @for lag in self.logs.iter().take(LOGS) { li { (lag.log) " " (lag.state()) } } }
+            @if self.logs.len() > LOGS { p.quiet { "and " (self.logs.len() - LOGS) " more" } }
+        }
+    }
+
+    fn commit_list(&self) -> Markup {
+        html! {
+            @if self.commits.is_empty() { p.empty { "No commits yet." } }
+            ul.commits {
+                @for arrival in &self.commits {
+                    li {
+                        span { (arrival.repo) " " (commit_link(&arrival.repo, &arrival.commit)) }
+                        span.subject { (subject(&arrival.commit.message)) }
+                        span.quiet {
+                            (person(arrival.commit.pushed_by.as_deref().unwrap_or(&arrival.commit.author)))
+                            ", " (ago(&arrival.commit.time))
+                        }
+                        (arrival.progress())
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Arrival {
+    fn progress(&self) -> Markup {
+        let words = match (self.failed, self.healthy) {
+            _ if self.nodes == 0 => "no agents".to_owned(),
+            (0, healthy) if healthy == self.nodes => format!("on all {}", self.nodes),
+            (0, healthy) => format!("on {healthy} of {}", self.nodes),
+            (failed, healthy) => format!("on {healthy} of {}, {failed} failed", self.nodes),
+        };
+        html! {
+            span.progress {
+                @if self.nodes > 0 {
+                    @let label = format!("Nodes with {}", subject(&self.commit.message));
+                    meter min="0" max=(self.nodes) value=(self.healthy) aria-label=(label) {}
+                }
+                " " (words)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    fn node(name: &str, subcluster: &str, revision: u64, state: &str) -> NodeInfo {
+        let head = json!({ "revision": revision, "commit": "" });
+        let report = json!({ "program": "agent", "serial": 1, "repos": { "default": head }, "state": state });
+        serde_json::from_value(json!({ "name": name, "subcluster": subcluster, "reports": [report] })).unwrap()
+    }
+
+    #[test]
+    fn commit_has_arrived_where_its_revision_runs() {
+        let nodes = [
+            node("n1", "default", 4, "healthy"),
+            node("n2", "default", 3, "healthy"),
+            node("n3", "default", 4, "failed"),
+            node("n4", "default", 5, "healthy"),
+            node("n5", "east", 4, "healthy"),
+        ];
+        let mut blamed = BTreeSet::new();
+        let mut commit = |revision: Option<u64>| {
+            let commit = json!({
+                "revision": revision, "commit": "", "parents": [], "author": "", "committer": "", "time": "", "message": "",
+            });
+            let commit = serde_json::from_value(commit).unwrap();
+            let arrival = arrival("default".into(), commit, &nodes, &mut blamed);
+            (arrival.healthy, arrival.failed, arrival.nodes)
+        };
+        assert_eq!(commit(Some(4)), (2, 1, 4));
+        assert_eq!(commit(Some(3)), (4, 0, 4), "n3 goes on with it");
+        assert_eq!(commit(Some(6)), (0, 0, 4));
+        assert_eq!(commit(None), (0, 0, 4));
+    }
+}

@@ -1,0 +1,327 @@
+//! Rollouts: how far the newest revision of each repository is, ring by ring.
+
+use std::collections::BTreeMap;
+
+use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster::api::{
+    ConfirmRequest, LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing,
+    RolloutStage, RolloutState, SubclusterRollout,
+};
+use cluster::documents::schema::rollout_policy;
+use cluster::http_client::escape;
+use ecconfigd_api::accounts::Action;
+use ecconfigd_api::extract::Path;
+use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::terms::{AGENT, RepoName};
+use futures::future::join_all;
+use http::Method;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use super::frame::{Page, Section};
+use super::parts::{Tone, ago, badge, end_of, person, repo_address, subject};
+use super::submission::Submission;
+use super::visit::Visit;
+
+/// Nodes that are named with the reason of their failure.
+const NAMED: usize = 20;
+/// Different reasons on the page for each repository, and the characters of each: its end, where errors are.
+const REASONS: usize = 5;
+const REASON_CHARS: usize = 2_000;
+/// With more nodes, only those are in the picture that are not healthy.
+const SQUARES: usize = 400;
+
+#[derive(Serialize)]
+struct Newest {
+    #[serde(flatten)]
+    rollout: Rollout,
+    /// What the commands of nodes that refuse the revision have printed, or the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    failures: BTreeMap<String, String>,
+    #[serde(skip)]
+    commit: Option<LogEntry>,
+    /// Whether the user may pause, resume and abort it.
+    #[serde(skip)]
+    may_change: bool,
+    #[serde(skip)]
+    may_promote: bool,
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Rollouts {
+    repos: Vec<Newest>,
+}
+
+pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
+    let repos: Vec<RepoInfo> = visit.get("/api/v1/repos").await?;
+    let newest = repos.iter().filter(|repo| repo.revision > 0).map(|repo| newest(&visit, repo));
+    let mut repos: Vec<Newest> = join_all(newest).await.into_iter().flatten().collect();
+    repos.sort_by_key(|newest| std::cmp::Reverse(newest.commit.as_ref().map(|commit| commit.time.clone())));
+    let has_failed = |newest: &Newest| newest.rollout.nodes.values().any(|node| node.state == NodeHealth::Failed);
+    if repos.iter().any(has_failed) {
+        let nodes: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
+        attribute(&nodes, &mut repos);
+    }
+    Ok(visit.show(&Rollouts { repos }))
+}
+
+/// Attributes the failure that a node reports to the newest commit: it goes on with those before. A conflict,
+/// or a rollout that has stopped, is a failure of its own repository, also on nodes that are healthy.
+fn attribute(nodes: &[NodeInfo], repos: &mut [Newest]) {
+    for node in nodes {
+        let is_reported = |reason: &str| node.reason.as_ref().is_some_and(|why| why.starts_with(reason));
+        let mut is_attributed = false;
+        for newest in repos.iter_mut() {
+            let at = newest.rollout.nodes.get(&node.name).filter(|at| at.state == NodeHealth::Failed);
+            let Some(at) = at else { continue };
+            let failure = match &at.reason {
+                Some(reason) if !is_reported(reason) => reason.clone(),
+                _ if is_attributed => continue,
+                _ => {
+                    is_attributed = true;
+                    reported(node)
+                }
+            };
+            newest.failures.insert(node.name.clone(), failure);
+        }
+    }
+}
+
+/// What the failed commands of a node have printed, or the reason.
+fn reported(node: &NodeInfo) -> String {
+    let steps = node.reports.iter().filter(|report| report.program == AGENT).flat_map(|report| &report.steps);
+    let failed = steps.filter(|step| step.is_command() && !step.ok);
+    let output = failed.map(|step| step.output.trim()).collect::<Vec<_>>().join("\n");
+    if output.is_empty() { node.reason.clone().unwrap_or_else(|| "no reason is known".into()) } else { output }
+}
+
+/// `None` for a repository that the user may not see in whole.
+async fn newest(visit: &Visit, repo: &RepoInfo) -> Option<Newest> {
+    let (name, revision) = (escape(&repo.name), repo.revision);
+    let rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}")).await.ok()?;
+    // Without its difference, which may be large.
+    let log: Option<Vec<LogEntry>> =
+        visit.get(&format!("/api/v1/repos/{name}/log?limit=1&revision={revision}")).await.ok();
+    let commit = log.and_then(|mut log| log.pop());
+    let name: RepoName = repo.name.parse().ok()?;
+    let policy = rollout_policy::FILE.as_bytes();
+    let (may_change, may_promote) =
+        (visit.may(Action::WritePath(&name, policy)), visit.may(Action::Control(&name, policy)));
+    Some(Newest { rollout, failures: BTreeMap::new(), commit, may_change, may_promote })
+}
+
+pub(super) async fn change(
+    Path(repo): Path<RepoName>,
+    Submission { visit, fields }: Submission,
+) -> Result<Response, ApiError> {
+    let action = match fields.get("step") {
+        "confirm" => {
+            let request = ConfirmRequest { revision: fields.get("revision").parse().ok() };
+            visit.send(Method::POST, &format!("/api/v1/repos/{repo}/confirm"), &request).await?;
+            return Ok(Redirect::to("/rollouts").into_response());
+        }
+        "pause" => RolloutAction::Pause,
+        "resume" => RolloutAction::Resume,
+        "abort" => RolloutAction::Abort,
+        "promote" => RolloutAction::Promote,
+        _ => return Err(ApiError::new(Code::Invalid, "the form names no step")),
+    };
+    visit.send(Method::POST, &format!("/api/v1/repos/{repo}/rollout"), &RolloutRequest { action }).await?;
+    Ok(Redirect::to("/rollouts").into_response())
+}
+
+impl Page for Rollouts {
+    fn title(&self) -> String {
+        "Rollouts".into()
+    }
+
+    fn section(&self) -> Section {
+        Section::Rollouts
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        html! {
+            h1 { "Rollouts" }
+            div #live data-live data-every="2" {
+                @if self.repos.is_empty() { p.empty { "Nothing was committed yet." } }
+                @for newest in &self.repos { (newest.section(visit)) }
+            }
+            p.hint { "With " code { ".rollout.toml" } " in a repository, its nodes get a revision in rings, and a failure undoes it." }
+        }
+    }
+}
+
+impl Newest {
+    fn section(&self, visit: &Visit) -> Markup {
+        let Rollout { repo, revision, nodes, subclusters, .. } = &self.rollout;
+        html! {
+            section.rollout {
+                h2 { (repo) " " a href=(repo_address(repo, &format!("commit/{revision}"))) { "r" (revision) } " " (self.state()) }
+                @if let Some(commit) = &self.commit {
+                    p { (subject(&commit.message)) " " span.quiet { (person(&commit.author)) ", " (ago(&commit.time)) } }
+                }
+                (confirmation(visit, &self.rollout))
+                (self.failures())
+                @for subcluster in subclusters { (self.subcluster(visit, subcluster)) }
+                @if subclusters.is_empty() {
+                    @if nodes.is_empty() { p.empty { "No node with an agent reads it." } }
+                    (self.map(nodes.keys()))
+                }
+            }
+        }
+    }
+
+    fn state(&self) -> Markup {
+        match self.rollout.state {
+            _ if !self.failures.is_empty() => badge(Tone::Bad, &format!("{} failed", self.failures.len())),
+            RolloutState::Running => badge(Tone::Busy, "running"),
+            RolloutState::Done => badge(Tone::Good, "done"),
+        }
+    }
+
+    /// Why nodes failed, each reason with its nodes. Their pages have the whole output.
+    fn failures(&self) -> Markup {
+        let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        self.failures.iter().for_each(|(name, reason)| reasons.entry(reason).or_default().push(name));
+        html! {
+            @for (reason, nodes) in reasons.iter().take(REASONS) {
+                div.problem {
+                    @for name in nodes.iter().take(NAMED) { span.item { a href={ "/nodes/" (escape(name)) } { (name) } } }
+                    @if nodes.len() > NAMED { " and " (nodes.len() - NAMED) " more" }
+                    pre tabindex="0" { (end_of(reason, REASON_CHARS)) }
+                }
+            }
+            @if reasons.len() > REASONS {
+                p { a href="/nodes?show=failed" { "Nodes that failed for " (reasons.len() - REASONS) " other reasons" } }
+            }
+        }
+    }
+
+    fn subcluster(&self, visit: &Visit, subcluster: &SubclusterRollout) -> Markup {
+        let (tone, steps): (Tone, &[(&str, &str)]) = match subcluster.state {
+            RolloutStage::Waiting if subcluster.blocked => (Tone::Bad, &[("resume", "Go on")]),
+            RolloutStage::Waiting => (Tone::Plain, &[]),
+            RolloutStage::Running => {
+                (Tone::Busy, &[("pause", "Pause"), ("promote", "Next ring now"), ("abort", "Stop and revert")])
+            }
+            RolloutStage::Paused => (Tone::Warn, &[("resume", "Go on"), ("abort", "Stop and revert")]),
+            RolloutStage::Done => (Tone::Good, &[]),
+            RolloutStage::Stopped => (Tone::Bad, &[("resume", "Go on")]),
+            RolloutStage::Reverted => (Tone::Bad, &[]),
+        };
+        html! {
+            p {
+                @if self.rollout.repo != subcluster.subcluster { b { (subcluster.subcluster) } " " }
+                (badge(tone, &subcluster.state.to_string()))
+                @if let Some(reason) = &subcluster.reason { " " (reason) }
+            }
+            ol.rings { @for ring in &subcluster.rings { (self.ring(ring)) } }
+            (self.steps(visit, steps))
+        }
+    }
+
+    fn ring(&self, ring: &RolloutRing) -> Markup {
+        html! {
+            li.reached[ring.reached] {
+                b { (ring.name) } " "
+                span.quiet { (ring.nodes.len()) " nodes" @if !ring.reached { ", to come" } }
+                (self.map(ring.nodes.iter()))
+            }
+        }
+    }
+
+    /// Each node with its state.
+    fn map<'a>(&self, names: impl ExactSizeIterator<Item = &'a String>) -> Markup {
+        let has_space = names.len() <= SQUARES;
+        let states: Vec<_> = names.map(|name| (name, self.state_of(name))).collect();
+        let shown = |state: &Option<NodeHealth>| has_space || state.is_some_and(|state| state != NodeHealth::Healthy);
+        html! {
+            ul.map {
+                @for (name, state) in states.iter().filter(|(_, state)| shown(state)).take(SQUARES) {
+                    @let (class, words) = match state {
+                        Some(state) => (Tone::from(*state).class(), state.to_string()),
+                        None => (Tone::Plain.class(), "to come".to_owned()),
+                    };
+                    li { a class=(class) href={ "/nodes/" (escape(name)) } title={ (name) ": " (words) } { (name) } }
+                }
+            }
+            @if !has_space {
+                @let healthy = states.iter().filter(|(_, state)| *state == Some(NodeHealth::Healthy)).count();
+                p.quiet { (healthy) " of " (states.len()) " nodes are healthy" }
+            }
+        }
+    }
+
+    /// `None` for a node that the revision has not reached.
+    fn state_of(&self, name: &str) -> Option<NodeHealth> {
+        match self.rollout.nodes.get(name).map(|node| node.state) {
+            // It failed with a later commit of another repository.
+            Some(NodeHealth::Failed) if !self.failures.contains_key(name) => Some(NodeHealth::Healthy),
+            state => state,
+        }
+    }
+
+    fn steps(&self, visit: &Visit, steps: &[(&str, &str)]) -> Markup {
+        let may = |(step, _): &&(&str, &str)| self.may_change && (*step != "promote" || self.may_promote);
+        let steps: Vec<(&str, &str)> = steps.iter().filter(may).copied().collect();
+        html! { @if !steps.is_empty() { (buttons(visit, &self.rollout, &steps)) } }
+    }
+}
+
+fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Markup {
+    html! {
+        form.actions method="post" action={ "/rollouts/" (escape(&rollout.repo)) } {
+            input type="hidden" name="csrf" value=(visit.csrf());
+            input type="hidden" name="revision" value=(rollout.revision);
+            @for (step, words) in steps { button name="step" value=(step) { (words) } }
+        }
+    }
+}
+
+/// What is left of the time for a confirmation, if the commit needs one.
+pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Markup {
+    html! {
+        @if let Some(left) = rollout.confirm_within {
+            div.note {
+                p { "It is reverted in " b { (left) } " unless it is confirmed." }
+                @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm it")])) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn failure_belongs_to_the_newest_commit() {
+        let newest = |repo: &str| {
+            let nodes = json!({ "n1": { "state": "failed" }, "n2": { "state": "healthy" } });
+            let rollout = json!({ "repo": repo, "revision": 3, "state": "running", "nodes": nodes });
+            let rollout = serde_json::from_value(rollout).unwrap();
+            Newest { rollout, failures: BTreeMap::new(), commit: None, may_change: false, may_promote: false }
+        };
+        let step = |name: &str, ok: bool| json!({ "service": "web", "step": name, "ok": ok, "output": name });
+        let report = json!({
+            "program": "agent", "serial": 1, "state": "failed", "steps": [step("check", true), step("reload", false)],
+        });
+        let node = json!({ "name": "n1", "subcluster": "default", "health": "failed", "reports": [report] });
+        let mut repos = [newest("default"), newest("global")];
+        let node: NodeInfo = serde_json::from_value(node).unwrap();
+        attribute(std::slice::from_ref(&node), &mut repos);
+        assert_eq!(repos[0].failures, BTreeMap::from([("n1".into(), "reload".into())]));
+        assert!(repos[1].failures.is_empty());
+
+        // The node is healthy with its former configuration.
+        let mut reverted = [newest("default")];
+        let at = reverted[0].rollout.nodes.get_mut("n1").unwrap();
+        at.reason = Some("the rollout has stopped: n2 failed".into());
+        attribute(&[NodeInfo { health: Some(NodeHealth::Healthy), reports: Vec::new(), ..node }], &mut reverted);
+        assert_eq!(reverted[0].failures["n1"], "the rollout has stopped: n2 failed");
+    }
+}

@@ -1,0 +1,388 @@
+//! What became of a target on the nodes: judged from the agents' newest reports, and from when the agents were
+//! last heard.
+//!
+//! A report alone proves little, because a stopped agent leaves its last one behind. So a node counts as
+//! healthy only while its agent is heard. Pure decisions; [`crate::core::Core`] has the facts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster::api::{EDITS_STEP, MANUAL_STEP, NodeHealth, NodeReport, ReportState, RolloutNode, Target};
+use cluster::units::HumanDuration;
+use cluster::version;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::entry::{NodeName, ReportRecord};
+
+/// A node whose agent was not heard for so long is silent. Agents keep a connection open, and find another
+/// server within seconds.
+pub const SILENT_AFTER: Duration = Duration::from_secs(30);
+/// The program whose reports and connections count.
+pub const AGENT: &str = "agent";
+/// Why a node is not at its target that has `autoupdate = false`.
+const BY_HAND: &str = "it is updated by hand";
+/// The longest reason in a rollout.
+const REASON_CHARS: usize = 300;
+
+/// When the servers last heard the nodes' agents.
+#[derive(Debug, Clone, Default)]
+pub struct Contacts {
+    pub ago: BTreeMap<NodeName, Duration>,
+    /// How many programs of a node watch its target, or did so a moment ago, without saying which they are, as those
+    /// of the first release.
+    pub unnamed: BTreeMap<NodeName, usize>,
+    /// Why a node that seems silent may be connected all the same.
+    pub uncertain: Option<String>,
+}
+
+/// Whether a node's agent is there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Presence {
+    Heard,
+    Silent,
+    Unknown(String),
+}
+
+/// What the watches of programs that do not say which they are prove about the agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum UnnamedWatches {
+    /// There is none, or the agent is of a build that says so.
+    WithoutAgent,
+    /// There are more than the node has other programs of the first release.
+    WithAgent,
+    Ambiguous,
+}
+
+impl UnnamedWatches {
+    fn new(count: usize, reports: &[NodeReport]) -> Self {
+        let is_old = |report: &&NodeReport| version::is_first_release(&report.version);
+        let (agent, others): (Vec<_>, Vec<_>) = reports.iter().partition(|report| report.program == AGENT);
+        if count == 0 || agent.iter().any(|report| !is_old(report)) {
+            Self::WithoutAgent
+        } else if count > others.iter().copied().filter(is_old).count() {
+            Self::WithAgent
+        } else {
+            Self::Ambiguous
+        }
+    }
+}
+
+/// What the cluster knows about a node's agent.
+#[derive(Debug, Clone)]
+pub struct Agent {
+    report: Option<NodeReport>,
+    heard: Option<Duration>,
+    presence: Presence,
+}
+
+impl Agent {
+    /// `reports` are those of all programs on the node.
+    pub fn new(node: &NodeName, reports: &[NodeReport], contacts: &Contacts, now: OffsetDateTime) -> Agent {
+        let report = reports.iter().find(|report| report.program == AGENT).cloned();
+        // The servers' memory is lost when all of them restart; the time of the last report is not.
+        let reported = report.as_ref().and_then(|report| report.time.as_deref()).and_then(|time| age(time, now));
+        let unnamed = UnnamedWatches::new(contacts.unnamed.get(node).copied().unwrap_or_default(), reports);
+        let now_heard = (unnamed == UnnamedWatches::WithAgent).then_some(Duration::ZERO);
+        let heard = contacts.ago.get(node).copied().into_iter().chain(reported).chain(now_heard).min();
+        let presence = match (heard, &contacts.uncertain) {
+            (Some(heard), _) if heard <= SILENT_AFTER => Presence::Heard,
+            _ if unnamed == UnnamedWatches::Ambiguous => {
+                Presence::Unknown("its programs are of a version that does not say which of them runs".into())
+            }
+            (_, Some(why)) => Presence::Unknown(why.clone()),
+            (_, None) => Presence::Silent,
+        };
+        Agent { report, heard, presence }
+    }
+
+    /// False for a node without an agent, as far as the cluster knows.
+    pub fn exists(&self) -> bool {
+        self.report.is_some() || self.presence == Presence::Heard
+    }
+
+    /// True if there is an agent that should be heard, and is not.
+    pub fn is_silent(&self) -> bool {
+        self.report.is_some() && self.presence == Presence::Silent
+    }
+
+    /// When the agent was last heard, in a coarse unit.
+    pub fn heard(&self) -> Option<HumanDuration> {
+        self.heard.map(coarse)
+    }
+
+    /// The files that were edited by hand, as far as the agent reports them.
+    pub fn edited(&self) -> Vec<String> {
+        let steps = self.report.iter().flat_map(|report| &report.steps).filter(|step| step.step == EDITS_STEP);
+        steps.flat_map(|step| step.output.lines()).map(printable).collect()
+    }
+
+    /// The directories of the layers whose files the node's services install.
+    pub fn installs(&self) -> Vec<String> {
+        let directories = self.report.iter().flat_map(NodeReport::installs);
+        directories.map(|directory| printable(&directory)).collect()
+    }
+
+    /// True if the node's working copy moves only by hand.
+    fn is_manual(&self) -> bool {
+        self.report.iter().flat_map(|report| &report.steps).any(|step| step.step == MANUAL_STEP)
+    }
+
+    /// The node's health with regard to its present target, and the reason.
+    pub fn health(&self, target: Option<&Target>) -> (NodeHealth, Option<String>) {
+        let Some(report) = &self.report else {
+            return match self.presence {
+                Presence::Heard => (NodeHealth::Pending, Some("its agent has not reported yet".into())),
+                _ => (NodeHealth::Unknown, Some("no agent has ever reported".into())),
+            };
+        };
+        let failure = failure(report);
+        match &self.presence {
+            Presence::Silent => return (NodeHealth::Silent, failure),
+            Presence::Unknown(why) => return (NodeHealth::Unknown, Some(why.clone())),
+            Presence::Heard => {}
+        }
+        let is_elsewhere = target.is_some_and(|target| target.repos != report.repos);
+        if self.is_manual() {
+            return match progress(report) {
+                (NodeHealth::Healthy, _) if is_elsewhere => (NodeHealth::Manual, Some(BY_HAND.into())),
+                progress => progress,
+            };
+        }
+        if is_elsewhere && target.is_some_and(|target| target.serial > report.serial) {
+            return (NodeHealth::Pending, Some(format!("it is at target {}", report.serial)));
+        }
+        progress(report)
+    }
+
+    /// How far the node got with a revision of a repository.
+    pub fn rollout(&self, repo: &str, revision: u64, target: Option<&Target>) -> RolloutNode {
+        let at = self.report.as_ref().and_then(|report| report.repos.get(repo)).map(|head| head.revision);
+        let (state, reason) = self.rollout_state(repo, revision, at, target);
+        // An answer has thousands of nodes, and the whole text is in the node's report.
+        let reason =
+            reason.map(|reason| reason.lines().next().unwrap_or_default().chars().take(REASON_CHARS).collect());
+        RolloutNode { state, revision: at, reason, heard: self.heard() }
+    }
+
+    fn rollout_state(
+        &self,
+        repo: &str,
+        revision: u64,
+        at: Option<u64>,
+        target: Option<&Target>,
+    ) -> (NodeHealth, Option<String>) {
+        let Some(report) = &self.report else {
+            return (NodeHealth::Pending, Some("its agent has not reported yet".into()));
+        };
+        if self.presence == Presence::Silent {
+            return (NodeHealth::Silent, failure(report));
+        }
+        // A freeze raises the serial and keeps the revisions.
+        let newest = target.is_none_or(|target| report.serial >= target.serial || report.repos == target.repos);
+        match at {
+            Some(at) if at >= revision => match progress(report) {
+                // A newer target includes the revision, and is about to be tried.
+                (NodeHealth::Failed, reason) if !newest && !self.is_manual() => (NodeHealth::Pending, reason),
+                judged => judged,
+            },
+            at if self.is_manual() => {
+                let at = at.map(|at| format!(", and is at revision {at}")).unwrap_or_default();
+                (NodeHealth::Manual, Some(format!("{BY_HAND}{at}")))
+            }
+            _ if target.is_some_and(|target| target.frozen.iter().any(|frozen| frozen == repo)) => {
+                let at = at.map(|at| format!(" at revision {at}")).unwrap_or_default();
+                (NodeHealth::Failed, Some(format!("{repo} is in CONFLICT: the node stays{at}")))
+            }
+            Some(at) => (NodeHealth::Pending, Some(format!("it is at revision {at}"))),
+            None => (NodeHealth::Pending, Some(format!("it does not have {repo} yet"))),
+        }
+    }
+}
+
+/// What the report says about its own target.
+fn progress(report: &NodeReport) -> (NodeHealth, Option<String>) {
+    match report.state {
+        ReportState::Healthy => (NodeHealth::Healthy, None),
+        ReportState::Failed | ReportState::Refused => (NodeHealth::Failed, failure(report)),
+        ReportState::Fetched => (NodeHealth::Pending, Some("it checks the revision".into())),
+        ReportState::Checked => (NodeHealth::Pending, Some("it puts the revision in place".into())),
+        ReportState::Applied => (NodeHealth::Pending, Some("its services load the revision".into())),
+    }
+}
+
+/// The reason of a failure, which always has one.
+fn failure(report: &NodeReport) -> Option<String> {
+    let failed = matches!(report.state, ReportState::Failed | ReportState::Refused);
+    failed.then(|| match report.detail.trim() {
+        "" => "its agent gave no reason".to_owned(),
+        detail => detail.to_owned(),
+    })
+}
+
+/// A line for a terminal. The text is a node's, and may have anything in it.
+pub fn printable(line: &str) -> String {
+    line.chars().filter(|c| !c.is_control()).collect()
+}
+
+/// The time since a report. The servers' clocks differ a little, so it may seem to be in the future.
+fn age(time: &str, now: OffsetDateTime) -> Option<Duration> {
+    let time = OffsetDateTime::parse(time, &Rfc3339).ok()?;
+    Some(Duration::try_from(now - time).unwrap_or_default())
+}
+
+/// Rounds a duration to the unit that people would use.
+pub fn coarse(duration: Duration) -> HumanDuration {
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+    let seconds = duration.as_secs();
+    let unit = match seconds {
+        0..120 => 1,
+        120..7200 => MINUTE,
+        7200..172_800 => HOUR,
+        _ => DAY,
+    };
+    HumanDuration::from_secs(seconds / unit * unit)
+}
+
+/// The reports of a node's programs. A later build may have stored a format that this one does not know.
+pub fn parse_reports(records: &[ReportRecord]) -> Vec<NodeReport> {
+    records.iter().filter_map(|report| serde_json::from_slice(&report.json).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use cluster::api::Head;
+
+    use super::*;
+
+    const NOW: OffsetDateTime = time::macros::datetime!(2026-12-23 12:00 UTC);
+
+    fn head(revision: u64) -> Head {
+        Head { revision, commit: "ab".repeat(20) }
+    }
+
+    fn target(serial: u64, revision: u64) -> Target {
+        Target { serial, repos: [("default".to_owned(), head(revision))].into(), frozen: Vec::new() }
+    }
+
+    fn report(serial: u64, revision: u64, state: ReportState, detail: &str) -> NodeReport {
+        serde_json::from_value(serde_json::json!({
+            "program": "agent", "serial": serial, "repos": target(serial, revision).repos, "state": state,
+            "detail": detail, "time": "2026-12-23T11:00:00.000Z",
+        }))
+        .unwrap()
+    }
+
+    /// An agent that was heard so many seconds ago.
+    fn agent(heard_s: Option<u64>, report: Option<NodeReport>) -> Agent {
+        agent_as_seen(heard_s, report, None)
+    }
+
+    fn agent_as_seen(heard_s: Option<u64>, report: Option<NodeReport>, uncertain: Option<&str>) -> Agent {
+        let node: NodeName = "n1".parse().unwrap();
+        let ago = heard_s.map(|seconds| (node.clone(), Duration::from_secs(seconds))).into_iter().collect();
+        let contacts = Contacts { ago, uncertain: uncertain.map(str::to_owned), ..Contacts::default() };
+        Agent::new(&node, &report.into_iter().collect::<Vec<_>>(), &contacts, NOW)
+    }
+
+    #[test]
+    fn only_a_heard_node_is_healthy() {
+        let healthy = || Some(report(3, 3, ReportState::Healthy, ""));
+        let at = |agent: Agent| agent.health(Some(&target(3, 3))).0;
+        assert_eq!(at(agent(Some(30), healthy())), NodeHealth::Healthy);
+        assert_eq!(at(agent(Some(31), healthy())), NodeHealth::Silent);
+        assert_eq!(at(agent(None, healthy())), NodeHealth::Silent);
+        assert_eq!(at(agent_as_seen(None, healthy(), Some("old"))), NodeHealth::Unknown);
+        assert_eq!(at(agent_as_seen(Some(1), healthy(), Some("old"))), NodeHealth::Healthy);
+        assert_eq!(at(agent(None, None)), NodeHealth::Unknown);
+        assert_eq!(at(agent(Some(1), None)), NodeHealth::Pending);
+        assert_eq!(agent(Some(1), healthy()).health(Some(&target(4, 4))).0, NodeHealth::Pending);
+    }
+
+    #[test]
+    fn node_that_is_updated_by_hand_is_not_waited_for() {
+        let by_hand = |state, revision| {
+            let manual = serde_json::json!([{
+                "service": "working copy", "step": MANUAL_STEP, "ok": true, "exit": null, "duration_ms": 0, "output": "",
+            }]);
+            let steps = serde_json::from_value(manual).unwrap();
+            agent(Some(1), Some(NodeReport { steps, ..report(revision, revision, state, "") }))
+        };
+        let target = target(4, 4);
+        let mut empty = by_hand(ReportState::Healthy, 4);
+        empty.report.as_mut().unwrap().repos.clear();
+        assert_eq!(empty.health(Some(&target)).0, NodeHealth::Manual, "nothing was pulled yet");
+        let behind = by_hand(ReportState::Healthy, 3);
+        assert_eq!(behind.health(Some(&target)).0, NodeHealth::Manual);
+        let node = behind.rollout("default", 4, Some(&target));
+        assert_eq!((node.state, node.state.is_pending()), (NodeHealth::Manual, false));
+        assert_eq!(node.reason.unwrap(), "it is updated by hand, and is at revision 3");
+        assert_eq!(by_hand(ReportState::Healthy, 4).health(Some(&target)).0, NodeHealth::Healthy);
+        assert_eq!(by_hand(ReportState::Failed, 3).health(Some(&target)).0, NodeHealth::Failed);
+    }
+
+    /// Programs of the first release watch without a name.
+    #[test]
+    fn watch_of_another_program_is_not_the_agents() {
+        let program = |name: &str, version: &str| NodeReport {
+            program: name.into(),
+            version: version.into(),
+            ..report(3, 3, ReportState::Healthy, "")
+        };
+        let (old, new) = ("0.1.0", version::of_program());
+        for (reports, unnamed, health) in [
+            (vec![program("agent", &new), program("duravip", old)], 1, NodeHealth::Silent),
+            (vec![program("agent", old)], 1, NodeHealth::Healthy),
+            (vec![program("agent", old), program("duravip", &new)], 1, NodeHealth::Healthy),
+            (vec![program("agent", old), program("duravip", old)], 2, NodeHealth::Healthy),
+            (vec![program("agent", old), program("duravip", old)], 1, NodeHealth::Unknown),
+            (vec![program("agent", old), program("duravip", old)], 0, NodeHealth::Silent),
+        ] {
+            let node: NodeName = "n1".parse().unwrap();
+            let contacts = Contacts { unnamed: [(node.clone(), unnamed)].into(), ..Contacts::default() };
+            let agent = Agent::new(&node, &reports, &contacts, NOW);
+            assert_eq!(agent.health(Some(&target(3, 3))).0, health, "{unnamed} {reports:#?}");
+        }
+    }
+
+    #[test]
+    fn freeze_does_not_change_a_nodes_state() {
+        let frozen = Target { frozen: vec!["default".into()], ..target(4, 3) };
+        for (reported, health) in
+            [(ReportState::Healthy, NodeHealth::Healthy), (ReportState::Failed, NodeHealth::Failed)]
+        {
+            let agent = agent(Some(1), Some(report(3, 3, reported, "")));
+            assert_eq!(agent.health(Some(&frozen)).0, health);
+            assert_eq!(agent.rollout("default", 3, Some(&frozen)).state, health);
+        }
+    }
+
+    #[test]
+    fn last_report_tells_time_after_a_restart() {
+        let silent = agent(None, Some(report(3, 3, ReportState::Healthy, "")));
+        assert_eq!(silent.heard().unwrap().to_string(), "1h");
+    }
+
+    #[test]
+    fn rollout_ends_when_the_revision_is_judged() {
+        let state =
+            |report: NodeReport, target: &Target| agent(Some(1), Some(report)).rollout("default", 4, Some(target));
+        let now = target(4, 4);
+        assert_eq!(state(report(3, 3, ReportState::Healthy, ""), &now).state, NodeHealth::Pending);
+        assert_eq!(state(report(4, 4, ReportState::Applied, ""), &now).state, NodeHealth::Pending);
+        assert_eq!(state(report(4, 4, ReportState::Healthy, ""), &now).state, NodeHealth::Healthy);
+        assert_eq!(state(report(5, 5, ReportState::Healthy, ""), &target(5, 5)).state, NodeHealth::Healthy);
+        let failed = state(report(4, 4, ReportState::Failed, "reload failed"), &now);
+        assert_eq!((failed.state, failed.reason.as_deref()), (NodeHealth::Failed, Some("reload failed")));
+        // The next revision may mend it.
+        let newer = target(5, 5);
+        assert_eq!(state(report(4, 4, ReportState::Failed, "reload failed"), &newer).state, NodeHealth::Pending);
+        let frozen = Target { frozen: vec!["default".into()], ..target(5, 4) };
+        let held = state(report(5, 3, ReportState::Healthy, ""), &frozen);
+        assert_eq!(held.state, NodeHealth::Failed);
+        assert!(held.reason.unwrap().contains("stays at revision 3"));
+    }
+}

@@ -1,0 +1,40 @@
+//! What the replicated state records of an issued certificate.
+
+use x509_parser::pem::parse_x509_pem;
+use x509_parser::prelude::{FromDer as _, PEMError, X509Certificate, X509Error};
+
+use crate::entry::CertificateRecord;
+use crate::environment::now_ms;
+
+/// The record of a certificate in the replicated state.
+pub fn certificate_record(
+    pem: &str,
+    not_after: time::OffsetDateTime,
+) -> Result<CertificateRecord, UnreadableCertificate> {
+    let (_, pem) = parse_x509_pem(pem.as_bytes())?;
+    let (_, certificate) = X509Certificate::from_der(&pem.contents)?;
+    let fingerprint = cluster::identity::Fingerprint::of(&pem.contents.as_slice().into());
+    Ok(CertificateRecord {
+        serial: hex::encode(certificate.raw_serial()),
+        fingerprint: fingerprint.to_string(),
+        issued_time_ms: now_ms(),
+        not_after_time_ms: u64::try_from(not_after.unix_timestamp()).unwrap_or(0) * 1000,
+    })
+}
+
+/// Hash of a certificate's public key, which identifies a member that repeats its join.
+pub fn public_key_sha256(pem: &str) -> Result<[u8; 32], UnreadableCertificate> {
+    use sha2::Digest as _;
+    let (_, pem) = parse_x509_pem(pem.as_bytes())?;
+    let (_, certificate) = X509Certificate::from_der(&pem.contents)?;
+    Ok(sha2::Sha256::digest(certificate.public_key().raw).into())
+}
+
+/// An issued certificate that cannot be parsed, which is a bug.
+#[derive(Debug, thiserror::Error)]
+pub enum UnreadableCertificate {
+    #[error("the issued certificate is not PEM: {0}")]
+    Pem(#[from] x509_parser::nom::Err<PEMError>),
+    #[error("the issued certificate is not X.509: {0}")]
+    Der(#[from] x509_parser::nom::Err<X509Error>),
+}

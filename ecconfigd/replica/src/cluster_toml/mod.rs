@@ -1,0 +1,16 @@
+//! The entries that servers write to `global/cluster.toml`: their text, and how other commits merge with them.
+//! [`crate::node_entries`] decides when one is written.
+
+mod merge;
+pub(crate) mod text;
+
+use repos::TreeChange;
+
+pub(crate) use self::merge::{merge, without_repeated_entries};
+
+pub(crate) const FILE: &str = "cluster.toml";
+
+/// Whether a change of `global` gives the document new content.
+pub(crate) fn writes_document(change: &TreeChange) -> bool {
+    matches!(change, TreeChange::Put { path, .. } if path.as_bytes() == FILE.as_bytes())
+}

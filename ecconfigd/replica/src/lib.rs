@@ -1,0 +1,31 @@
+//! One replica of the configuration: the Raft log, the state that follows from it, and the commits that go into it.
+//!
+//! Bottom up: [`entry`] has the content of log entries, [`raft`] replicates them, [`state`] applies them, [`commit`]
+//! builds and proposes them, and [`core`] puts these together behind one handle.
+//!
+//! Non-goals: HTTP, which is the business of the API; parsing git objects, which is that of crate `repos`.
+
+// The futures of the tests that push through a whole group nest deeper than the default allows.
+#![cfg_attr(test, recursion_limit = "256")]
+
+pub mod applied;
+pub mod certificates;
+mod cluster_toml;
+pub mod commit;
+pub mod core;
+pub mod delegation;
+pub mod entry;
+pub mod environment;
+pub mod error;
+pub mod first_files;
+pub mod node_entries;
+pub mod origin;
+pub mod peer;
+pub mod raft;
+mod request;
+pub mod rollout;
+#[cfg(test)]
+mod sim;
+pub mod state;
+pub mod tree_files;
+pub mod watch;

@@ -1,0 +1,35 @@
+//! Rollouts: new revisions reach the nodes of a subcluster ring by ring, and go back if a ring fails.
+//!
+//! A subcluster has rollouts while its nodes' revision has a policy (`.rollout.toml`). Its commits then wait:
+//! one rollout at a time takes the newest revisions through the rings, and what is committed meanwhile is the
+//! next one. [`next`] returns what the leader has to do: an entry of the log that replaces the records of
+//! rollouts, or a commit that reverts revisions. It knows no clock and no network, so a simulation can drive it;
+//! [`crate::core`] does so in service.
+//!
+//! Invariants:
+//! * No node gets a revision before its ring has been reached, wherever it was meanwhile: a node that joins or
+//!   returns gets the target of its ring.
+//! * A rollout that stops reaches no further node. Its nodes get the revisions of before with the same entry.
+//! * A stopped change is never tried again. Either a revert of it is on `main`, or an operator has decided.
+//! * The policy is the one of the revisions that the nodes have.
+//! * Every rollout ends, unless an operator pauses it or owes a confirmation.
+//!
+//! Non-goals: rings across subclusters, and going back further than to the last revisions that all nodes had.
+
+mod confirm;
+mod history;
+mod judge;
+mod operator;
+mod plan;
+mod revert;
+#[cfg(test)]
+mod simulation;
+mod status;
+mod step;
+
+pub(crate) use confirm::{Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, is_announced};
+pub(crate) use judge::Observation;
+pub(crate) use operator::{abort, kept_by_resume, pause, promote, resume};
+pub(crate) use status::Figures;
+pub use status::{stages, why_blocked};
+pub(crate) use step::{Observed, Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle};

@@ -1,0 +1,103 @@
+//! The commit that reverts revisions on top of the newest ones.
+//!
+//! Each revision is reverted by a merge of its own, newest first. So commits of the cluster in between stay, as do
+//! later commits that changed other lines.
+
+use std::collections::BTreeMap;
+
+use cluster::api::RevisionSpec;
+use repos::{Change, Conflict, Content, Draft, MergeMode, Oid, TreeChange};
+
+use super::history::{Reverted, open_changes};
+use crate::cluster_toml;
+use crate::entry::{Author, RepoName, RevertRecord, RevisionRecord};
+use crate::error::{Error, Result};
+use crate::request::{CommitRequest, RepoChange};
+use crate::state::{State, View};
+
+/// The largest file that a revert restores; what is in a repository has passed the gate's limit.
+const MAX_FILE_BYTES: u64 = 1 << 30;
+
+#[derive(Debug)]
+pub(super) enum Prepared {
+    /// There is nothing to revert any more.
+    Done,
+    Commit(CommitRequest),
+    /// It conflicts with later changes.
+    Blocked(String),
+}
+
+/// Blocks.
+pub(super) fn prepare(state: &State, view: &View, revert: &RevertRecord) -> Result<Prepared> {
+    let (mut repos, mut trailers, mut titles) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for (repo, (after, upto)) in &revert.ranges {
+        let changes = open_changes(state, view, repo, (*after, *upto)).map_err(Error::internal)?;
+        let Some(newest) = changes.last() else { continue };
+        titles.push(match changes.len() {
+            1 => format!("revision {} of {repo}", newest.revision),
+            _ => format!("revisions {} to {} of {repo}", changes[0].revision, newest.revision),
+        });
+        match reverted(state, view, repo, &changes)? {
+            Ok(changes) if changes.changes.is_empty() => {}
+            Ok(changes) => drop(repos.insert(repo.clone(), changes)),
+            Err(conflicts) => {
+                // As in a working copy.
+                let shown = |conflict: &Conflict| match repo.is_global() {
+                    true => format!("{repo}/{}", conflict.path),
+                    false => conflict.path.to_string(),
+                };
+                let paths: Vec<String> = conflicts.iter().map(shown).collect();
+                return Ok(Prepared::Blocked(format!("later commits have changed {}", paths.join(", "))));
+            }
+        }
+        trailers.push(Reverted { repo: repo.clone(), after: *after, upto: *upto }.to_string());
+    }
+    if repos.is_empty() {
+        return Ok(Prepared::Done);
+    }
+    let message = format!("Revert {}\n\n{}\n\n{}\n", titles.join(" and "), revert.why, trailers.join("\n"));
+    let author = Author::of_cluster(&view.cluster);
+    Ok(Prepared::Commit(CommitRequest { author, message, idempotency_key: None, repos }))
+}
+
+/// The changes that revert these revisions, oldest first, on the repository's head.
+fn reverted(
+    state: &State,
+    view: &View,
+    repo: &RepoName,
+    revisions: &[RevisionRecord],
+) -> Result<std::result::Result<RepoChange, Vec<Conflict>>> {
+    let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
+    let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
+    let head = known.record.head;
+    let newest = draft.tree_of(head.commit).map_err(Error::internal)?;
+    let mut tree = newest;
+    for record in revisions.iter().rev() {
+        let with = draft.tree_of(record.commit).map_err(Error::internal)?;
+        let before = state.revision(repo, record.revision - 1).map_err(Error::internal)?;
+        let without = match before {
+            Some(before) => draft.tree_of(before.commit).map_err(Error::internal)?,
+            None => Oid::EMPTY_TREE,
+        };
+        let merge = if repo.is_global() {
+            cluster_toml::merge(&mut draft, Some(with), tree, without)?
+        } else {
+            draft.merge(Some(with), tree, without, &MergeMode::Refuse).map_err(Error::internal)?
+        };
+        match merge.tree {
+            Some(merged) => tree = merged,
+            None => return Ok(Err(merge.conflicts)),
+        }
+    }
+    let changes = draft.changes(Some(newest), tree).map_err(Error::internal)?;
+    // A file may take the place of a directory.
+    let (deleted, written): (Vec<&Change>, Vec<&Change>) = changes.iter().partition(|change| change.new.is_none());
+    let deleted = deleted.into_iter().map(|change| Ok(TreeChange::Delete { path: change.path.clone() }));
+    let written =
+        written.into_iter().filter_map(|change| Some((&change.path, change.new?))).map(|(path, (mode, id))| {
+            let data = draft.blob(id, MAX_FILE_BYTES).map_err(Error::internal)?;
+            Ok(TreeChange::Put { path: path.clone(), mode: Some(mode), content: Content::Bytes(data.into()) })
+        });
+    let changes = deleted.chain(written).collect::<Result<Vec<_>>>()?;
+    Ok(Ok(RepoChange { base: RevisionSpec::Number(head.revision), changes }))
+}

@@ -1,0 +1,144 @@
+//! What users see of a revision in a subcluster with rollouts.
+
+use std::collections::BTreeMap;
+
+use cluster::api::{RolloutRing, RolloutStage, SubclusterRollout};
+use cluster::units::HumanDuration;
+
+use super::history::why_reverted;
+use super::step::is_blocked;
+use crate::entry::{Head, Phase, RepoName, RevertRecord, Rollout};
+use crate::error::{Error, Result};
+use crate::state::{State, View};
+
+/// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`
+/// or was reverted. Blocks.
+pub fn stages(
+    state: &State,
+    view: &View,
+    repo: &RepoName,
+    revision: u64,
+) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
+    // Once for all: it reads many records after an old revision.
+    let reverted = why_reverted(state, view, repo, revision).map_err(Error::internal)?;
+    let concerned = view.targets.keys().filter(|name| repo.is_global() || *name == repo);
+    let shown = concerned.filter(|name| repo.is_global() || reverted.is_some() || view.rollouts.contains_key(*name));
+    Ok(shown.map(|name| (name.clone(), status(view, name, repo, revision, reverted.clone()))).collect())
+}
+
+/// `reverted` says why the cluster has reverted the revision.
+fn status(
+    view: &View,
+    subcluster: &RepoName,
+    repo: &RepoName,
+    revision: u64,
+    reverted: Option<String>,
+) -> SubclusterRollout {
+    let Some(record) = view.rollouts.get(subcluster) else {
+        // All nodes get a revision at once.
+        let (state, rings) = match reverted {
+            Some(_) => (RolloutStage::Reverted, Vec::new()),
+            None => (RolloutStage::Done, vec![all_nodes(view, subcluster)]),
+        };
+        let subcluster = subcluster.to_string();
+        return SubclusterRollout { subcluster, state, reason: reverted, behind: None, blocked: false, rings };
+    };
+    let newest = record.newest.as_ref();
+    // The next rollout brings a revision together with its revert.
+    let is_its = |rollout: &&Rollout| rollout.brings(repo, revision) && !(rollout.is_running() && reverted.is_some());
+    let its = newest.filter(is_its);
+    let everywhere = view.targets.get(subcluster).and_then(|target| target.record.repos.get(repo));
+    let is_everywhere = everywhere.is_some_and(|head: &Head| head.revision >= revision);
+    let (stage, reason) = match (its.map(|rollout| &rollout.phase), reverted) {
+        (Some(Phase::Running), _) => (RolloutStage::Running, None),
+        (Some(Phase::Paused { by }), _) => (RolloutStage::Paused, Some(format!("{by} has paused it"))),
+        (Some(Phase::Stopped { why }), _) if is_blocked(view, subcluster) => {
+            (RolloutStage::Stopped, Some(obstacle(view, subcluster).unwrap_or_else(|| why.clone())))
+        }
+        (Some(Phase::Stopped { why }), _) => (RolloutStage::Reverted, Some(why.clone())),
+        (_, Some(why)) => (RolloutStage::Reverted, Some(why)),
+        _ if is_everywhere => (RolloutStage::Done, None),
+        _ => (RolloutStage::Waiting, waits_for(view, subcluster, newest)),
+    };
+    let rings = its.map(|rollout| rings(view, subcluster, rollout)).unwrap_or_default();
+    let running = newest.filter(|rollout| stage == RolloutStage::Waiting && rollout.is_running());
+    let behind = running.map(|rollout| rollout.range(repo)).filter(|(after, upto)| after < upto).map(|(_, upto)| upto);
+    let is_over = matches!(stage, RolloutStage::Done | RolloutStage::Reverted);
+    let blocked = !is_over && obstacle(view, subcluster).is_some();
+    SubclusterRollout { subcluster: subcluster.to_string(), state: stage, reason, behind, blocked, rings }
+}
+
+/// Why the revert waits that blocks a subcluster.
+fn obstacle(view: &View, subcluster: &RepoName) -> Option<String> {
+    let concerns = |revert: &&RevertRecord| revert.ranges.keys().any(|repo| repo == subcluster || repo.is_global());
+    view.reverts.reverts.iter().filter(concerns).find_map(why_blocked)
+}
+
+/// Why a revert waits for an operator, and what to do. `None` if it does not.
+pub fn why_blocked(revert: &RevertRecord) -> Option<String> {
+    let obstacle = &revert.obstacle.as_ref()?.why;
+    let name = |(repo, (after, upto)): (&RepoName, &(u64, u64))| match upto - after {
+        1 => format!("r{upto} of {repo}"),
+        _ => format!("r{} to r{upto} of {repo}", after + 1),
+    };
+    let revisions = revert.ranges.iter().map(name).collect::<Vec<_>>().join(" and ");
+    let why = &revert.why;
+    Some(format!(
+        "{revisions} cannot be reverted: {obstacle}. Mend it with a commit, then `eccfg rollout resume`. {why}"
+    ))
+}
+
+fn waits_for(view: &View, subcluster: &RepoName, newest: Option<&Rollout>) -> Option<String> {
+    if let Some(why) = obstacle(view, subcluster) {
+        return Some(why);
+    }
+    if let Some(repo) = view.frozen(subcluster).first() {
+        return Some(format!("{repo} is in CONFLICT until `eccfg subcluster resolve {repo}`"));
+    }
+    let running = newest.filter(|rollout| rollout.is_running())?;
+    let bringing = running.target.repos.iter().filter(|(repo, head)| running.brings(repo, head.revision));
+    let revisions: Vec<String> = bringing.map(|(repo, head)| format!("{repo} {}", head.revision)).collect();
+    Some(format!("the rollout of {} comes first", revisions.join(", ")))
+}
+
+/// The only ring of a subcluster without a policy.
+fn all_nodes(view: &View, subcluster: &RepoName) -> RolloutRing {
+    let nodes = view.nodes.values().filter(|node| node.subcluster == *subcluster);
+    let nodes = nodes.map(|node| node.name.to_string()).collect();
+    RolloutRing { name: "all".into(), reached: true, hold: HumanDuration::default(), nodes }
+}
+
+fn rings(view: &View, subcluster: &RepoName, rollout: &Rollout) -> Vec<RolloutRing> {
+    let shown = rollout.rings.iter().enumerate().map(|(index, ring)| RolloutRing {
+        name: ring.name.clone(),
+        reached: index < rollout.active(),
+        hold: HumanDuration::from_millis(ring.hold_ms),
+        nodes: Vec::new(),
+    });
+    let mut rings: Vec<RolloutRing> = shown.collect();
+    for node in view.nodes.values().filter(|node| node.subcluster == *subcluster) {
+        rings[rollout.ring_of(&node.name)].nodes.push(node.name.to_string());
+    }
+    rings
+}
+
+/// Numbers for metrics.
+#[derive(Debug, Default)]
+pub(crate) struct Figures {
+    pub(crate) running: i64,
+    pub(crate) stopped: i64,
+    pub(crate) blocked_reverts: i64,
+}
+
+impl Figures {
+    pub(crate) fn of(view: &View) -> Self {
+        let mut figures = Self::default();
+        for rollout in view.rollouts.values().filter_map(|record| record.newest.as_ref()) {
+            figures.running += i64::from(rollout.is_running());
+            figures.stopped += i64::from(matches!(rollout.phase, Phase::Stopped { .. }));
+        }
+        let blocked = view.reverts.reverts.iter().filter(|revert| revert.obstacle.is_some());
+        figures.blocked_reverts = blocked.map(|_| 1).sum();
+        figures
+    }
+}

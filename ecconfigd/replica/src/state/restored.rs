@@ -1,0 +1,316 @@
+//! Turns the state in a backup into the first state of a restored cluster.
+//!
+//! Users, repositories, revisions and nodes stay as they were. What belonged to the lost cluster's group of
+//! servers does not:
+//! * The restored server is the only member, with a Raft id that no other ever had. So no message of an old
+//!   member is taken for one of the new group.
+//! * Other servers become nodes without a server: their agents and daemons go on, and they can join again.
+//! * Targets get serials of a new [epoch](cluster::epoch), which every node takes for newer than its own.
+//!   Programs of the first release do not know epochs. A cluster that has some continues at higher revisions
+//!   and serials instead, [`GAP`] above those of the backup.
+//! * One-time tokens are removed: some may have been used since the backup.
+//! * The cluster clock advances by the time since the backup, so that tokens expire when they should. Rollouts
+//!   and confirmations have as much time left as they had.
+//! * The audit log continues with an entry about the restore.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufWriter};
+
+use cluster::api::{AuditEntry, AuditResult};
+use cluster::epoch;
+use cluster::version::Feature;
+
+use super::apply::AuditState;
+use super::db::StateError;
+use super::records::{decode, encode};
+use super::snapshot::{Checksummed, RecordsError, read_records, write_end, write_head, write_record};
+use super::{keys, load};
+use crate::entry::{
+    CertificateRecord, MemberRecord, NodeKind, NodeName, NodeRecord, RepoName, RepoRecord, RestoreRecord,
+    RevertsRecord, RevisionRecord, RolloutRecord, TargetRecord, rfc3339,
+};
+use crate::raft::{LogId, RaftNode, SnapshotMeta, StoredMembership, log_id};
+
+/// Larger than the number of commits that are lost with a cluster, and easy to tell from usual revisions.
+const GAP: u64 = 1_000_000;
+
+/// The state in a backup, as far as the new server needs to know it.
+pub struct OldState {
+    version: u32,
+    last: LogId,
+    clock_ms: u64,
+    highest_raft_id: u64,
+    restores: Vec<RestoreRecord>,
+    audit: AuditState,
+    /// The newest revisions.
+    pub heads: BTreeMap<RepoName, u64>,
+    nodes: BTreeMap<NodeName, NodeRecord>,
+    /// The subclusters.
+    pub subclusters: Vec<RepoName>,
+}
+
+/// The server that the restored cluster begins with.
+pub struct FirstServer {
+    pub name: NodeName,
+    pub subcluster: RepoName,
+    pub address: String,
+    pub certificate: CertificateRecord,
+}
+
+/// Where the new group's log begins, and who votes in it.
+pub struct NewGroup {
+    pub(crate) raft_id: u64,
+    pub epoch: u64,
+    pub(crate) last: LogId,
+}
+
+impl OldState {
+    /// Reads the state of a backup. Leaves the file at its beginning. Blocks.
+    pub fn read(file: &mut File) -> Result<Self, RecordsError> {
+        let mut old = Self {
+            version: cluster::version::FIRST,
+            last: log_id(0, 0, 0),
+            clock_ms: 0,
+            highest_raft_id: 0,
+            restores: Vec::new(),
+            audit: AuditState::default(),
+            heads: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            subclusters: Vec::new(),
+        };
+        let meta = read_records(file, |key, value| old.take(key, value))?;
+        if let Some(last) = meta.last_log_id {
+            old.last = last;
+        }
+        let members = meta.last_membership.membership().nodes().map(|(id, _)| *id);
+        old.highest_raft_id = members.chain([old.highest_raft_id]).max().unwrap_or(0);
+        Ok(old)
+    }
+
+    fn take(&mut self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
+        match key {
+            keys::FORMAT => self.version = decode(key, value)?,
+            keys::CLOCK => self.clock_ms = decode(key, value)?,
+            keys::RAFT_IDS => self.highest_raft_id = decode(key, value)?,
+            keys::RESTORES => self.restores = decode(key, value)?,
+            keys::AUDIT => self.audit = decode(key, value)?,
+            _ if key.starts_with(keys::REPOS) => {
+                let record: RepoRecord = decode(key, value)?;
+                self.heads.insert(load::repo_name(key, keys::REPOS)?, record.head.revision);
+            }
+            _ if key.starts_with(keys::TARGETS) => self.subclusters.push(load::repo_name(key, keys::TARGETS)?),
+            _ if key.starts_with(keys::NODES) => {
+                let record: NodeRecord = decode(key, value)?;
+                self.nodes.insert(record.name.clone(), record);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The subcluster of a node that the backup has.
+    pub fn subcluster_of(&self, node: &NodeName) -> Option<&RepoName> {
+        self.nodes.get(node).map(|record| &record.subcluster)
+    }
+
+    /// Writes the restored cluster's first state as a snapshot. `old` is the file that this was read from.
+    /// Blocks.
+    pub fn restore(
+        &self,
+        old: &mut File,
+        new: &mut File,
+        server: &FirstServer,
+        (backup_time_ms, now_ms): (u64, u64),
+    ) -> Result<NewGroup, RecordsError> {
+        let earlier = self.restores.last().map_or(0, |restore| restore.epoch);
+        let epoch = epoch::next(now_ms, earlier);
+        let raft_id = epoch.max(self.highest_raft_id + 1);
+        let last = log_id(self.last.leader_id.term + 1, raft_id, self.last.index + 1);
+        let group = NewGroup { raft_id, epoch, last };
+        let members =
+            BTreeMap::from([(raft_id, RaftNode { name: server.name.to_string(), address: server.address.clone() })]);
+        let membership = openraft::Membership::new(vec![[raft_id].into()], members).map_err(io::Error::other)?;
+        let last_membership = StoredMembership::new(Some(last), membership);
+        let mut out = Checksummed { inner: BufWriter::new(new), crc: 0 };
+        let meta = SnapshotMeta { last_log_id: Some(last), last_membership: last_membership.clone() };
+        write_head(&mut out, self.version, &meta)?;
+        let mut write = |key: &[u8], value: &[u8]| {
+            write_record(&mut out, key, value).map_err(|source| StateError::Io {
+                action: "write",
+                path: "the restored state".into(),
+                source,
+            })
+        };
+        let passed_ms = now_ms.saturating_sub(backup_time_ms);
+        read_records(old, |key, value| match self.changed(key, value, server, (epoch, passed_ms))? {
+            Change::Keep => write(key, value),
+            Change::Drop => Ok(()),
+            Change::To(value) => write(key, &value),
+            Change::Add(new_key, new_value) => write(key, value).and_then(|()| write(&new_key, &new_value)),
+        })?;
+        let restore = RestoreRecord { epoch, backup_time_ms, restored_time_ms: now_ms, revisions: self.heads.clone() };
+        let restores: Vec<&RestoreRecord> = self.restores.iter().chain([&restore]).collect();
+        let clock_ms = self.clock_ms + passed_ms;
+        write(keys::APPLIED, &encode(&Some(last)))?;
+        write(keys::MEMBERS, &serde_json::to_vec(&last_membership).map_err(io::Error::from)?)?;
+        write(keys::RAFT_IDS, &encode(&raft_id))?;
+        write(keys::CLOCK, &encode(&clock_ms))?;
+        write(keys::RESTORES, &encode(&restores))?;
+        write(&keys::member(&server.name), &encode(&member(server, raft_id)))?;
+        write(&keys::node(&server.name), &encode(&self.node(server, raft_id, now_ms)))?;
+        if self.version >= Feature::Accounts.version() {
+            let mut audit = self.audit.clone();
+            let line = audit.newest.append(&entry(server, backup_time_ms, now_ms));
+            write(&keys::audit(audit.newest.number), line.as_bytes())?;
+            write(keys::AUDIT, &encode(&audit))?;
+        }
+        write_end(&mut out)?;
+        out.inner.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
+        Ok(group)
+    }
+
+    /// What becomes of a record in this epoch, which begins so long after the backup.
+    fn changed(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        server: &FirstServer,
+        (epoch, passed_ms): (u64, u64),
+    ) -> Result<Change, StateError> {
+        let written_anew =
+            [keys::APPLIED, keys::MEMBERS, keys::RAFT_IDS, keys::CLOCK, keys::RESTORES, keys::PIN, keys::AUDIT];
+        let dropped = [keys::DESIRED_MEMBERS, keys::NODE_TOKENS, keys::UPLOADS, keys::BACKUP];
+        if written_anew.contains(&key) || dropped.iter().any(|prefix| key.starts_with(prefix)) {
+            return Ok(Change::Drop);
+        }
+        if key.starts_with(keys::NODES) {
+            let node: NodeRecord = decode(key, value)?;
+            return Ok(match node.kind {
+                _ if node.name == server.name => Change::Drop,
+                NodeKind::Client => Change::Keep,
+                NodeKind::Server => {
+                    Change::To(encode(&NodeRecord { kind: NodeKind::Client, raft_id: None, address: None, ..node }))
+                }
+            });
+        }
+        if key.starts_with(keys::TARGETS) {
+            let mut target: TargetRecord = decode(key, value)?;
+            target.serial = if self.knows_epochs() {
+                epoch::renewed(target.serial, epoch)
+            } else {
+                self.continued(target.serial.max(1))
+            };
+            target.repos.values_mut().for_each(|head| head.revision = self.continued(head.revision));
+            return Ok(Change::To(encode(&target)));
+        }
+        if key.starts_with(keys::ROLLOUTS) {
+            let mut record: RolloutRecord = decode(key, value)?;
+            if let Some(rollout) = &mut record.newest {
+                rollout.target.serial = epoch::renewed(rollout.target.serial, epoch);
+                rollout.ring_clock_ms += passed_ms;
+                rollout.healthy_clock_ms = rollout.healthy_clock_ms.map(|since_ms| since_ms + passed_ms);
+            }
+            return Ok(Change::To(encode(&record)));
+        }
+        if key == keys::REVERTS {
+            let mut record: RevertsRecord = decode(key, value)?;
+            let deadlines = record.confirmations.iter_mut().filter_map(|one| one.deadline_clock_ms.as_mut());
+            deadlines.for_each(|deadline_ms| *deadline_ms += passed_ms);
+            return Ok(Change::To(encode(&record)));
+        }
+        if !self.knows_epochs() {
+            return self.renumbered(key, value);
+        }
+        Ok(Change::Keep)
+    }
+
+    fn knows_epochs(&self) -> bool {
+        self.version >= Feature::Epochs.version()
+    }
+
+    /// The number at which a revision or serial of the backup continues.
+    fn continued(&self, number: u64) -> u64 {
+        if self.knows_epochs() || number == 0 { number } else { number + GAP }
+    }
+
+    /// Gives the newest revision of every repository its new number, besides the old one.
+    fn renumbered(&self, key: &[u8], value: &[u8]) -> Result<Change, StateError> {
+        if key.starts_with(keys::REPOS) {
+            let mut record: RepoRecord = decode(key, value)?;
+            record.head.revision = self.continued(record.head.revision);
+            return Ok(Change::To(encode(&record)));
+        }
+        if let Some(rest) = key.strip_prefix(keys::COMMITS) {
+            let repo = rest.split(|byte| *byte == b'/').next().unwrap_or_default();
+            let head = self.heads.iter().find(|(name, _)| name.as_str().as_bytes() == repo).map(|(_, head)| *head);
+            let revision: u64 = decode(key, value)?;
+            let is_head = head == Some(revision);
+            return Ok(if is_head { Change::To(encode(&self.continued(revision))) } else { Change::Keep });
+        }
+        if key.starts_with(keys::REVISIONS) {
+            let record: RevisionRecord = decode(key, value)?;
+            if self.heads.get(&record.repo) == Some(&record.revision) {
+                let record = RevisionRecord { revision: self.continued(record.revision), ..record };
+                return Ok(Change::Add(keys::revision(&record.repo, record.revision), encode(&record)));
+            }
+        }
+        Ok(Change::Keep)
+    }
+
+    /// The record of the new server. Its machine may be the one that had the name, whose daemons go on with
+    /// their certificate.
+    fn node(&self, server: &FirstServer, raft_id: u64, now_ms: u64) -> NodeRecord {
+        let old = self.nodes.get(&server.name);
+        // A record has four certificates at most.
+        let certificates = old.iter().flat_map(|old| old.certificates.iter().rev().take(3).rev()).cloned();
+        NodeRecord {
+            name: server.name.clone(),
+            subcluster: server.subcluster.clone(),
+            kind: NodeKind::Server,
+            raft_id: Some(raft_id),
+            address: Some(server.address.clone()),
+            joined_time_ms: now_ms,
+            certificates: certificates.chain([server.certificate.clone()]).collect(),
+        }
+    }
+}
+
+/// What becomes of a record.
+enum Change {
+    Keep,
+    Drop,
+    To(Vec<u8>),
+    /// It stays, and this one follows.
+    Add(Vec<u8>, Vec<u8>),
+}
+
+/// The entry of the audit log about the restore.
+fn entry(server: &FirstServer, backup_time_ms: u64, now_ms: u64) -> AuditEntry {
+    AuditEntry {
+        number: 0,
+        time: rfc3339(now_ms),
+        user: format!("node:{}", server.name),
+        token: None,
+        from: String::new(),
+        action: "cluster.restore".into(),
+        on: String::new(),
+        revisions: BTreeMap::new(),
+        result: AuditResult::Done,
+        detail: format!("from the backup of {}", rfc3339(backup_time_ms)),
+        count: 1,
+    }
+}
+
+fn member(server: &FirstServer, raft_id: u64) -> MemberRecord {
+    MemberRecord {
+        node: server.name.clone(),
+        raft_id,
+        address: server.address.clone(),
+        voter: true,
+        key_sha256: [0; 32],
+        token: String::new(),
+        token_sha256: [0; 32],
+        replacement_token: None,
+    }
+}

@@ -1,0 +1,141 @@
+//! What accounts may do, compiled from their records. [`actions`] decides with it.
+//!
+//! An account has the rights of its own record and those of its groups; a limited token has of these only what its
+//! limit allows. They are compiled once per change of accounts, because every request needs them.
+
+mod actions;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use cluster::sync::locked;
+
+pub use self::actions::{Action, refusal};
+use super::db::{State, StateError};
+use crate::entry::{AccountRecord, BadPattern, GrantRecord, Limits, PathSet, Role, UserRecord};
+
+/// More than a cluster has; at this number the cache starts over.
+const MAX_CACHED: usize = 10_000;
+
+/// What a login may do.
+#[derive(Debug)]
+pub struct Rights {
+    /// Those of the account and of its groups. Each right needs one that has it.
+    pub grants: Vec<Grant>,
+    /// What a token is limited to.
+    pub limit: Option<Grant>,
+    /// The records that it was compiled from, to notice changes.
+    records: Vec<GrantRecord>,
+}
+
+/// A role with the files that it holds for.
+#[derive(Debug)]
+pub struct Grant {
+    pub role: Role,
+    pub write: PathSet,
+    pub read: PathSet,
+    pub control: bool,
+}
+
+impl Rights {
+    /// The rights of an account without limits.
+    pub fn of_role(role: Role) -> Self {
+        Self::new(vec![GrantRecord { role, limits: Limits::default() }], None)
+    }
+
+    /// A record with a mistake grants nothing; the API accepts none.
+    pub fn new(grants: Vec<GrantRecord>, limit: Option<GrantRecord>) -> Self {
+        let grant = |record: &GrantRecord| Grant::new(record).unwrap_or_else(|_| Grant::nothing());
+        Self {
+            grants: grants.iter().map(grant).collect(),
+            limit: limit.as_ref().map(grant),
+            records: grants.into_iter().chain(limit).collect(),
+        }
+    }
+
+    /// Whether both allow the same.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.records == other.records && self.limit.is_some() == other.limit.is_some()
+    }
+
+    /// Whether nothing is refused.
+    pub fn is_admin(&self) -> bool {
+        self.limit.is_none() && self.role() == Role::Admin
+    }
+
+    /// The highest role that holds everywhere, for daemons that know no limits.
+    pub fn role(&self) -> Role {
+        let has = |role| {
+            let is_allowed =
+                |grant: &Grant| grant.role == Role::Admin || (grant.role == role && grant.write.is_everything());
+            self.grants.iter().any(is_allowed) && self.limit.as_ref().is_none_or(is_allowed)
+        };
+        [Role::Admin, Role::Committer].into_iter().find(|role| has(*role)).unwrap_or(Role::Reader)
+    }
+}
+
+impl Grant {
+    pub fn new(record: &GrantRecord) -> Result<Self, BadPattern> {
+        let Limits { paths, read, control } = &record.limits;
+        let set = |patterns: &[&Vec<String>]| PathSet::new(patterns.iter().copied().flatten().map(String::as_str));
+        let all_without = |patterns: &Vec<String>, set: PathSet| {
+            if patterns.is_empty() { PathSet::everything() } else { set }
+        };
+        let (write, read) = match record.role {
+            Role::Admin => (PathSet::everything(), PathSet::everything()),
+            Role::Committer => (all_without(paths, set(&[paths])?), all_without(read, set(&[read, paths])?)),
+            Role::Reader if paths.is_empty() => (PathSet::default(), all_without(read, set(&[read])?)),
+            Role::Reader => (PathSet::default(), set(&[read, paths])?),
+        };
+        Ok(Self { role: record.role, write, read, control: *control || record.role == Role::Admin })
+    }
+
+    fn nothing() -> Self {
+        Self { role: Role::Reader, write: PathSet::default(), read: PathSet::default(), control: false }
+    }
+}
+
+/// Rights by account and token, as of one version of the accounts.
+#[derive(Default)]
+pub(super) struct RightsCache(Mutex<(u64, RightsByLogin)>);
+
+type RightsByLogin = HashMap<(String, Option<String>), Arc<Rights>>;
+
+impl State {
+    /// The rights of a login; `None` if the account or its token does not exist.
+    pub fn rights(&self, user: &str, token: Option<&str>) -> Result<Option<Arc<Rights>>, StateError> {
+        // Read before the records: they may be newer, but never older.
+        let version = self.view().accounts;
+        let login = (user.to_owned(), token.map(str::to_owned));
+        let cached = {
+            let cache = locked(&self.rights.0);
+            (cache.0 == version).then(|| cache.1.get(&login).cloned()).flatten()
+        };
+        if cached.is_some() {
+            return Ok(cached);
+        }
+        let Some(record) = self.user(user)? else { return Ok(None) };
+        if let Some(id) = token
+            && self.token(id)?.is_none_or(|token| token.user != user)
+        {
+            return Ok(None);
+        }
+        let rights = Arc::new(self.compile_rights(record, token)?);
+        let mut cache = locked(&self.rights.0);
+        if cache.0 != version || cache.1.len() >= MAX_CACHED {
+            *cache = (version, HashMap::new());
+        }
+        cache.1.insert(login, rights.clone());
+        Ok(Some(rights))
+    }
+
+    fn compile_rights(&self, user: UserRecord, token: Option<&str>) -> Result<Rights, StateError> {
+        let AccountRecord { limits, groups } = self.account(&user.name)?;
+        let mut grants = vec![GrantRecord { role: user.role, limits }];
+        for group in &groups {
+            grants.extend(self.account_group(group)?);
+        }
+        let limit = token.map(|id| self.token_limit(id)).transpose()?.flatten();
+        Ok(Rights::new(grants, limit))
+    }
+}

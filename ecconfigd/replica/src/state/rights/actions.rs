@@ -1,0 +1,142 @@
+//! The operations that need permission, and which of them an account's rights allow.
+//!
+//! Every way in asks here, with the same actions: git, HTTP, the console and commands to nodes before they do
+//! anything, and the Committer for each path that a change touches. So a right holds everywhere or nowhere.
+//!
+//! To add an operation, add an [`Action`] with its line in each match below. The API's `accounts/rights.rs` says
+//! whether nodes may do it, and has the table that tests all roles.
+
+use cluster::api::AccountRole;
+use cluster::delegation;
+
+use super::{Grant, Rights};
+use crate::entry::{NodeName, RepoName, Role};
+
+/// An operation that needs permission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action<'a> {
+    /// Read all files of a repository: fetch from it with git.
+    Read(&'a RepoName),
+    /// Read some files of a repository. Which ones, [`Action::ReadPath`] decides for each.
+    ReadSome(&'a RepoName),
+    /// Read a file, or see that it exists.
+    ReadPath(&'a RepoName, &'a [u8]),
+    /// Commit to a repository or push to it. What may change there, [`Action::WritePath`] decides.
+    Commit(&'a RepoName),
+    /// Create, change, rename or delete a file.
+    WritePath(&'a RepoName, &'a [u8]),
+    /// The same for a file, or a part of it, that runs commands on the nodes.
+    Control(&'a RepoName, &'a [u8]),
+    CreateRepo,
+    /// Freeze, thaw or overwrite a repository with a copy.
+    ManageRepo(&'a RepoName),
+    /// Pin the leadership to a node.
+    PinLeader,
+    /// List members and nodes.
+    ReadCluster,
+    /// Send commands that need this role to nodes, and read their answers.
+    Command(AccountRole),
+    /// Read a node's target and the reports of its programs, which quote any file.
+    ReadReports(&'a NodeName),
+    /// Follow a node's target and read its effective documents.
+    Follow(&'a NodeName),
+    /// Report for a node.
+    Report(&'a NodeName),
+    /// Have a node's agent try a failed target again. A commit would cause the same.
+    RetryTarget(&'a NodeName),
+    /// Create join tokens for new nodes.
+    IssueNodeToken,
+    /// Promote, demote, remove and replace nodes.
+    ManageNodes,
+    /// Manage one's own API tokens and password.
+    OwnAccount,
+    /// Manage accounts and groups; list and revoke the API tokens of all users.
+    AllAccounts,
+    /// Set a lost password, as root of a machine that runs ecconfigd.
+    ResetPassword,
+    /// Read the audit log.
+    ReadAudit,
+    /// Renew the caller's own node certificate.
+    Renew,
+    /// Take a backup, which has the CA's key and the hashes of all passwords.
+    Backup,
+}
+
+/// Why an action is refused.
+pub fn refusal(caller: &str, action: Action<'_>) -> String {
+    format!("{caller} may not {}", describe(action))
+}
+
+impl Rights {
+    /// Whether an account may do something. [`authorize`] asks this for requests, and the Committer for changes.
+    pub fn allow(&self, action: Action<'_>) -> bool {
+        self.grants.iter().any(|grant| grant.allows(action))
+            && self.limit.as_ref().is_none_or(|limit| limit.allows(action) && !needs_whole_login(action))
+    }
+}
+
+/// A token with limits could otherwise create one without, or log in with a password that it has set.
+fn needs_whole_login(action: Action<'_>) -> bool {
+    matches!(action, Action::OwnAccount | Action::AllAccounts | Action::ResetPassword | Action::Backup)
+}
+
+impl Grant {
+    fn allows(&self, action: Action<'_>) -> bool {
+        match action {
+            Action::Read(repo) => self.read.covers(repo),
+            Action::ReadSome(repo) => self.read.touches(repo),
+            Action::ReadPath(repo, path) => self.read.contains(repo, path),
+            Action::Commit(repo) => self.write.touches(repo),
+            Action::WritePath(repo, path) => self.write.contains(repo, path),
+            Action::Control(repo, path) => self.control && self.write.contains(repo, path),
+            Action::ReadCluster | Action::Follow(_) | Action::OwnAccount => true,
+            Action::ReadReports(_) => self.read.is_everything(),
+            Action::RetryTarget(_) => matches!(self.role, Role::Admin | Role::Committer),
+            // Answers quote any file and log.
+            Action::Command(AccountRole::Reader) => self.read.is_everything(),
+            Action::Command(needed) => {
+                delegation::covers(self.role.into(), needed) && self.read.is_everything() && self.write.is_everything()
+            }
+            Action::CreateRepo
+            | Action::ManageRepo(_)
+            | Action::PinLeader
+            | Action::IssueNodeToken
+            | Action::ManageNodes
+            | Action::AllAccounts
+            | Action::ResetPassword
+            | Action::ReadAudit
+            | Action::Backup
+            | Action::Report(_) => self.role == Role::Admin,
+            Action::Renew => false,
+        }
+    }
+}
+
+fn describe(action: Action<'_>) -> String {
+    let file = |repo: &RepoName, path: &[u8]| format!("{repo}:{}", String::from_utf8_lossy(path).escape_debug());
+    match action {
+        Action::Read(repo) => format!("read all of {repo}"),
+        Action::ReadSome(repo) => format!("read {repo}"),
+        Action::ReadPath(repo, path) => format!("read {}", file(repo, path)),
+        Action::Commit(repo) => format!("commit to {repo}"),
+        Action::WritePath(repo, path) => format!("change {}", file(repo, path)),
+        Action::Control(repo, path) => format!("change what runs commands in {}", file(repo, path)),
+        Action::CreateRepo => "create repositories".into(),
+        Action::ManageRepo(repo) => format!("freeze, thaw, replace or delete {repo}"),
+        Action::PinLeader => "pin the leadership".into(),
+        Action::ReadCluster => "list the cluster's nodes".into(),
+        Action::Command(needed) => format!("send commands that need the role {needed:?}").to_lowercase(),
+        Action::ReadReports(node) => format!("read the reports of {node}"),
+        Action::Follow(node) => format!("follow {node}"),
+        Action::Report(node) => format!("report for {node}"),
+        Action::RetryTarget(node) => format!("have {node} try its target again"),
+        Action::IssueNodeToken => "create node tokens".into(),
+        Action::ManageNodes => "manage nodes".into(),
+        Action::OwnAccount => "manage an account".into(),
+        Action::AllAccounts => "manage other accounts".into(),
+        Action::ResetPassword => "set a lost password".into(),
+        Action::ReadAudit => "read the audit log".into(),
+        Action::Renew => "renew a node's certificate".into(),
+        Action::Backup => "take backups".into(),
+    }
+}

@@ -1,0 +1,72 @@
+//! The command `ecconfigd init`.
+
+use clap::Args;
+use cluster::command_line::Failure;
+use cluster::error::Chain;
+
+use super::new_server::{NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
+use crate::setup::init;
+use crate::setup::init::InitError;
+
+/// Create a cluster of one node.
+///
+/// Writes the cluster's certificate authority, the node's identity, the password of the first user (admin)
+/// and the repositories `default` (or the named subcluster) and `global` to the data directory. An
+/// interrupted init can be repeated.
+#[derive(Debug, Args)]
+pub(super) struct Init {
+    #[command(flatten)]
+    new: NewServer,
+    /// The subcluster this node belongs to
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    subcluster: String,
+    /// The cluster's name, for display
+    #[arg(long, value_name = "NAME", default_value = "eccluster")]
+    cluster_name: String,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn run(options: Init) -> Result<(), Failure> {
+    let init_options = init::Options {
+        data: options.new.data,
+        node: options.new.node,
+        listen: options.new.listen,
+        advertise: options.new.advertise,
+        subcluster: options.subcluster,
+        cluster: options.cluster_name,
+        config: cluster::node_files::writable_config_dir(),
+    };
+    let mut report = init::init(&init_options).await.map_err(failure)?;
+    if !options.json {
+        print(&format!(
+            "Created cluster {} with node {}\n  server:   {}\n  CA:       {}\n  user:     {}\n  password: in {}",
+            report.cluster,
+            report.node,
+            report.url,
+            report.ca.display(),
+            init::ADMIN,
+            report.admin_password_file.display(),
+        ));
+    }
+    if let Some(units) = start_units(&init_options.data, &report.node, &init_options.subcluster) {
+        report.next = units.next();
+        report.started = units.units;
+        report.notes.extend(units.problem);
+    }
+    print_end(options.json.then_some(&report), &report.started, &report.next)?;
+    print_notes(&report.notes);
+    Ok(())
+}
+
+fn failure(error: InitError) -> Failure {
+    let message = Chain(&error).to_string();
+    match error {
+        InitError::Done { data } => already_done(message, &data, "second"),
+        InitError::Name(_) => Failure::new(message).usage(),
+        InitError::Lock(_) => Failure::new(message).conflict(),
+        InitError::InTheWay(_) => in_the_way(message),
+        _ => Failure::new(message).hint("repeat the command when the cause is fixed"),
+    }
+}

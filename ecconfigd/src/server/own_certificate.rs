@@ -1,0 +1,93 @@
+//! Replaces this server's certificate when it is not valid at the present time.
+//!
+//! That happens when the clock was ahead when the certificate was issued, or when the server was off for
+//! months. The other servers refuse such a certificate, so a voter cannot ask them for another one; but it
+//! holds the CA's key and issues one itself. That one is not on record, and the server renews it in the usual
+//! way as soon as the cluster accepts changes.
+//!
+//! A learner does not hold the key. It proves to a voter that it has the certificate's key
+//! (`cluster::identity::reissue`), which works for a certificate of the future, but not for an expired one.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::error::Chain;
+use cluster::http_client::ServerUrl;
+use cluster::identity::reissue::reissue;
+use cluster::identity::{Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, ReloadingIdentity};
+use cluster::sync::blocking;
+use ecconfigd_replica::core::Core;
+use time::OffsetDateTime;
+use tokio_util::sync::CancellationToken;
+
+/// How often the certificate is compared with the clock, which may be set at any time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// CAs are valid from this year on.
+const FIRST_YEAR: i32 = 2020;
+
+/// Replaces the certificate whenever the clock shows that it is not valid, until `stop`.
+pub(crate) async fn watch(core: Core, identity: Arc<ReloadingIdentity>, stop: CancellationToken) {
+    let mut failed = String::new();
+    while stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
+        if is_valid(&identity.current()) {
+            continue;
+        }
+        let Some(replaced) = stop.run_until_cancelled(replace(&core, &identity)).await else { return };
+        let why = replaced.err().map(|error| Chain(&error).to_string()).unwrap_or_default();
+        if !why.is_empty() && why != failed {
+            tracing::error!("this server's certificate is not valid now, and cannot be replaced: {why}");
+        }
+        failed = why;
+    }
+}
+
+async fn replace(core: &Core, identity: &Arc<ReloadingIdentity>) -> Result<(), IdentityError> {
+    let failed = |error: std::io::Error| IdentityError::Invalid { what: "a task".into(), why: error.to_string() };
+    let (data, own) = (core.data_dir().to_owned(), identity.clone());
+    match blocking(move || replace_invalid(&data, &own)).await.map_err(failed)? {
+        Err(IdentityError::Missing { .. }) => {}
+        done => return done,
+    }
+    let current = identity.current();
+    if !current.peer().is_of_the_future() {
+        let why = "it has expired; `eccfg node replace` lets this server join again".into();
+        return Err(IdentityError::Invalid { what: "only voters hold the CA's key".into(), why });
+    }
+    let voters = core.group().members.into_iter().filter(|member| member.voter);
+    let voters: Vec<ServerUrl> = voters.filter_map(|voter| format!("https://{}", voter.address).parse().ok()).collect();
+    let fresh = reissue(voters, &current).await?;
+    let own = identity.clone();
+    blocking(move || own.replace(&fresh)).await.map_err(failed)??;
+    tracing::warn!("this server's certificate was not valid yet; a voter has issued a new one");
+    Ok(())
+}
+
+fn is_valid(identity: &Identity) -> bool {
+    let (peer, now) = (identity.peer(), OffsetDateTime::now_utc());
+    // A machine without a working clock boots in 1970 or 2000; its certificate is not what is wrong.
+    now.year() < FIRST_YEAR || (peer.not_before <= now && now < peer.not_after)
+}
+
+/// Issues a certificate with the content of the present one, if that is not valid now.
+/// [`IdentityError::Missing`] without the CA's key.
+pub(crate) fn replace_invalid(data: &Path, identity: &ReloadingIdentity) -> Result<(), IdentityError> {
+    let current = identity.current();
+    if is_valid(&current) {
+        return Ok(());
+    }
+    let peer = current.peer();
+    let ca = Ca::load(data)?;
+    let key = KeyRequest::generate(&peer.node)?;
+    let names = current.names();
+    let contents = NodeCert { names, ..NodeCert::new(&peer.node, &peer.subcluster, peer.role) };
+    let chain = ca.issue(key.csr_pem(), &contents, DEFAULT_VALIDITY)?;
+    identity.replace(&key.into_identity(&chain.pem, &chain.ca_pem)?)?;
+    tracing::warn!(
+        from = %peer.not_before,
+        until = %peer.not_after,
+        "this server's certificate was not valid at the present time; it has issued a new one to itself"
+    );
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! Renews the server's own certificate while the server runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::documents::schema::values::HostPort;
+use cluster::error::Chain;
+use cluster::identity::{Identity, IdentityError, KeyRequest};
+use cluster::sync::blocking;
+use ecconfigd_api::accounts::issued_to;
+use ecconfigd_api::app::{App, CertificateRequest, Issued};
+use ecconfigd_replica::core::Readiness;
+use time::OffsetDateTime;
+use tokio::time::Instant;
+
+use crate::setup::machine::host_name;
+
+/// How often the server checks whether its certificate is due for renewal.
+const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
+/// Pause after a failed renewal, where the certificate remains valid for long enough.
+const RENEWAL_RETRY: Duration = Duration::from_secs(60);
+/// The shortest time between two renewals, however short the certificate's lifetime is.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
+
+/// The names that this server's own certificate must cover.
+pub(super) fn certificate_names(listen: &[HostPort], advertise: Option<&HostPort>) -> Vec<String> {
+    let mut names: Vec<String> = listen.iter().chain(advertise).map(ToString::to_string).collect();
+    names.extend(host_name());
+    names
+}
+
+/// Renews the server's own certificate until shutdown: when two thirds of its lifetime have passed, when it
+/// does not cover all names of the server (settings or host name have changed), or when it is not on record
+/// (see [`super::own_certificate`]).
+pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
+    // Issuing a certificate writes to the replicated state, which needs a server that has caught up.
+    let mut readiness = app.core.watch_readiness();
+    let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
+    if !matches!(app.draining.run_until_cancelled(ready).await, Some(Ok(_))) {
+        return;
+    }
+    // Another program that shares the identity may renew it, too, and may not know all names.
+    let mut changes = app.identity.changes();
+    // Names that the CA leaves out (they belong to another node) are requested again only once per
+    // RENEWAL_CHECK.
+    let mut names_due = Instant::now();
+    loop {
+        let current = app.identity.current();
+        let due_in = until(current.peer().renewal_due());
+        let mut pause = due_in.clamp(RENEWAL_PAUSE, RENEWAL_CHECK);
+        let is_due = due_in.is_zero()
+            || !is_on_record(&app, &current)
+            || (names_due <= Instant::now() && !current.covers(&names));
+        // Its name may belong to another machine by now.
+        if is_due && !app.core.was_removed() {
+            let Some(renewed) = app.draining.run_until_cancelled(renew_now(&app, &names)).await else { return };
+            changes.borrow_and_update();
+            names_due = Instant::now() + RENEWAL_CHECK;
+            match renewed {
+                // Check again soon: the new certificate decides when the next renewal is due.
+                Ok(()) => pause = RENEWAL_PAUSE,
+                Err(error) => {
+                    tracing::error!(error = %Chain(&error), "the server's certificate was not renewed");
+                    pause = RENEWAL_RETRY.min(until(current.peer().not_after) / 4).max(RENEWAL_PAUSE);
+                    names_due = Instant::now();
+                }
+            }
+        }
+        let wait = async {
+            if tokio::time::timeout(pause, changes.changed()).await.is_ok() {
+                tokio::time::sleep(RENEWAL_PAUSE).await;
+                return true;
+            }
+            false
+        };
+        match app.draining.run_until_cancelled(wait).await {
+            None => return,
+            Some(true) => names_due = Instant::now(),
+            Some(false) => {}
+        }
+    }
+}
+
+fn is_on_record(app: &App, identity: &Identity) -> bool {
+    let record = app.core.node(app.core.node_name());
+    record.map_or(true, |record| issued_to(&record, &identity.peer().fingerprint.to_string()))
+}
+
+fn until(moment: OffsetDateTime) -> Duration {
+    Duration::try_from(moment - OffsetDateTime::now_utc()).unwrap_or_default()
+}
+
+/// Why the server's certificate was not renewed.
+#[derive(Debug, thiserror::Error)]
+pub enum RenewalError {
+    #[error("the new identity cannot be created or installed")]
+    Identity(#[from] IdentityError),
+    /// The CA's node refused the request, or no such node can be reached.
+    #[error("{0}")]
+    Refused(String),
+    #[error("the CA issued a different kind of certificate than requested")]
+    WrongKind,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+/// Gets a new certificate for the server, from its own copy of the CA or from a voter, and installs it.
+pub async fn renew_now(app: &App, names: &[String]) -> Result<(), RenewalError> {
+    let node = app.core.node_name();
+    let key = KeyRequest::generate(node.as_str())?;
+    let request =
+        CertificateRequest::Renew { node: node.clone(), csr_pem: key.csr_pem().to_owned(), names: names.to_vec() };
+    let issued = app.certify(request).await.map_err(|error| RenewalError::Refused(error.lines().join("; ")))?;
+    let Issued::Renew(fresh) = issued else { return Err(RenewalError::WrongKind) };
+    let (identity, fresh) = (app.identity.clone(), key.into_identity(&fresh.certificate_pem, &fresh.ca_pem)?);
+    // Writes and syncs several files.
+    blocking(move || identity.replace(&fresh)).await??;
+    tracing::info!(until = %app.identity.current().peer().not_after, "the server's certificate is renewed");
+    Ok(())
+}

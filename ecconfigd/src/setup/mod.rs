@@ -1,0 +1,7 @@
+//! Makes the data directory of a server: for a new cluster, for an existing one, or from a backup.
+
+pub mod data_dir;
+pub mod init;
+pub mod join;
+pub(crate) mod machine;
+pub mod restore;

@@ -1,0 +1,299 @@
+//! `ecconfigd restore`: makes a new cluster of one server from a backup.
+//!
+//! Every pack is indexed, which verifies its objects, before the state that needs them is installed. A restore
+//! that fails removes what it has written. One that was killed leaves a marker in the directory, with which no
+//! server starts, and is repeated from the beginning.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek as _};
+use std::path::{Path, PathBuf};
+
+use cluster::backup::{About, BackupError, BackupReader, Decryption, Part};
+use cluster::documents::schema::values::HostPort;
+use cluster::error::Chain;
+use cluster::files::{self, FileError};
+use cluster::identity::{self, Ca, IdentityError};
+use cluster::sync::blocking;
+use ecconfigd_replica::certificates::certificate_record;
+use ecconfigd_replica::core::Core;
+use ecconfigd_replica::entry::{NodeName, RepoName};
+use ecconfigd_replica::environment::now_ms;
+use ecconfigd_replica::error::Error;
+use ecconfigd_replica::raft::wire::decode_entries;
+use ecconfigd_replica::state::{FirstServer, NewGroup, OldState, RecordsError, audit_part_path};
+use repos::{PackLimits, Store};
+use serde::Serialize;
+
+use crate::setup::data_dir::{self, CA_FILE, CONFIG_FILE, IDENTITY_DIR, InTheWay, NewDataDir};
+use crate::setup::machine::{advertised, issue_identity, local_url, run_command, write_config, write_node_files};
+
+/// A certificate or a key has a few kilobytes.
+const PEM_LIMIT_BYTES: u64 = 1 << 20;
+/// What a server has received and not applied is a matter of seconds.
+const ENTRIES_LIMIT_BYTES: u64 = 4 << 30;
+
+pub struct Options {
+    /// The data directory; created if it does not exist.
+    pub data: PathBuf,
+    pub node: String,
+    /// At least one.
+    pub listen: Vec<HostPort>,
+    /// The address at which others reach the node; default: the first listen address.
+    pub advertise: Option<HostPort>,
+    /// The subcluster of a node that the backup does not have.
+    pub subcluster: Option<String>,
+    pub decryption: Decryption,
+    /// The directory of the node-local files, such as `/etc/eccluster`; `None`: write none.
+    pub config: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Report {
+    pub cluster: String,
+    pub node: String,
+    pub url: String,
+    /// Path of the CA's certificate.
+    pub ca: PathBuf,
+    /// Path of the directory with the node's identity.
+    pub identity: PathBuf,
+    /// When the backup was made.
+    pub backup_time: String,
+    /// The epoch of the cluster's revisions from now on.
+    pub epoch: u64,
+    /// The revisions that were restored, by repository.
+    pub revisions: BTreeMap<String, u64>,
+    /// The next command.
+    pub next: String,
+    /// What is left to the user.
+    #[serde(skip)]
+    pub notes: Vec<String>,
+}
+
+/// Why no cluster was restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("{} already contains a cluster", data.display())]
+    Done { data: PathBuf },
+    /// A name that is not allowed.
+    #[error("{0}")]
+    Name(String),
+    #[error("there is no address to listen on")]
+    NoAddress,
+    #[error("the backup has no subcluster {name}; it has {}", known.join(", "))]
+    Subcluster { name: String, known: Vec<String> },
+    #[error("the backup cannot be used")]
+    Backup(#[from] BackupError),
+    /// The state or a pack in it.
+    #[error("the backup cannot be used: {what}")]
+    Content { what: String },
+    #[error(transparent)]
+    InTheWay(#[from] InTheWay),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("cannot write to {}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    /// Another process uses the data directory.
+    #[error(transparent)]
+    Lock(#[from] cluster::lock::LockError),
+    #[error("cannot create the node's identity")]
+    Identity(#[from] IdentityError),
+    #[error("cannot create the cluster's state")]
+    Core(#[from] Error),
+}
+
+fn content(what: impl std::fmt::Display) -> RestoreError {
+    RestoreError::Content { what: what.to_string() }
+}
+
+/// Creates a cluster from the backup that `input` reads.
+pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Result<Report, RestoreError> {
+    let invalid_name = |error: &dyn std::fmt::Display| RestoreError::Name(error.to_string());
+    identity::check_node_name(&options.node).map_err(|error| invalid_name(&error))?;
+    let node: NodeName = options.node.parse().map_err(|error| invalid_name(&error))?;
+    let address = advertised(&options.listen, options.advertise.as_ref()).ok_or(RestoreError::NoAddress)?;
+    let mut new = NewDataDir::open::<RestoreError>(&options.data, &options.node)?;
+    if !data_dir::is_unfinished(&options.data) {
+        if options.data.join(CONFIG_FILE).exists() {
+            return Err(RestoreError::Done { data: options.data });
+        }
+        check_free(&options.data)?;
+    }
+    // Opened first: a wrong key is the most likely mistake, and nothing is written for it.
+    let decryption = options.decryption.clone();
+    let backup = blocking(move || BackupReader::open(input, &decryption)).await.map_err(Error::internal)??;
+    Core::begin_restore(&options.data)?;
+    let (name, own_address) = (node.clone(), address.to_string());
+    let unpacked = blocking(move || {
+        let unpacked = unpack(backup, &options, name, own_address)?;
+        Ok::<_, RestoreError>((unpacked, options))
+    });
+    let (Unpacked { about, revisions, group, state }, options) = unpacked.await.map_err(Error::internal)??;
+    let data = &options.data;
+    Core::install_restored(data, &node, &group, state, about.gaps.missing_audit.clone()).await?;
+    write_config(data, &options.listen, options.advertise.as_ref())?;
+    Core::finish_restore(data)?;
+    let mut notes = vec![
+        "users log in with the passwords and tokens that they had then".to_owned(),
+        "other servers of the old cluster must not run any more; each joins this one with `ecconfigd join`, a token \
+         of `eccfg node token` and an empty data directory"
+            .to_owned(),
+    ];
+    notes.extend(about.notes());
+    if let Some(config) = &options.config {
+        let servers: Vec<String> = local_url(&options.listen).into_iter().collect();
+        notes.extend(write_node_files(config, data, &servers));
+    }
+    new.files.keep();
+    Ok(Report {
+        cluster: about.cluster,
+        node: node.to_string(),
+        url: format!("https://{address}"),
+        ca: data.join(CA_FILE),
+        identity: data.join(IDENTITY_DIR),
+        backup_time: about.time,
+        epoch: group.epoch,
+        revisions,
+        next: run_command(data),
+        notes,
+    })
+}
+
+/// Finds files that the restored cluster's would replace.
+fn check_free(data: &Path) -> Result<(), InTheWay> {
+    let keys = [data.join(CA_FILE), Ca::key_file(data)];
+    match keys.into_iter().find(|path| fs::symlink_metadata(path).is_ok()) {
+        Some(path) => Err(InTheWay { path, why: "it is of another cluster" }),
+        None => data_dir::check_free(data),
+    }
+}
+
+/// A backup whose keys and objects are in the data directory.
+struct Unpacked {
+    about: About,
+    /// By repository.
+    revisions: BTreeMap<String, u64>,
+    group: NewGroup,
+    /// The first state of the restored cluster, as a snapshot.
+    state: File,
+}
+
+/// Reads the whole backup into the data directory. Blocks.
+fn unpack(
+    mut backup: BackupReader<impl Read>,
+    options: &Options,
+    name: NodeName,
+    address: String,
+) -> Result<Unpacked, RestoreError> {
+    let data = &options.data;
+    files::create_dirs(&data.join("repos"), 0o700)?;
+    let (mut about, mut certificate, mut ca, mut old) = (None, None, None, None);
+    let mut entries = Vec::new();
+    while let Some(part) = backup.next_part()? {
+        match part {
+            Part::About(found) => about = Some(found),
+            Part::CaCertificate => certificate = Some(pem(&mut backup)?),
+            Part::CaKey => {
+                let certificate = certificate.take().ok_or_else(|| content("it has no CA"))?;
+                let found = Ca::from_pem(&certificate, &pem(&mut backup)?);
+                let found = found.map_err(|error| content(Chain(&error)))?;
+                found.store(data)?;
+                ca = Some(found);
+            }
+            Part::State => {
+                let io = |source| RestoreError::Io { path: data.clone(), source };
+                let mut file = tempfile::tempfile_in(data).map_err(io)?;
+                copy(&mut backup, &mut file, data)?;
+                file.rewind().map_err(io)?;
+                old = Some(file);
+            }
+            Part::Entries => {
+                entries = decode_entries(backup.content(ENTRIES_LIMIT_BYTES)?.into()).map_err(content)?;
+            }
+            Part::Audit { first, .. } => {
+                let path = audit_part_path(data, first);
+                let io = |source| RestoreError::Io { path: path.clone(), source };
+                files::create_dirs(path.parent().unwrap_or(data), 0o700)?;
+                let mut file = File::create(&path).map_err(io)?;
+                copy(&mut backup, &mut file, data)?;
+                file.sync_all().map_err(io)?;
+            }
+            Part::Pack { repo, id, .. } => install_pack(&mut backup, data, &repo, &id)?,
+        }
+    }
+    let (Some(about), Some(ca), Some(mut old_file)) = (about, ca, old) else {
+        return Err(content("it lacks the state or the CA"));
+    };
+    if !entries.is_empty() {
+        old_file = Core::replay(data, old_file, &entries).map_err(|error| content(Chain(&error)))?;
+    }
+    let old = OldState::read(&mut old_file).map_err(records_error)?;
+    let subcluster = subcluster(options, &old, &name)?;
+    let addresses = options.listen.iter().chain(&options.advertise);
+    let identity = issue_identity(&ca, &options.node, subcluster.as_str(), addresses)?;
+    identity.store(&data.join(IDENTITY_DIR))?;
+    let certificate = certificate_record(identity.cert_pem(), identity.peer().not_after).map_err(content)?;
+    let server = FirstServer { name, subcluster, address, certificate };
+    let io = |source| RestoreError::Io { path: data.clone(), source };
+    let mut state = tempfile::tempfile_in(data).map_err(io)?;
+    let group = old.restore(&mut old_file, &mut state, &server, (about.time_ms, now_ms())).map_err(records_error)?;
+    state.rewind().map_err(io)?;
+    // With the names of all new files and directories. The log of any other server would bring lost ones again.
+    File::open(data).and_then(|dir| nix::unistd::syncfs(&dir).map_err(io::Error::from)).map_err(io)?;
+    let revisions = old.heads.iter().filter(|(_, revision)| **revision > 0);
+    let revisions = revisions.map(|(repo, revision)| (repo.to_string(), *revision)).collect();
+    Ok(Unpacked { about, revisions, group, state })
+}
+
+fn records_error(error: RecordsError) -> RestoreError {
+    content(Chain(&error))
+}
+
+fn pem(backup: &mut BackupReader<impl Read>) -> Result<zeroize::Zeroizing<String>, RestoreError> {
+    let bytes = backup.content(PEM_LIMIT_BYTES)?;
+    String::from_utf8(bytes).map(zeroize::Zeroizing::new).map_err(|_| content("the CA is not text"))
+}
+
+/// Copies the present part to a file, and tells a full disk from a damaged backup.
+fn copy(backup: &mut BackupReader<impl Read>, file: &mut File, data: &Path) -> Result<(), RestoreError> {
+    let mut piece = vec![0; 64 << 10];
+    loop {
+        let count = backup.read(&mut piece).map_err(BackupError::from)?;
+        if count == 0 {
+            return Ok(());
+        }
+        let written = io::Write::write_all(file, &piece[..count]);
+        written.map_err(|source| RestoreError::Io { path: data.to_owned(), source })?;
+    }
+}
+
+/// Verifies and indexes a pack, and adds it to its repository.
+fn install_pack(backup: &mut BackupReader<impl Read>, data: &Path, repo: &str, id: &str) -> Result<(), RestoreError> {
+    let name: RepoName = repo.parse().map_err(content)?;
+    let failed = |error: &dyn std::error::Error| content(format!("pack {id} of {repo}: {}", Chain(error)));
+    let store = Store::init(&data.join("repos").join(format!("{name}.git"))).map_err(|error| failed(&error))?;
+    let mut quarantine = store.quarantine().map_err(|error| failed(&error))?;
+    quarantine.receive(backup, &PackLimits::unlimited()).map_err(|error| failed(&error))?;
+    if let Some(pack) = quarantine.pack_file() {
+        store.install_pack_file(pack).map_err(|error| failed(&error))?;
+    }
+    store.sync().map_err(|error| failed(&error))
+}
+
+/// The subcluster of the restored server: the one that its node had, or the one that was asked for.
+fn subcluster(options: &Options, old: &OldState, name: &NodeName) -> Result<RepoName, RestoreError> {
+    if let Some(known) = old.subcluster_of(name) {
+        return Ok(known.clone());
+    }
+    let wanted = options.subcluster.as_deref();
+    let found =
+        old.subclusters.iter().find(|known| wanted.map_or(old.subclusters.len() == 1, |name| known.as_str() == name));
+    let fallback = || old.subclusters.iter().find(|known| wanted.is_none() && known.as_str() == "default");
+    found.or_else(fallback).cloned().ok_or_else(|| RestoreError::Subcluster {
+        name: wanted.unwrap_or("default").to_owned(),
+        known: old.subclusters.iter().map(ToString::to_string).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests;
