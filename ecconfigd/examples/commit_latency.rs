@@ -13,6 +13,7 @@ use cluster::api::RevisionSpec;
 use ecconfigd::commit::{CommitRequest, RepoChange};
 use ecconfigd::core::{Bootstrap, Core, CoreLimits, CoreOptions, TemplateFile};
 use ecconfigd::entry::{Author, RepoName, Role, UserRecord};
+use ecconfigd_replica::actor::Actor;
 use repos::{Content, RepoPath, TreeChange};
 
 fn request(repo: &RepoName, path: String, number: usize) -> anyhow::Result<CommitRequest> {
@@ -78,7 +79,8 @@ async fn main() -> anyhow::Result<()> {
     let (mut times, begin) = (Vec::new(), Instant::now());
     for number in 0..commits {
         let one = Instant::now();
-        core.commit(request(&repo, format!("default/d{}/f{number}.txt", number % 100), number)?).await?;
+        core.commit(&Actor::Server, request(&repo, format!("default/d{}/f{number}.txt", number % 100), number)?)
+            .await?;
         times.push(one.elapsed());
     }
     show("one after the other", times, begin.elapsed());
@@ -90,7 +92,8 @@ async fn main() -> anyhow::Result<()> {
             let mut times = Vec::new();
             for number in 0..commits / clients {
                 let one = Instant::now();
-                core.commit(request(&repo, format!("default/c{client}/f{number}.txt"), number)?).await?;
+                core.commit(&Actor::Server, request(&repo, format!("default/c{client}/f{number}.txt"), number)?)
+                    .await?;
                 times.push(one.elapsed());
             }
             anyhow::Ok(times)

@@ -7,6 +7,7 @@ use cluster::documents::schema::ecconfigd::Limits as Settings;
 use cluster::http_client::{ApiClient, ClientError, Credentials};
 use cluster::identity::{KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::entry::CertificateRecord;
+use ecconfigd_replica::actor::Actor;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 
@@ -307,7 +308,7 @@ async fn short_lived(server: &TestServer, node: &str, life: Duration) -> Arc<Rel
         issued_time_ms: 0,
         not_after_time_ms: 0,
     };
-    app.core.certificate_issued(&node.parse().unwrap(), record).await.unwrap();
+    app.core.certificate_issued(&Actor::Server, &node.parse().unwrap(), record).await.unwrap();
     let dir = server.dir.path().join(format!("short-{node}"));
     identity.store(&dir).unwrap();
     ReloadingIdentity::load(dir).unwrap()
@@ -355,7 +356,13 @@ async fn superseded_certificate_is_refused_and_its_connection_closed() {
                 issued_time_ms: 0,
                 not_after_time_ms: 0,
             };
-            server.server.app().core.certificate_issued(&"web1".parse().unwrap(), record).await.unwrap();
+            server
+                .server
+                .app()
+                .core
+                .certificate_issued(&Actor::Server, &"web1".parse().unwrap(), record)
+                .await
+                .unwrap();
         }
         let refused = whoami().await;
         assert_eq!(refused.headers()["connection"], "close");

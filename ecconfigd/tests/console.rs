@@ -1,5 +1,6 @@
 //! The console as a browser without scripts uses it: pages, forms, and what they refuse.
 
+use ecconfigd_replica::actor::Actor;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response, StatusCode};
 use serde_json::{Value, json};
@@ -390,7 +391,7 @@ async fn reader_sees_no_button_that_is_refused() {
     let app = server.server.app();
     let mut reader = app.core.user("admin").unwrap().unwrap();
     (reader.name, reader.role) = ("rita".into(), ecconfigd::entry::Role::Reader);
-    app.core.put_user(reader).await.unwrap();
+    app.core.put_user(&Actor::Server, reader).await.unwrap();
     server.commit("default", &[("default/motd", "hello\n")]).await;
     let mut browser = Browser::new(&server);
     browser.post("/login", &[("username", "rita"), ("password", &server.password)]).await.has(303, &[]);

@@ -2,6 +2,7 @@
 
 use cluster::identity::{JoinToken, KeyRequest, enroll_with_note};
 use ecconfigd::join;
+use ecconfigd_replica::actor::Actor;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -130,7 +131,7 @@ async fn first_commit_names_all_registered_nodes() {
             address: None,
             ..record.clone()
         };
-        core.register_node(ecconfigd::core::RegisterNode { record, token: None }).await.unwrap();
+        core.register_node(&Actor::Server, ecconfigd::core::RegisterNode { record, token: None }).await.unwrap();
     }
     let before = document(&server).await;
     enroll(&server, "web1").await;

@@ -9,6 +9,7 @@ use cluster::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingI
 use ecconfigd::entry::CertificateRecord;
 use ecconfigd::join;
 use ecconfigd::server::{Options, Server};
+use ecconfigd_replica::actor::Actor;
 use reqwest::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -32,7 +33,7 @@ async fn issue_ahead(server: &TestServer, node: &str, role: NodeRole, dir: &Path
         issued_time_ms: 0,
         not_after_time_ms: 0,
     };
-    server.server.app().core.certificate_issued(&node.parse().unwrap(), record).await.unwrap();
+    server.server.app().core.certificate_issued(&Actor::Server, &node.parse().unwrap(), record).await.unwrap();
     identity.store(dir).unwrap();
     assert!(identity.peer().is_of_the_future());
     identity

@@ -5,13 +5,16 @@
 //! budget, because every client can cause them: above it they are only counted.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::error::Chain;
 use cluster::sync::locked;
+use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
-use ecconfigd_replica::entry::{AuditEvent, AuditOutcome, Origin};
+use ecconfigd_replica::entry::{ActorRecord, AuditEvent, AuditOutcome};
+use http::Extensions;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -44,7 +47,7 @@ pub struct Events {
 struct Pending {
     events: Vec<AuditEvent>,
     /// When each login was last used.
-    logins: HashMap<Origin, Instant>,
+    logins: HashMap<ActorRecord, Instant>,
     /// The budget of denials, as the time at which it is full again.
     denials_full_at: Instant,
 }
@@ -58,10 +61,10 @@ impl Default for Events {
 
 impl Events {
     /// Records that a caller has logged in, unless it did so recently.
-    pub fn login(&self, origin: &Origin) {
+    pub fn login(&self, client: &ActorRecord) {
         let now = Instant::now();
         let mut pending = locked(&self.pending);
-        if let Some(last) = pending.logins.get_mut(origin) {
+        if let Some(last) = pending.logins.get_mut(client) {
             if now.duration_since(std::mem::replace(last, now)) < LOGIN_INTERVAL {
                 return;
             }
@@ -69,15 +72,15 @@ impl Events {
             if pending.logins.len() >= MAX_LOGINS {
                 pending.logins.clear();
             }
-            pending.logins.insert(origin.clone(), now);
+            pending.logins.insert(client.clone(), now);
         }
-        let detail = if origin.token.is_some() { "with a token" } else { "with a password" };
-        self.add(&mut pending, event(origin, "login", origin.user.clone(), AuditOutcome::Done, detail.into()));
+        let detail = if client.token.is_some() { "with a token" } else { "with a password" };
+        self.add(&mut pending, event(client, "login", client.user.clone(), AuditOutcome::Done, detail.into()));
     }
 
     /// Records a request that was refused. `action` is `login` or `request`.
-    pub fn denied(&self, origin: &Origin, action: &str, on: String, why: String) {
-        self.add(&mut locked(&self.pending), event(origin, action, on, AuditOutcome::Denied, why));
+    pub fn denied(&self, client: &ActorRecord, action: &str, on: String, why: String) {
+        self.add(&mut locked(&self.pending), event(client, action, on, AuditOutcome::Denied, why));
     }
 
     /// Records a request that has changed something.
@@ -92,7 +95,7 @@ impl Events {
         }
         let is_denial = event.result != AuditOutcome::Done;
         if (is_denial && !pending.take_denial(Instant::now())) || pending.events.len() >= MAX_EVENTS {
-            event = AuditEvent { origin: Origin::default(), on: String::new(), detail: FURTHER.into(), ..event };
+            event = AuditEvent { origin: ActorRecord::default(), on: String::new(), detail: FURTHER.into(), ..event };
             if let Some(same) = pending.events.iter_mut().find(|other| other.detail == FURTHER) {
                 same.count = same.count.saturating_add(1);
                 return;
@@ -155,8 +158,8 @@ impl Pending {
     }
 }
 
-fn event(origin: &Origin, action: &str, on: String, result: AuditOutcome, detail: String) -> AuditEvent {
-    AuditEvent { origin: origin.clone(), action: action.to_owned(), on, result, detail, count: 1 }
+fn event(client: &ActorRecord, action: &str, on: String, result: AuditOutcome, detail: String) -> AuditEvent {
+    AuditEvent { origin: client.clone(), action: action.to_owned(), on, result, detail, count: 1 }
 }
 
 fn is_same(one: &AuditEvent, other: &AuditEvent) -> bool {
@@ -165,12 +168,34 @@ fn is_same(one: &AuditEvent, other: &AuditEvent) -> bool {
         && (one.result, &one.action, &one.detail) == (other.result, &other.action, &other.detail)
 }
 
+/// Request extension: who has sent the request, as far as its authentication has got. It serves only to record a
+/// denial, which is noticed outside of the handler.
+#[derive(Clone)]
+pub(crate) struct Sender(Arc<Mutex<Actor>>);
+
+impl Sender {
+    pub(crate) fn new(address: IpAddr) -> Self {
+        Self(Arc::new(Mutex::new(Actor::anonymous(address))))
+    }
+
+    /// Names the sender of a request that has been authenticated.
+    pub(crate) fn identify(extensions: &Extensions, actor: Actor) {
+        if let Some(Self(known)) = extensions.get() {
+            *locked(known) = actor;
+        }
+    }
+
+    pub(crate) fn record(&self) -> ActorRecord {
+        locked(&self.0).record()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(user: &str, address: &str) -> Origin {
-        Origin { user: user.into(), token: None, address: address.into() }
+    fn of(user: &str, address: &str) -> ActorRecord {
+        ActorRecord { user: user.into(), token: None, address: address.into() }
     }
 
     fn taken(events: &Events) -> Vec<AuditEvent> {

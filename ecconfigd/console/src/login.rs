@@ -147,7 +147,8 @@ async fn enter(console: &Console, parts: &Parts, secret: &Secret, next: &str, ke
     if kept.iter().next().is_none() {
         return (cookie, Redirect::to(local(next))).into_response();
     }
-    let csrf = accounts.session(secret.expose()).await.ok().flatten().map(|session| session.csrf).unwrap_or_default();
+    let session = async { accounts.session(secret.expose(), connection(&parts.extensions)?.remote.ip()).await };
+    let csrf = session.await.ok().flatten().map(|session| session.csrf).unwrap_or_default();
     let main = html! {
         h1 { "You are logged in again" }
         form method="post" action=(local(next)) {

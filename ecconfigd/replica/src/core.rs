@@ -66,6 +66,7 @@ pub use self::options::{
 };
 pub use self::rate::RateLimit;
 use self::reports::Reporter;
+use crate::actor::Actor;
 pub use crate::commit::TemplateFile;
 use crate::commit::{
     BatchBuilder, CommitAnswer, CommitQueue, CommitRequest, CommitterStats, Job, NewRepo, Propose as _, Proposer,
@@ -256,37 +257,47 @@ impl Core {
         self.inner.proposer.clone()
     }
 
+    #[cfg(test)]
+    pub(crate) fn state(&self) -> &crate::state::State {
+        &self.inner.proposer.state
+    }
+
     fn view(&self) -> Arc<View> {
         self.inner.proposer.state.view()
     }
 
     /// Proposes an operation that is only ever done, not found, existing or refused.
-    async fn propose_simple(&self, op: Op, kind: &'static str, name: &str) -> Result<()> {
-        check_done(self.propose_one(op).await?, kind, name)
+    async fn propose_simple(&self, actor: &Actor, op: Op, kind: &'static str, name: &str) -> Result<()> {
+        check_done(self.writer(actor).propose_one(op).await?, kind, name)
     }
 
     // ── commits ──────────────────────────────────────────────────────────────────────────────────────
 
     /// Commits, through the leader if this node is a follower. Returns after the commit is applied on this
     /// node and visible to every read. Dropping the future does not cancel the commit.
-    pub async fn commit(&self, request: CommitRequest) -> Result<CommitAnswer> {
+    pub async fn commit(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
         let limit_bytes = self.inner.options.limits.max_commit_bytes;
         if request.content_bytes() > limit_bytes {
             return Err(Error::TooLarge { what: "the commit".into(), limit_bytes });
         }
-        self.commit_contents(request).await
+        self.commit_contents(actor, request).await
     }
 
     /// What a commit to one repository would do, and what a node would get of it. Judged on the state of this server.
-    pub async fn dry_run(&self, request: CommitRequest, node: Option<NodeName>) -> Result<cluster::api::DryRun> {
+    pub async fn dry_run(
+        &self,
+        actor: &Actor,
+        request: CommitRequest,
+        node: Option<NodeName>,
+    ) -> Result<cluster::api::DryRun> {
         let (state, time_ms) = (self.inner.proposer.state.clone(), self.inner.proposer.wall_ms());
-        let (gate, client) = (self.inner.options.limits.gate, crate::origin::current());
-        let judged = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), client));
+        let (gate, actor) = (self.inner.options.limits.gate, actor.clone());
+        let judged = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), actor));
         judged.await.map_err(Error::internal)?
     }
 
     /// Executes a push whose pack was received. Refused refs are reported in the outcome, not as errors.
-    pub async fn push(&self, request: PushRequest) -> Result<PushOutcome> {
+    pub async fn push(&self, actor: &Actor, request: PushRequest) -> Result<PushOutcome> {
         let file =
             request.quarantine.as_ref().and_then(|quarantine| quarantine.pack_file()).map(|path| path.to_owned());
         let (mut request, mut upload, mut verdict) = (request, None, None);
@@ -298,11 +309,11 @@ impl Core {
                     (_, Some(bytes)) => PushPack::Inline(bytes),
                     (file, None) => {
                         // Judged before the upload: a push that is refused anyway is not replicated.
-                        (request, verdict) = match self.judge_before_upload(request).await? {
+                        (request, verdict) = match self.judge_before_upload(actor, request).await? {
                             Ok((request, verdict)) => (request, Some(verdict)),
                             Err(refused) => return Ok(refused),
                         };
-                        let id = self.upload(tokio::fs::File::from_std(file)).await?;
+                        let id = self.writer(actor).upload(tokio::fs::File::from_std(file)).await?;
                         upload = Some(id);
                         PushPack::Upload(id)
                     }
@@ -311,39 +322,40 @@ impl Core {
         };
         // With an outdated one, the objects would be checked once more in the queue, where other commits wait.
         let verdict = verdict.filter(|verdict| verdict.has_checked_push(&self.view(), &request.repo));
-        let result = self.push_with(PushJob { request, pack, verdict }).await;
+        let result = self.push_with(actor, PushJob { request, pack, verdict }).await;
         if let Some(id) = upload
             && !result.as_ref().is_ok_and(|outcome| outcome.refs.iter().any(|(_, result)| result.is_ok()))
         {
-            self.abort_upload(id).await;
+            self.writer(actor).abort_upload(id).await;
         }
         result
     }
 
-    async fn push_with(&self, job: PushJob) -> Result<PushOutcome> {
+    async fn push_with(&self, actor: &Actor, job: PushJob) -> Result<PushOutcome> {
         let forwarded = ForwardedPush::new(&job.request, &job.pack);
         if self.inner.proposer.raft.is_leader() {
             // Judged on the quarantine that the pack was received into.
-            match self.enqueue(|answer| Job::Push(Box::new(job), answer)).await {
+            match self.enqueue(actor, |answer| Job::Push(Box::new(job), answer)).await {
                 // The leadership has moved: the successor executes it.
                 Err(Error::NotDone(_)) => {}
                 done => return done,
             }
         }
-        self.write(Write::Push(Box::new(forwarded))).await?.pushed()
+        self.write(actor, Write::Push(Box::new(forwarded))).await?.pushed()
     }
 
     /// Judges a push before its pack is uploaded: returns it with the verdict, or the outcome if no ref can move.
     async fn judge_before_upload(
         &self,
+        actor: &Actor,
         request: PushRequest,
     ) -> Result<std::result::Result<(PushRequest, Arc<Verdict>), PushOutcome>> {
         let (state, gate) = (self.inner.proposer.state.clone(), self.inner.options.limits.gate);
         let time_ms = self.inner.proposer.wall_ms();
-        let origin = crate::origin::current();
+        let actor = actor.clone();
         let judged = blocking(move || {
             let mut builder = BatchBuilder::new(state, gate, time_ms);
-            builder.on_behalf_of(origin)?;
+            builder.on_behalf_of(actor)?;
             let judged = builder.judge_push(&request, None)?;
             Ok(if judged.moves_refs() { Ok((request, builder.verdict_on(&judged))) } else { Err(judged.outcome) })
         });
@@ -353,17 +365,19 @@ impl Core {
     /// Creates a repository whose first commit, revision 1, has these files. Idempotent under a key.
     pub async fn create_repo(
         &self,
+        actor: &Actor,
         repo: &RepoName,
         author: &Author,
         files: Vec<TemplateFile>,
         key: Option<RequestKey>,
     ) -> Result<Head> {
-        let create = async |key| self.create_with_key(repo, author, files, key).await.map(Ok);
+        let create = async |key| self.create_with_key(actor, repo, author, files, key).await.map(Ok);
         self.idempotent(repo, author, key, create).await
     }
 
     async fn create_with_key(
         &self,
+        actor: &Actor,
         repo: &RepoName,
         author: &Author,
         files: Vec<TemplateFile>,
@@ -374,7 +388,7 @@ impl Core {
             None => Write::Create(Box::new(new)),
             Some(key) => Write::CreateOnce { new: Box::new(new), key },
         };
-        let answer = self.write(write).await?.committed()?;
+        let answer = self.write(actor, write).await?.committed()?;
         let head = answer.repos.get(repo).map(|committed| committed.head);
         head.ok_or_else(|| Error::Internal(format!("the commit's answer lacks {repo}")))
     }
@@ -404,14 +418,14 @@ impl Core {
     }
 
     /// Hands a job to the Committer and waits for its answer.
-    async fn enqueue<T>(&self, job: impl FnOnce(oneshot::Sender<Result<T>>) -> Job) -> Result<T> {
+    async fn enqueue<T>(&self, actor: &Actor, job: impl FnOnce(oneshot::Sender<Result<T>>) -> Job) -> Result<T> {
         self.ensure_writable()?;
         let stopping = || Error::NotDone("the server is stopping".into());
         let queue = locked(&self.inner.queue).clone().ok_or_else(stopping)?;
         let (answer, answered) = oneshot::channel();
         let job = job(answer);
         let timeout = self.write_timeout(job.upload());
-        queue.submit(job)?;
+        queue.submit(actor, job)?;
         drop(queue);
         match tokio::time::timeout(timeout, answered).await {
             Ok(Ok(result)) => result,

@@ -8,6 +8,7 @@
 // The futures of the tests that push through a whole group nest deeper than the default allows.
 #![cfg_attr(test, recursion_limit = "256")]
 
+pub mod actor;
 pub mod applied;
 pub mod certificates;
 mod cluster_toml;
@@ -19,7 +20,6 @@ pub mod environment;
 pub mod error;
 pub mod first_files;
 pub mod node_entries;
-pub mod origin;
 pub mod peer;
 pub mod raft;
 mod request;

@@ -21,6 +21,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::actor::Actor;
 use cluster::api::RevisionSpec;
 use cluster::documents::schema::cluster::Cluster;
 use cluster::documents::schema::values::HostPort;
@@ -69,9 +70,11 @@ impl NodeEntries {
     /// Commits the entry of a node that has joined or enrolled from this address. Returns what is left to the
     /// operator if that fails.
     pub async fn add(&self, core: &Core, node: &NodeName, from: IpAddr) -> Option<String> {
+        // The machine has no login, but the audit log knows it by now.
+        let actor = &Actor::node(node.as_str(), from);
         let address = reachable(from);
         locked(&self.waiting).insert(node.clone(), address);
-        let added = in_time(self.add_in_turn(core, node, address)).await;
+        let added = in_time(self.add_in_turn(core, actor, node, address)).await;
         locked(&self.waiting).remove(node);
         let why = reason(&added.err()?);
         tracing::warn!(%node, "the node has no entry in global/cluster.toml: {why}");
@@ -82,16 +85,16 @@ impl NodeEntries {
         Some(note)
     }
 
-    async fn add_in_turn(&self, core: &Core, node: &NodeName, address: Option<IpAddr>) -> Result<()> {
+    async fn add_in_turn(&self, core: &Core, actor: &Actor, node: &NodeName, address: Option<IpAddr>) -> Result<()> {
         let _turn = self.turn.lock().await;
         let waiting = locked(&self.waiting).clone();
         if !waiting.contains_key(node) {
             // The request before this one has named the node.
             return Ok(());
         }
-        match self.add_all(core, waiting.clone()).await {
+        match self.add_all(core, actor, waiting.clone()).await {
             // Perhaps because of another node.
-            Err(Error::Refused { .. }) => add_entries(core, [(node.clone(), address)].into(), false).await,
+            Err(Error::Refused { .. }) => add_entries(core, actor, [(node.clone(), address)].into(), false).await,
             Ok(()) => {
                 locked(&self.waiting).retain(|node, _| !waiting.contains_key(node));
                 Ok(())
@@ -100,17 +103,17 @@ impl NodeEntries {
         }
     }
 
-    async fn add_all(&self, core: &Core, waiting: BTreeMap<NodeName, Option<IpAddr>>) -> Result<()> {
+    async fn add_all(&self, core: &Core, actor: &Actor, waiting: BTreeMap<NodeName, Option<IpAddr>>) -> Result<()> {
         // Another server may have registered the node.
         if waiting.keys().any(|node| core.node(node).is_err()) {
             core.catch_up().await?;
         }
         let is_first = !self.have_begun(core).await?;
-        add_entries(core, waiting, is_first).await
+        add_entries(core, actor, waiting, is_first).await
     }
 
     /// Removes the entry of a removed node. One that an operator has changed stays.
-    pub async fn remove(&self, core: &Core, node: &NodeName) {
+    pub async fn remove(&self, core: &Core, actor: &Actor, node: &NodeName) {
         let name = node.to_string();
         let edit = move |_: &Core, document: &Document| {
             let text = text::without_entry(&document.text, &name);
@@ -118,7 +121,7 @@ impl NodeEntries {
         };
         let removed = in_time(async {
             let _turn = self.turn.lock().await;
-            commit(core, edit).await
+            commit(core, actor, edit).await
         });
         if let Err(error) = removed.await {
             tracing::warn!(%node, "global/cluster.toml still names the removed node: {}", reason(&error));
@@ -156,7 +159,7 @@ async fn entry_of(core: &Core, node: &NodeName, address: Option<IpAddr>) -> Opti
 }
 
 /// Commits the entries that these nodes lack, or `all` registered nodes.
-async fn add_entries(core: &Core, nodes: BTreeMap<NodeName, Option<IpAddr>>, all: bool) -> Result<()> {
+async fn add_entries(core: &Core, actor: &Actor, nodes: BTreeMap<NodeName, Option<IpAddr>>, all: bool) -> Result<()> {
     let edit = move |core: &Core, document: &Document| {
         let named = &document.cluster.nodes;
         let all = all || named.is_empty();
@@ -173,7 +176,7 @@ async fn add_entries(core: &Core, nodes: BTreeMap<NodeName, Option<IpAddr>>, all
         let text = text::with_entries(&document.text, &entries);
         Ok((!entries.is_empty()).then(|| Edit { text, message: message_for(&entries) }))
     };
-    commit(core, edit).await
+    commit(core, actor, edit).await
 }
 
 /// The document at a revision of `global`.
@@ -244,7 +247,7 @@ fn files(core: &Core, repo: &RepoName, head: Head) -> Result<TreeFiles> {
 }
 
 /// Commits an edit of the document's newest text, unless there is nothing to do. `edit` blocks.
-async fn commit<F>(core: &Core, edit: F) -> Result<()>
+async fn commit<F>(core: &Core, actor: &Actor, edit: F) -> Result<()>
 where
     F: Fn(&Core, &Document) -> Result<Option<Edit>> + Clone + Send + 'static,
 {
@@ -261,7 +264,7 @@ where
         let change = RepoChange { base: RevisionSpec::Number(base), changes: vec![change] };
         let repos = [(RepoName::global(), change)].into();
         let request = CommitRequest { author: author(core), message: edit.message, idempotency_key: None, repos };
-        match core.commit(request).await {
+        match core.commit(actor, request).await {
             Ok(_) => return Ok(()),
             // Tried again on the newest text, which also shows whether an attempt without an answer was
             // executed.

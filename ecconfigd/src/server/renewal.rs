@@ -9,6 +9,7 @@ use cluster::identity::{Identity, IdentityError, KeyRequest};
 use cluster::sync::blocking;
 use ecconfigd_api::accounts::issued_to;
 use ecconfigd_api::app::{App, CertificateRequest, Issued};
+use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Readiness;
 use time::OffsetDateTime;
 use tokio::time::Instant;
@@ -110,7 +111,8 @@ pub async fn renew_now(app: &App, names: &[String]) -> Result<(), RenewalError> 
     let key = KeyRequest::generate(node.as_str())?;
     let request =
         CertificateRequest::Renew { node: node.clone(), csr_pem: key.csr_pem().to_owned(), names: names.to_vec() };
-    let issued = app.certify(request).await.map_err(|error| RenewalError::Refused(error.lines().join("; ")))?;
+    let issued =
+        app.certify(&Actor::Server, request).await.map_err(|error| RenewalError::Refused(error.lines().join("; ")))?;
     let Issued::Renew(fresh) = issued else { return Err(RenewalError::WrongKind) };
     let (identity, fresh) = (app.identity.clone(), key.into_identity(&fresh.certificate_pem, &fresh.ca_pem)?);
     // Writes and syncs several files.

@@ -14,6 +14,7 @@ use cluster::identity::{self, Ca, Identity, IdentityError};
 use cluster::{files, node_files};
 use ecconfigd_api::accounts::password;
 use ecconfigd_api::accounts::password::Secret;
+use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::certificate_record;
 use ecconfigd_replica::core::{Bootstrap, Core, CoreLimits, CoreOptions, FIRST_RAFT_ID, RegisterNode};
 use ecconfigd_replica::entry::{NodeKind, NodeName, NodeRecord, RepoName, Role, UserRecord};
@@ -265,7 +266,7 @@ async fn state(
     let registered = async {
         core.wait_ready(std::time::Duration::from_secs(30)).await?;
         let record = own_record(names, identity, advertise)?;
-        core.register_node(RegisterNode { record, token: None }).await
+        core.register_node(&Actor::Server, RegisterNode { record, token: None }).await
     };
     let registered = registered.await;
     core.shutdown().await;

@@ -26,9 +26,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cluster::api::{AccountRole, CallerKind, NodeRole, Whoami};
 use cluster::identity::Peer;
+use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{
-    Author, NodeKind, NodeName, NodeRecord, Origin, RepoName, Role, TokenRecord, UserRecord,
+    ActorRecord, Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord,
 };
 use ecconfigd_replica::state::Rights;
 use http::{HeaderMap, header};
@@ -79,6 +80,8 @@ impl Authentication {
 pub struct Caller {
     pub principal: Principal,
     pub authentication: Authentication,
+    /// Where the request came from.
+    pub address: IpAddr,
 }
 
 /// The identity behind a request.
@@ -111,17 +114,13 @@ impl Caller {
         }
     }
 
-    /// The caller as the audit log names it.
-    pub fn origin(&self, address: IpAddr) -> Origin {
-        let user = match &self.principal {
-            Principal::User { name, .. } => name.clone(),
-            Principal::Node { name, .. } => format!("node:{name}"),
-        };
-        let token = match &self.authentication {
-            Authentication::Token { id } => Some(id.clone()),
-            _ => None,
-        };
-        Origin { user, token, address: address.to_canonical().to_string() }
+    /// On whose behalf the caller's writes are done.
+    pub fn actor(&self) -> Actor {
+        match (&self.principal, &self.authentication) {
+            (Principal::User { name, .. }, Authentication::Token { id }) => Actor::user(name, Some(id), self.address),
+            (Principal::User { name, .. }, _) => Actor::user(name, None, self.address),
+            (Principal::Node { name, .. }, _) => Actor::node(name.as_str(), self.address),
+        }
     }
 
     /// Whether the caller may read all files of a repository.
@@ -219,7 +218,7 @@ impl Accounts {
         match (credentials(headers)?, peer) {
             (Some(Credentials::Basic { user, password }), _) => self.basic(user, password, address).await.map(Some),
             (Some(Credentials::Bearer(token)), _) => self.bearer(&token, None, address).await.map(Some),
-            (None, Some(peer)) => self.node(peer).await.map(Some),
+            (None, Some(peer)) => self.node(peer, address).await.map(Some),
             (None, None) => Ok(None),
         }
     }
@@ -295,29 +294,29 @@ impl Accounts {
         };
         let record = record.ok_or_else(|| login_error(LoginError::Wrong))?;
         let generation = record.generation;
-        let caller = self.user(record, Authentication::Password { generation })?;
+        let caller = self.user(record, Authentication::Password { generation }, address)?;
         caller.ok_or_else(|| login_error(LoginError::Wrong))
     }
 
     /// Authenticates a token as its owner. A user name that came with it must be the owner's, empty, or one
     /// of the usual placeholders.
     async fn bearer(&self, text: &Secret, user: Option<&str>, address: IpAddr) -> Result<Caller, ApiError> {
-        if let Some(caller) = self.owner(text, user)? {
+        if let Some(caller) = self.owner(text, user, address)? {
             return Ok(caller);
         }
         self.logins.check_throttle(address).map_err(login_error)?;
         self.catch_up().await?;
-        self.owner(text, user)?.ok_or_else(|| login_error(self.logins.record_failure(address)))
+        self.owner(text, user, address)?.ok_or_else(|| login_error(self.logins.record_failure(address)))
     }
 
-    fn owner(&self, text: &Secret, user: Option<&str>) -> Result<Option<Caller>, ApiError> {
+    fn owner(&self, text: &Secret, user: Option<&str>, address: IpAddr) -> Result<Option<Caller>, ApiError> {
         let named = |record: &TokenRecord| match user {
             None | Some("" | "token" | "x-access-token") => true,
             Some(user) => user == record.user,
         };
         let Some(token) = self.find_token(text)?.filter(named) else { return Ok(None) };
         let Some(owner) = self.core.user(&token.user)? else { return Ok(None) };
-        self.user(owner, Authentication::Token { id: token.id })
+        self.user(owner, Authentication::Token { id: token.id }, address)
     }
 
     fn find_token(&self, text: &Secret) -> Result<Option<TokenRecord>, ApiError> {
@@ -329,25 +328,29 @@ impl Accounts {
     /// Identifies the node behind a certificate that TLS verified when the connection was opened. Expiry and
     /// registration are checked here again for every request, because a connection may outlive its
     /// certificate and its node.
-    pub(crate) async fn node(&self, peer: &Peer) -> Result<Caller, ApiError> {
+    pub(crate) async fn node(&self, peer: &Peer, address: IpAddr) -> Result<Caller, ApiError> {
         if peer.not_after <= OffsetDateTime::now_utc() {
             let message = format!("the certificate of node {} has expired", peer.node);
             return Err(
                 ApiError::new(Code::Unauthorized, message).hint("connect with the renewed certificate, or enrol again")
             );
         }
-        if let Ok(caller) = self.registered(peer) {
+        if let Ok(caller) = self.registered(peer, address) {
             return Ok(caller);
         }
         self.catch_up().await?;
-        let refused = match self.registered(peer) {
+        let refused = match self.registered(peer, address) {
             Err(refused) => refused,
             found => return found,
         };
-        if self.core.readmit(peer).await? { self.registered(peer) } else { Err(refused) }
+        if self.core.readmit(&Actor::anonymous(address), peer).await? {
+            self.registered(peer, address)
+        } else {
+            Err(refused)
+        }
     }
 
-    fn registered(&self, peer: &Peer) -> Result<Caller, ApiError> {
+    fn registered(&self, peer: &Peer, address: IpAddr) -> Result<Caller, ApiError> {
         // Certificates are on record before their nodes get them, so this one's node was removed.
         let unregistered = || {
             let message = format!("the node {} was removed from this cluster", peer.node);
@@ -373,11 +376,20 @@ impl Accounts {
             NodeKind::Server => NodeRole::Learner,
         };
         let principal = Principal::Node { name, subcluster: record.subcluster.clone(), role };
-        Ok(Caller { principal, authentication: Authentication::Certificate { fingerprint, not_after: peer.not_after } })
+        Ok(Caller {
+            principal,
+            authentication: Authentication::Certificate { fingerprint, not_after: peer.not_after },
+            address,
+        })
     }
 
     /// `None` if the account was removed meanwhile.
-    fn user(&self, record: UserRecord, authentication: Authentication) -> Result<Option<Caller>, ApiError> {
+    fn user(
+        &self,
+        record: UserRecord,
+        authentication: Authentication,
+        address: IpAddr,
+    ) -> Result<Option<Caller>, ApiError> {
         let token = match &authentication {
             Authentication::Token { id } => Some(id.as_str()),
             _ => None,
@@ -390,7 +402,7 @@ impl Accounts {
             email: or(record.email, format!("{}@{}", record.name, self.core.cluster())),
         };
         let principal = Principal::User { name: record.name, role: rights.role(), author, rights };
-        Ok(Some(Caller { principal, authentication }))
+        Ok(Some(Caller { principal, authentication, address }))
     }
 }
 

@@ -61,6 +61,7 @@ mod tests {
         Caller {
             principal: Principal::User { name: "u".into(), role: rights.role(), author, rights: Arc::new(rights) },
             authentication: Authentication::Password { generation: 0 },
+            address: [10, 0, 0, 5].into(),
         }
     }
 
@@ -68,6 +69,7 @@ mod tests {
         let principal = Principal::Node { name: "n1".parse().unwrap(), subcluster: "default".parse().unwrap(), role };
         Caller {
             principal,
+            address: [10, 0, 0, 5].into(),
             authentication: Authentication::Certificate {
                 not_after: time::OffsetDateTime::UNIX_EPOCH,
                 fingerprint: String::new(),

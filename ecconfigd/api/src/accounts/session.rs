@@ -13,10 +13,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster::sync::locked;
-use ecconfigd_replica::entry::{Origin, TokenRecord, UserRecord};
+use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::entry::{ActorRecord, TokenRecord, UserRecord};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Error;
-use ecconfigd_replica::origin;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq as _;
 
@@ -97,8 +97,7 @@ impl Accounts {
         let caller = self.basic(user, password, address).await?;
         match (&caller.principal, &caller.authentication) {
             (Principal::User { name, .. }, Authentication::Password { generation }) => {
-                origin::set(caller.origin(address));
-                self.begin_session(name, *generation).await
+                self.begin_session(&caller.actor(), name, *generation).await
             }
             // It may have fewer rights than its user, and a session has all.
             _ => Err(ApiError::new(Code::Unauthorized, "the console needs the password, not a token")),
@@ -120,7 +119,7 @@ impl Accounts {
     }
 
     /// The session with this secret; `None` if there is none, or it has ended.
-    pub async fn session(&self, text: &str) -> Result<Option<Session>, ApiError> {
+    pub async fn session(&self, text: &str, address: IpAddr) -> Result<Option<Session>, ApiError> {
         let Some((id, secret)) = Purpose::Session.split(text) else { return Ok(None) };
         let mut record = self.session_record(id)?;
         if record.is_none() {
@@ -139,7 +138,7 @@ impl Accounts {
             return Ok(None);
         }
         let generation = user.generation;
-        let caller = self.user(user, Authentication::Session { id: record.id, generation })?;
+        let caller = self.user(user, Authentication::Session { id: record.id, generation }, address)?;
         let csrf = hex::encode(&Sha256::digest(format!("csrf {secret}"))[..16]);
         Ok(caller.map(|caller| Session { caller, csrf }))
     }
@@ -150,7 +149,7 @@ impl Accounts {
         if locked(&self.sessions.records).remove(id).is_some() {
             return Ok(());
         }
-        match self.core.delete_token(id).await {
+        match self.core.delete_token(&caller.actor(), id).await {
             Err(Error::NotFound { .. }) => Ok(()),
             done => Ok(done?),
         }
@@ -166,7 +165,7 @@ impl Accounts {
         };
         let (record, text) = self.new_record(Purpose::Link(address.to_canonical()), name, *generation, LINK_TTL)?;
         let expires = record.expires_time_ms;
-        self.core.put_token(record).await?;
+        self.core.put_token(&caller.actor(), record).await?;
         Ok((text, expires))
     }
 
@@ -186,15 +185,13 @@ impl Accounts {
         if !matches(purpose, secret, &record, &user) {
             return Err(refused());
         }
-        let client =
-            Origin { user: user.name.clone(), address: address.to_canonical().to_string(), ..Origin::default() };
-        origin::set(client);
+        let actor = Actor::user(&user.name, None, address);
         // Of several that follow the link, one deletes the record.
-        match self.core.delete_token(id).await {
+        match self.core.delete_token(&actor, id).await {
             Err(Error::NotFound { .. }) => return Err(refused()),
             deleted => deleted?,
         }
-        self.begin_session(&user.name, user.generation).await
+        self.begin_session(&actor, &user.name, user.generation).await
     }
 
     /// The record of a session that has not ended.
@@ -208,14 +205,14 @@ impl Accounts {
         Ok(self.core.user(&record.user)?.map(|user| (record, user)))
     }
 
-    async fn begin_session(&self, user: &str, generation: u64) -> Result<Secret, ApiError> {
+    async fn begin_session(&self, actor: &Actor, user: &str, generation: u64) -> Result<Secret, ApiError> {
         let (record, text) = self.new_record(Purpose::Session, user, generation, SESSION_TTL)?;
         let recorded = match self.core.ensure_connected() {
-            Ok(()) => tokio::time::timeout(RECORD_TIMEOUT, self.core.put_token(record.clone())).await.ok(),
+            Ok(()) => tokio::time::timeout(RECORD_TIMEOUT, self.core.put_token(actor, record.clone())).await.ok(),
             Err(_) => None,
         };
         match recorded {
-            Some(Ok(())) => self.end_oldest_session(user).await,
+            Some(Ok(())) => self.end_oldest_session(actor, user).await,
             Some(Err(error)) if !matches!(error, Error::Unavailable(_) | Error::NotDone(_)) => return Err(error.into()),
             _ => self.keep_local(record),
         }
@@ -261,14 +258,14 @@ impl Accounts {
     }
 
     /// A script that logs in again and again must not fill the replicated state.
-    async fn end_oldest_session(&self, user: &str) {
+    async fn end_oldest_session(&self, actor: &Actor, user: &str) {
         let Ok(mut sessions) = self.core.tokens(Some(user)) else { return };
         sessions.retain(|record| record.id.starts_with(Purpose::Session.letter()));
         if sessions.len() > SESSIONS_MAX
             && let Some(oldest) = sessions.iter().min_by_key(|record| record.expires_clock_ms)
         {
             // The next login tries again.
-            drop(self.core.delete_token(&oldest.id).await);
+            drop(self.core.delete_token(actor, &oldest.id).await);
         }
     }
 }

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
-use ecconfigd_replica::entry::Origin;
-use ecconfigd_replica::origin;
+use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::entry::ActorRecord;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, header};
 use subtle::ConstantTimeEq as _;
@@ -15,6 +15,7 @@ use subtle::ConstantTimeEq as _;
 use super::App;
 use crate::accounts::password::Secret;
 use crate::accounts::{Caller, Principal, Session, claimed_login};
+use crate::audit::Sender;
 use crate::problem::{ApiError, Code};
 use crate::transport::activity::connection;
 
@@ -50,14 +51,13 @@ impl App {
         let address = info.remote.ip();
         match &caller {
             Ok(Some(caller)) => {
-                let origin = caller.origin(address);
                 if matches!(caller.principal, Principal::User { .. }) {
-                    self.events.login(&origin);
+                    self.events.login(&caller.actor().record());
                 }
-                origin::set(origin);
+                Sender::identify(extensions, caller.actor());
             }
             Err(error) if matches!(error.code(), Code::Unauthorized | Code::TooMany) => {
-                let client = Origin { address: address.to_canonical().to_string(), ..Origin::default() };
+                let client = Actor::anonymous(address).record();
                 self.events.denied(&client, "login", claimed_login(headers), error.problem().detail.clone());
             }
             _ => {}
@@ -68,9 +68,9 @@ impl App {
     /// The session of a request; `None` without a cookie, or with that of a session that has ended.
     pub async fn session(&self, parts: &Parts) -> Result<Option<Session>, ApiError> {
         let Some(secret) = self.session_cookie(&parts.headers) else { return Ok(None) };
-        let session = self.accounts.session(secret).await?;
+        let session = self.accounts.session(secret, connection(&parts.extensions)?.remote.ip()).await?;
         if let Some(session) = &session {
-            origin::set(session.caller.origin(connection(&parts.extensions)?.remote.ip()));
+            Sender::identify(&parts.extensions, session.caller.actor());
         }
         Ok(session)
     }
@@ -78,10 +78,10 @@ impl App {
     /// Logs a user in to the console, and records that.
     pub async fn log_in(&self, parts: &Parts, user: &str, password: Secret) -> Result<Secret, ApiError> {
         let address = connection(&parts.extensions)?.remote.ip();
-        let client = Origin { address: address.to_canonical().to_string(), ..Origin::default() };
+        let client = Actor::anonymous(address).record();
         let logged_in = self.accounts.log_in(user.to_owned(), password, address).await;
         match &logged_in {
-            Ok(_) => self.events.login(&Origin { user: user.to_owned(), ..client }),
+            Ok(_) => self.events.login(&Actor::user(user, None, address).record()),
             Err(error) if matches!(error.code(), Code::Unauthorized | Code::TooMany) => {
                 let claimed = user.chars().filter(|character| !character.is_control()).take(64).collect();
                 self.events.denied(&client, "login", claimed, error.problem().detail.clone());

@@ -14,6 +14,7 @@ use cluster::documents::schema::values::HostPort;
 use cluster::identity::{Ca, CertChain, IdentityError, JoinToken, NodeCert, Peer};
 use cluster::sync::blocking;
 use cluster::version::Feature;
+use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::{certificate_record, public_key_sha256};
 use ecconfigd_replica::core::{Certifier, JoinMember, RegisterNode};
 use ecconfigd_replica::entry::{CertificateRecord, NodeKind, NodeName, NodeRecord, NodeTokenRecord, RepoName};
@@ -82,9 +83,9 @@ impl CertificateRequest {
 impl App {
     /// Issues a certificate, on this node or through a voter. When it returns, the certificate is in this
     /// node's state, too.
-    pub async fn certify(&self, request: CertificateRequest) -> Result<Issued, ApiError> {
+    pub async fn certify(&self, actor: &Actor, request: CertificateRequest) -> Result<Issued, ApiError> {
         if let Some(ca) = self.ca().await? {
-            return self.issue(&ca, request, VerifiedBy::ThisNode).await;
+            return self.issue(actor, &ca, request, VerifiedBy::ThisNode).await;
         }
         let repeatable = request.is_repeatable();
         let request = serde_json::to_vec(&request).map_err(|error| ApiError::internal(&error))?;
@@ -101,15 +102,21 @@ impl App {
         }
     }
 
-    async fn issue(&self, ca: &Ca, request: CertificateRequest, verified_by: VerifiedBy) -> Result<Issued, ApiError> {
+    async fn issue(
+        &self,
+        actor: &Actor,
+        ca: &Ca,
+        request: CertificateRequest,
+        verified_by: VerifiedBy,
+    ) -> Result<Issued, ApiError> {
         match request {
-            CertificateRequest::Enroll(request) => self.enroll(ca, &request).await.map(Issued::Enroll),
-            CertificateRequest::Join(request) => self.join(ca, &request).await.map(Issued::Join),
+            CertificateRequest::Enroll(request) => self.enroll(actor, ca, &request).await.map(Issued::Enroll),
+            CertificateRequest::Join(request) => self.join(actor, ca, &request).await.map(Issued::Join),
             CertificateRequest::Renew { node, csr_pem, names } => {
                 let contents = self.renewal(&node, &names, &verified_by).await?;
                 let chain = self.sign(ca, &csr_pem, &contents)?;
                 // Committed before the client gets it: a node whose certificate is not on record is refused.
-                self.core.certificate_issued(&node, issued(&chain)?).await?;
+                self.core.certificate_issued(actor, &node, issued(&chain)?).await?;
                 Ok(Issued::Renew(RenewResponse { certificate_pem: chain.pem, ca_pem: chain.ca_pem }))
             }
         }
@@ -129,7 +136,7 @@ impl App {
         text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))
     }
 
-    async fn enroll(&self, ca: &Ca, request: &EnrollRequest) -> Result<EnrollResponse, ApiError> {
+    async fn enroll(&self, actor: &Actor, ca: &Ca, request: &EnrollRequest) -> Result<EnrollResponse, ApiError> {
         let name = self.new_node_name(&request.node)?;
         let token = find_token(self, &name, &request.token).await?;
         let existing = self.core.nodes().into_iter().find(|node| node.name == name);
@@ -146,7 +153,7 @@ impl App {
             joined_time_ms: now_ms(),
             certificates: vec![issued(&chain)?],
         };
-        self.core.register_node(RegisterNode { record, token: Some(token.id) }).await?;
+        self.core.register_node(actor, RegisterNode { record, token: Some(token.id) }).await?;
         tracing::info!(node = %name, subcluster = %token.subcluster, "a node enrolled");
         Ok(EnrollResponse {
             certificate_pem: chain.pem,
@@ -157,7 +164,7 @@ impl App {
         })
     }
 
-    async fn join(&self, ca: &Ca, request: &JoinRequest) -> Result<JoinResponse, ApiError> {
+    async fn join(&self, actor: &Actor, ca: &Ca, request: &JoinRequest) -> Result<JoinResponse, ApiError> {
         let name = self.new_node_name(&request.node)?;
         let invalid = |message: String| ApiError::new(Code::Invalid, message);
         let address: HostPort = request.address.parse().map_err(|error| invalid(format!("address: {error}")))?;
@@ -176,7 +183,8 @@ impl App {
             certificates: vec![issued(&chain)?],
         };
         let key_sha256 = public_key_sha256(&chain.pem).map_err(|error| ApiError::internal(&error))?;
-        let member = self.core.join_member(JoinMember { record, voter: !request.learner, key_sha256, token }).await?;
+        let member =
+            self.core.join_member(actor, JoinMember { record, voter: !request.learner, key_sha256, token }).await?;
         tracing::info!(node = %name, %subcluster, raft_id = member.raft_id, "a server joined");
         Ok(JoinResponse {
             certificate_pem: chain.pem,
@@ -252,7 +260,8 @@ impl Certifier for App {
             let ca =
                 self.ca().await.map_err(|_| unavailable("the CA's key cannot be read here, see this node's log"))?;
             let ca = ca.ok_or_else(|| unavailable("this node does not hold the CA's key"))?;
-            let response = match self.issue(&ca, request, VerifiedBy::Member(requester)).await {
+            // The request does not say which client has sent it to the other member.
+            let response = match self.issue(&Actor::Server, &ca, request, VerifiedBy::Member(requester)).await {
                 Ok(issued) => CertifyResponse::Issued(issued),
                 Err(error) => CertifyResponse::Refused(Box::new(error.problem().clone())),
             };

@@ -9,7 +9,6 @@ use axum::response::Response;
 use cluster::api::{BackupRequest, Problem, X_BACKUP};
 use cluster::backup::{About, Encryption};
 use cluster::error::Chain;
-use ecconfigd_replica::core::audit::event;
 use ecconfigd_replica::entry::AuditEvent;
 use ecconfigd_replica::error::Error;
 use http::{HeaderName, HeaderValue, header};
@@ -67,9 +66,9 @@ async fn backup(
     if received.is_some() {
         let detail = "without a majority of the servers".to_owned();
         // Written once there is one.
-        app.events.done(AuditEvent { detail, ..event("backup", "") });
+        app.events.done(AuditEvent { detail, ..caller.actor().event("backup", "") });
     } else {
-        app.core.record(vec![event("backup", "")]).await?;
+        app.core.record(vec![caller.actor().event("backup", "")]).await?;
     }
     app.core.complete_audit_log().await;
     let limits = app.limits.current();

@@ -120,7 +120,7 @@ async fn surround(State((app, pages)): State<(Arc<App>, Arc<dyn Pages>)>, reques
     let (parts, body) = request.into_parts();
     let browser = is_for_page.then(|| parts.clone());
     let request = Request::from_parts(parts, body);
-    let mut response = audit::on_behalf(&app, request, next).await;
+    let mut response = audit::record_denial(&app, request, next).await;
     if let Some(browser) = browser {
         response = pages.present(browser, response).await;
     }

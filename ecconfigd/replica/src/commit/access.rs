@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use crate::actor::Actor;
 use cluster::documents::files::MAX_DOCUMENT_BYTES;
 use cluster::gate::{self, Controls, controlled_change, controls};
 use repos::{Change, Mode, ObjectKind, Oid, Reader, RepoPath};
 
 use super::build::BatchBuilder;
-use crate::entry::{Origin, RepoName};
+use crate::entry::{ActorRecord, RepoName};
 use crate::error::{Error, Result};
 use crate::state::{Action, RepoView, Rights, refusal};
 
@@ -20,9 +21,8 @@ use crate::state::{Action, RepoView, Rights, refusal};
 const NAMED: usize = 10;
 
 /// On whose behalf a request is judged.
-#[derive(Default)]
 pub(super) struct Client {
-    pub(super) origin: Option<Arc<Origin>>,
+    pub(super) actor: Actor,
     /// `None` for the servers' own requests, and for accounts that may do everything.
     rights: Option<Arc<Rights>>,
 }
@@ -32,15 +32,15 @@ type File = Option<(Mode, Oid)>;
 
 impl BatchBuilder {
     /// Judges the next requests on behalf of this client. An error if its account was removed meanwhile.
-    pub(crate) fn on_behalf_of(&mut self, origin: Option<Arc<Origin>>) -> Result<()> {
-        let rights = match origin.as_ref().and_then(|origin| Some((origin.account()?, origin.token.as_deref()))) {
+    pub(crate) fn on_behalf_of(&mut self, actor: Actor) -> Result<()> {
+        let rights = match actor.client().and_then(|client| Some((client.account()?, client.token.as_deref()))) {
             None => None,
             Some((user, token)) => {
                 let rights = self.state.rights(user, token).map_err(Error::internal)?;
                 Some(rights.ok_or_else(|| Error::Forbidden(format!("the account {user} or its token was removed")))?)
             }
         };
-        self.client = Client { origin, rights: rights.filter(|rights| !rights.is_admin()) };
+        self.client = Client { actor, rights: rights.filter(|rights| !rights.is_admin()) };
         Ok(())
     }
 
@@ -183,8 +183,10 @@ impl BatchBuilder {
 }
 
 impl Client {
+    pub(super) const SERVER: Self = Self { actor: Actor::Server, rights: None };
+
     fn user(&self) -> &str {
-        self.origin.as_ref().map_or("", |origin| origin.user.as_str())
+        self.actor.client().map_or("", |client| client.user.as_str())
     }
 
     /// Names no file: the client may only guess that there is one.

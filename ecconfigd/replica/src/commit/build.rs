@@ -128,7 +128,7 @@ impl BatchBuilder {
             new_policy: None,
             is_beside_queue: false,
             verdict: None,
-            client: Client::default(),
+            client: Client::SERVER,
         }
     }
 
@@ -438,8 +438,8 @@ impl BatchBuilder {
 
     /// Names the client as the cause of the next operation, for the audit log.
     fn by_client(&self) -> Option<Op> {
-        let origin = self.client.origin.as_ref().filter(|_| self.view.supports_accounts());
-        origin.map(|origin| Op::By((**origin).clone()))
+        let client = self.client.actor.client().filter(|_| self.view.supports_accounts());
+        client.cloned().map(Op::By)
     }
 
     pub(super) fn main_of(&self, name: &RepoName) -> RefName {

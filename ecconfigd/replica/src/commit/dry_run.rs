@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use crate::actor::Actor;
 use cluster::api::{DryRun, Preview};
 use cluster::documents::{ConfError, EffectiveFile, Files, Mounted};
 use cluster::gate::GateLimits;
@@ -13,7 +14,7 @@ use repos::{PatchOptions, Reader};
 use super::build::{BatchBuilder, Candidate};
 use super::gate_check::file_finding;
 use super::types::CommitRequest;
-use crate::entry::{NodeName, Origin, RepoName};
+use crate::entry::{ActorRecord, NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::state::State;
 use crate::tree_files::{LazyFiles, TreeFiles};
@@ -29,11 +30,11 @@ pub(crate) fn dry_run(
     time_ms: u64,
     request: &CommitRequest,
     node: Option<&NodeName>,
-    client: Option<Arc<Origin>>,
+    actor: Actor,
 ) -> Result<DryRun> {
     let (name, change) = request.repos.first_key_value().ok_or_else(|| Error::Invalid("no repository".into()))?;
     let mut builder = BatchBuilder::beside_queue(state, limits, time_ms);
-    builder.on_behalf_of(client)?;
+    builder.on_behalf_of(actor)?;
     let candidate = match builder.candidate(name, change, request) {
         Ok(candidate) => candidate,
         Err(error) => return refusal(name, error, DryRun::default()),

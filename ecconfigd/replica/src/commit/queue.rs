@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::actor::Actor;
 use cluster::api::{Finding, RevisionSpec};
 use cluster::documents::DocumentKind;
 use cluster::gate::GateLimits;
@@ -23,9 +24,8 @@ use super::push::{PushPack, refuse_accepted};
 use super::types::{CommitAnswer, CommitRequest, PushOutcome, PushRequest, RepoChange};
 use super::verdict::Verdict;
 use super::{INLINE_PACK_BYTES, gate_check};
-use crate::entry::{Op, Origin, Outcome, PackSource, RepoName, UploadId};
+use crate::entry::{ActorRecord, Op, Outcome, PackSource, RepoName, UploadId};
 use crate::error::{Error, Result};
-use crate::origin;
 use crate::raft::{RaftTypes, TypeConfig};
 use crate::state::{State, View};
 
@@ -82,16 +82,15 @@ impl Job {
 /// A job in the Committer's hands.
 pub(super) struct Queued {
     pub(super) job: Job,
-    /// Who sent it; `None` for the servers' own.
-    pub(super) origin: Option<Arc<Origin>>,
+    pub(super) actor: Actor,
     /// From judging it beside the queue.
     pub(super) verdict: Option<Arc<Verdict>>,
 }
 
-impl From<Job> for Queued {
-    fn from(mut job: Job) -> Self {
+impl Queued {
+    pub(super) fn new(actor: Actor, mut job: Job) -> Self {
         let verdict = if let Job::Push(push, _) = &mut job { push.verdict.take() } else { None };
-        Self { job, origin: None, verdict }
+        Self { job, actor, verdict }
     }
 }
 
@@ -146,10 +145,10 @@ impl CommitQueue {
     }
 
     /// Queues a job; [`Error::Overloaded`] if the queue is full.
-    pub(crate) fn submit(&self, job: Job) -> Result<()> {
+    pub(crate) fn submit(&self, actor: &Actor, job: Job) -> Result<()> {
         let is_full = self.stats.queued.fetch_add(1, Ordering::Relaxed) >= self.length;
         let overloaded = || Error::Overloaded { queue: "the Committer's queue".into() };
-        let queued = Queued { origin: origin::current(), ..job.into() };
+        let queued = Queued::new(actor.clone(), job);
         let sent = if is_full {
             Err(overloaded())
         } else {
@@ -453,7 +452,7 @@ fn judge(
     let begin = Instant::now();
     let mut builder = BatchBuilder::beside_queue(state, limits, time_ms);
     let former = queued.verdict.as_ref();
-    if let Err(error) = builder.on_behalf_of(queued.origin.clone()) {
+    if let Err(error) = builder.on_behalf_of(queued.actor.clone()) {
         queued.job.refuse(error);
         stats.add_answered(1);
         return None;
@@ -478,7 +477,7 @@ fn judge(
     add_elapsed(&stats.build_ns, begin);
     match judged {
         // Without a new verdict, the former one holds.
-        Some((job, verdict)) => Some(Queued { job, verdict: verdict.or(queued.verdict), origin: queued.origin }),
+        Some((job, verdict)) => Some(Queued { job, verdict: verdict.or(queued.verdict), actor: queued.actor }),
         None => {
             stats.add_answered(1);
             None
@@ -514,29 +513,29 @@ fn approximate_bytes(job: &Job) -> u64 {
 fn build(mut builder: BatchBuilder, jobs: VecDeque<Queued>) -> Built {
     let (mut waiting, mut stale) = (Vec::new(), Vec::new());
     let mut deferred = VecDeque::new();
-    for Queued { job, origin, verdict } in jobs {
-        if let Err(error) = builder.on_behalf_of(origin.clone()) {
+    for Queued { job, actor, verdict } in jobs {
+        if let Err(error) = builder.on_behalf_of(actor.clone()) {
             job.refuse(error);
             continue;
         }
         let known = verdict.as_ref();
         match job {
             Job::Commit(request, answer) => match builder.commit(&request, known) {
-                Decision::Deferred => deferred.push_back(Queued { job: Job::Commit(request, answer), origin, verdict }),
-                Decision::Stale => stale.push(Queued { job: Job::Commit(request, answer), origin, verdict }),
+                Decision::Deferred => deferred.push_back(Queued { job: Job::Commit(request, answer), actor, verdict }),
+                Decision::Stale => stale.push(Queued { job: Job::Commit(request, answer), actor, verdict }),
                 Decision::Proposed(op) => waiting.push(PendingAnswer::Commit(answer, op, builder.take_notes(op))),
                 Decision::Answered(result) => drop(answer.send(result)),
             },
             Job::Create(new, answer) => match builder.create(&new, true) {
                 Decision::Deferred | Decision::Stale => {
-                    deferred.push_back(Queued { job: Job::Create(new, answer), origin, verdict });
+                    deferred.push_back(Queued { job: Job::Create(new, answer), actor, verdict });
                 }
                 Decision::Proposed(op) => waiting.push(PendingAnswer::Commit(answer, op, Vec::new())),
                 Decision::Answered(result) => drop(answer.send(result)),
             },
             Job::Push(push, answer) => match builder.push(&push.request, &push.pack, known) {
-                (Decision::Deferred, _) => deferred.push_back(Queued { job: Job::Push(push, answer), origin, verdict }),
-                (Decision::Stale, _) => stale.push(Queued { job: Job::Push(push, answer), origin, verdict }),
+                (Decision::Deferred, _) => deferred.push_back(Queued { job: Job::Push(push, answer), actor, verdict }),
+                (Decision::Stale, _) => stale.push(Queued { job: Job::Push(push, answer), actor, verdict }),
                 (Decision::Proposed(op), Some(outcome)) => waiting.push(PendingAnswer::Push(push, answer, outcome, op)),
                 (Decision::Proposed(_), None) => unreachable!("an accepted push has an outcome"),
                 (Decision::Answered(result), _) => drop(answer.send(result)),

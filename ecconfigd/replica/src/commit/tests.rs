@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use crate::actor::Actor;
 use cluster::api::RevisionSpec;
 use repos::{RepoPath, TreeChange};
 use tokio::sync::oneshot;
@@ -130,13 +131,13 @@ async fn run(script: &str) -> String {
         match args[0].as_str() {
             "commit" => {
                 let (answer, answered) = oneshot::channel();
-                jobs.push_back(Job::Commit(Box::new(commit_request(&args[2..])), answer).into());
+                jobs.push_back(Queued::new(Actor::Server, Job::Commit(Box::new(commit_request(&args[2..])), answer)));
                 answers.push((args[1].clone(), answered));
             }
             "create" => {
                 let (answer, answered) = oneshot::channel();
                 let new = NewRepo { repo: name(&args[1]), author: author(), files: vec![], key: None };
-                jobs.push_back(Job::Create(Box::new(new), answer).into());
+                jobs.push_back(Queued::new(Actor::Server, Job::Create(Box::new(new), answer)));
                 answers.push((args[1].clone(), answered));
             }
             "serve" => {
@@ -182,13 +183,15 @@ async fn only_simple_commits_are_built_inline() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
     let first = core.head(&name("default")).unwrap().commit;
-    core.commit(commit_request(&["default/a=1".into()])).await.unwrap();
+    core.commit(&Actor::Server, commit_request(&["default/a=1".into()])).await.unwrap();
     let head = core.head(&name("default")).unwrap().commit;
     let state = core.proposer().state;
     let jobs = |args: &str| -> VecDeque<Queued> {
         let requests =
             args.split(" & ").map(|args| commit_request(&args.split(' ').map(Into::into).collect::<Vec<_>>()));
-        requests.map(|request| Job::Commit(Box::new(request), oneshot::channel().0).into()).collect()
+        requests
+            .map(|request| Queued::new(Actor::Server, Job::Commit(Box::new(request), oneshot::channel().0)))
+            .collect()
     };
     let many = (0..100).map(|number| format!(" default/f{number}=x")).collect::<String>();
     for (args, inline) in [
@@ -219,7 +222,7 @@ async fn concurrent_clients_lose_no_commit() {
         tasks.push(tokio::spawn(async move {
             for number in 0..10 {
                 let args = [format!("base={}", 1), format!("default/c{client}/f{number}=x")];
-                let answer = core.commit(commit_request(&args)).await.unwrap();
+                let answer = core.commit(&Actor::Server, commit_request(&args)).await.unwrap();
                 assert!(answer.repos[&name("default")].changed);
             }
         }));
@@ -260,7 +263,7 @@ async fn full_queues_and_oversized_commits_are_refused() {
     let core = started(dir.path()).await;
     let limit = crate::core::CoreLimits::default().max_commit_bytes as usize;
     let large = commit_request(&[format!("default/x={}", "y".repeat(limit + 1))]);
-    assert!(matches!(core.commit(large).await, Err(Error::TooLarge { .. })));
+    assert!(matches!(core.commit(&Actor::Server, large).await, Err(Error::TooLarge { .. })));
 
     let (queue, committer) = CommitQueue::new(core.proposer(), Default::default(), 1);
     tokio::spawn(committer);
@@ -272,13 +275,13 @@ async fn full_queues_and_oversized_commits_are_refused() {
     let runtime = tokio::runtime::Handle::current();
     let results: Vec<Result<()>> = std::thread::spawn(move || {
         let _guard = runtime.enter();
-        (0..2000).map(|_| queue.submit(job().0)).collect()
+        (0..2000).map(|_| queue.submit(&Actor::Server, job().0)).collect()
     })
     .join()
     .unwrap();
     assert!(results.iter().any(|result| matches!(result, Err(Error::Overloaded { .. }))));
     core.shutdown().await;
-    let late = core.commit(commit_request(&["default/z=1".into()])).await;
+    let late = core.commit(&Actor::Server, commit_request(&["default/z=1".into()])).await;
     assert!(matches!(late, Err(Error::Unavailable(_) | Error::NotDone(_))));
 }
 
@@ -293,7 +296,7 @@ async fn a_large_commit_is_uploaded_in_chunks() {
     let change = TreeChange::Put { path: RepoPath::new("default/noise").unwrap(), mode: None, content };
     let mut request = commit_request(&["default/small=x".into()]);
     request.repos.get_mut(&name("default")).unwrap().changes.push(change);
-    let answer = core.commit(request).await.unwrap();
+    let answer = core.commit(&Actor::Server, request).await.unwrap();
     assert!(core.group().applied - before >= 6, "six chunks and the entry that names them");
     let head = answer.repos[&name("default")].head.commit;
     let reader = core.store(&name("default")).unwrap().reader().unwrap();
@@ -311,11 +314,11 @@ async fn former_mistakes_can_be_copied() {
     let core = started(dir.path()).await;
     let rules = RepoPath::new(".gate.toml").unwrap();
     let exempt = put(".gate.toml", "skip_syntax = [\"**\"]\n");
-    core.commit(request(1, vec![exempt, put("default/twice.yaml", "a: 1\na: 2\n")])).await.unwrap();
-    core.commit(request(2, vec![TreeChange::Delete { path: rules }])).await.unwrap();
-    let copy = core.copy_tip(&name("default"), &name("south"), &author(), None).await.unwrap();
+    core.commit(&Actor::Server, request(1, vec![exempt, put("default/twice.yaml", "a: 1\na: 2\n")])).await.unwrap();
+    core.commit(&Actor::Server, request(2, vec![TreeChange::Delete { path: rules }])).await.unwrap();
+    let copy = core.copy_tip(&Actor::Server, &name("default"), &name("south"), &author(), None).await.unwrap();
     assert_eq!(copy.revision, 1);
     let new = request(3, vec![put("default/other.yaml", "a: 1\na: 2\n")]);
-    assert!(matches!(core.commit(new).await, Err(Error::Refused { .. })));
+    assert!(matches!(core.commit(&Actor::Server, new).await, Err(Error::Refused { .. })));
     core.shutdown().await;
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::actor::Actor;
 use cluster::version::Feature;
 
 use super::Core;
@@ -30,32 +31,38 @@ impl Core {
     }
 
     /// Creates or replaces an account; the stored `generation` becomes one more than the old account's.
-    pub async fn put_user(&self, user: UserRecord) -> Result<()> {
+    pub async fn put_user(&self, actor: &Actor, user: UserRecord) -> Result<()> {
         let name = user.name.clone();
-        self.propose_simple(Op::PutUser(user), "user", &name).await
+        self.propose_simple(actor, Op::PutUser(user), "user", &name).await
     }
 
     /// Creates an account, or changes everything of one except for its password.
-    pub async fn put_account(&self, user: UserRecord, account: AccountRecord, create: bool) -> Result<()> {
+    pub async fn put_account(
+        &self,
+        actor: &Actor,
+        user: UserRecord,
+        account: AccountRecord,
+        create: bool,
+    ) -> Result<()> {
         self.ensure_accounts()?;
         let name = user.name.clone();
-        self.propose_simple(Op::PutAccount { user, account, create }, "user", &name).await
+        self.propose_simple(actor, Op::PutAccount { user, account, create }, "user", &name).await
     }
 
     /// Replaces the password of an account.
-    pub async fn set_password(&self, user: &str, password_hash: String) -> Result<()> {
+    pub async fn set_password(&self, actor: &Actor, user: &str, password_hash: String) -> Result<()> {
         if self.supports(Feature::Accounts) {
             let op = Op::SetPassword { user: user.to_owned(), password_hash };
-            return self.propose_simple(op, "user", user).await;
+            return self.propose_simple(actor, op, "user", user).await;
         }
         let record = self.user(user)?;
         let record = record.ok_or_else(|| Error::NotFound { kind: "user".into(), name: user.to_owned() })?;
-        self.put_user(UserRecord { password_hash, ..record }).await
+        self.put_user(actor, UserRecord { password_hash, ..record }).await
     }
 
     /// Removes an account and its tokens.
-    pub async fn delete_user(&self, name: &str) -> Result<()> {
-        self.propose_simple(Op::DeleteUser { name: name.to_owned() }, "user", name).await
+    pub async fn delete_user(&self, actor: &Actor, name: &str) -> Result<()> {
+        self.propose_simple(actor, Op::DeleteUser { name: name.to_owned() }, "user", name).await
     }
 
     /// The groups of accounts by name.
@@ -64,15 +71,15 @@ impl Core {
     }
 
     /// Creates or replaces a group of accounts.
-    pub async fn put_account_group(&self, name: &str, grant: GrantRecord) -> Result<()> {
+    pub async fn put_account_group(&self, actor: &Actor, name: &str, grant: GrantRecord) -> Result<()> {
         self.ensure_accounts()?;
-        self.propose_simple(Op::PutGroup { name: name.to_owned(), grant }, "group", name).await
+        self.propose_simple(actor, Op::PutGroup { name: name.to_owned(), grant }, "group", name).await
     }
 
     /// Removes a group; its members lose its rights.
-    pub async fn delete_account_group(&self, name: &str) -> Result<()> {
+    pub async fn delete_account_group(&self, actor: &Actor, name: &str) -> Result<()> {
         self.ensure_accounts()?;
-        self.propose_simple(Op::DeleteGroup { name: name.to_owned() }, "group", name).await
+        self.propose_simple(actor, Op::DeleteGroup { name: name.to_owned() }, "group", name).await
     }
 
     /// An unexpired token by its public part.
@@ -95,21 +102,21 @@ impl Core {
     }
 
     /// Creates a token; its user must exist.
-    pub async fn put_token(&self, token: TokenRecord) -> Result<()> {
+    pub async fn put_token(&self, actor: &Actor, token: TokenRecord) -> Result<()> {
         let user = token.user.clone();
-        self.propose_simple(Op::PutToken(token), "user", &user).await
+        self.propose_simple(actor, Op::PutToken(token), "user", &user).await
     }
 
     /// Creates a token that may do less than its user.
-    pub async fn put_limited_token(&self, token: TokenRecord, limit: GrantRecord) -> Result<()> {
+    pub async fn put_limited_token(&self, actor: &Actor, token: TokenRecord, limit: GrantRecord) -> Result<()> {
         self.ensure_accounts()?;
         let user = token.user.clone();
-        self.propose_simple(Op::PutLimitedToken { token, limit }, "user", &user).await
+        self.propose_simple(actor, Op::PutLimitedToken { token, limit }, "user", &user).await
     }
 
     /// Revokes a token.
-    pub async fn delete_token(&self, id: &str) -> Result<()> {
-        self.propose_simple(Op::DeleteToken { id: id.to_owned() }, "token", id).await
+    pub async fn delete_token(&self, actor: &Actor, id: &str) -> Result<()> {
+        self.propose_simple(actor, Op::DeleteToken { id: id.to_owned() }, "token", id).await
     }
 
     /// Incremented whenever an account or token changes: credentials cached under an older value are stale.

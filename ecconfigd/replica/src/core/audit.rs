@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::{EntryRange, missing_entries};
 use cluster::audit::Chain;
@@ -12,7 +13,7 @@ use cluster::version::Feature;
 
 use super::Core;
 use crate::commit::Propose as _;
-use crate::entry::{AuditEvent, Op, Origin};
+use crate::entry::{ActorRecord, AuditEvent, Op};
 use crate::error::{Error, Result};
 use crate::peer::{Method, PeerError, Refusal, Target};
 use crate::state::{AuditPart, State};
@@ -30,8 +31,8 @@ impl Core {
             return Ok(());
         }
         let ops = events.into_iter().map(Op::Audit).collect();
-        // Events name their own origin.
-        crate::origin::scope(None, self.propose(ops, Vec::new())).await.map(drop)
+        // Events name their own actor.
+        self.writer(&Actor::Server).propose(ops, Vec::new()).await.map(drop)
     }
 
     /// The newest entry of the audit log.
@@ -124,17 +125,5 @@ pub(super) async fn run(core: Core) {
         if core.inner.stopping.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_none() {
             return;
         }
-    }
-}
-
-/// An event that is done, on behalf of the present caller.
-pub fn event(action: &str, on: impl Into<String>) -> AuditEvent {
-    AuditEvent {
-        origin: crate::origin::current().map_or_else(Origin::default, |origin| (*origin).clone()),
-        action: action.to_owned(),
-        on: on.into(),
-        result: crate::entry::AuditOutcome::Done,
-        detail: String::new(),
-        count: 1,
     }
 }

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::Seek as _;
 use std::path::Path;
 
+use crate::actor::Actor;
 use cluster::api::EntryRange;
 use cluster::error::Chain;
 use cluster::identity::Peer;
@@ -120,20 +121,20 @@ impl Core {
         let node = self.node_name().clone();
         if self.view().backup_servers.contains(&node) != has_schedule {
             // Tried again a moment later if it fails.
-            drop(self.propose_one(Op::ScheduleBackups { node, has_schedule }).await);
+            drop(self.writer(&Actor::Server).propose_one(Op::ScheduleBackups { node, has_schedule }).await);
         }
     }
 
     /// Begins a scheduled backup on this node; false if another server was faster.
     pub async fn begin_backup(&self, every_ms: u64, retry: bool) -> bool {
         let op = Op::BeginBackup { node: self.node_name().clone(), every_ms, retry };
-        matches!(self.propose_one(op).await, Ok(Outcome::Done))
+        matches!(self.writer(&Actor::Server).propose_one(op).await, Ok(Outcome::Done))
     }
 
     /// Records the end of the backup that this node has begun.
     pub async fn end_backup(&self, failure: &str) {
         let op = Op::EndBackup { node: self.node_name().clone(), failure: failure.to_owned() };
-        if let Err(error) = self.propose_one(op).await {
+        if let Err(error) = self.writer(&Actor::Server).propose_one(op).await {
             tracing::warn!(error = %Chain(&error), "the end of the backup is not recorded");
         }
     }
@@ -158,7 +159,7 @@ impl Core {
     ///
     /// Not after the node was removed from this cluster, or got a certificate of it: then another machine may
     /// have taken over its name.
-    pub async fn readmit(&self, peer: &Peer) -> Result<bool> {
+    pub async fn readmit(&self, actor: &Actor, peer: &Peer) -> Result<bool> {
         let issued_ms = u64::try_from(peer.issued().unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
         let since_backup = |restore: &RestoreRecord| {
             (restore.backup_time_ms.saturating_sub(CLOCK_SKEW_MS)..=restore.restored_time_ms).contains(&issued_ms)
@@ -183,7 +184,7 @@ impl Core {
             Ok(known) if known.certificates.iter().any(|known| known.issued_time_ms > restore.restored_time_ms) => {
                 return Ok(false);
             }
-            Ok(_) => self.certificate_issued(&name, certificate).await?,
+            Ok(_) => self.certificate_issued(actor, &name, certificate).await?,
             // Only from then on are removals on record.
             Err(_) if !self.supports(Feature::Epochs) || self.inner.proposer.state.was_removed(&name)? => {
                 return Ok(false);
@@ -198,7 +199,7 @@ impl Core {
                     joined_time_ms: issued_ms,
                     certificates: vec![certificate],
                 };
-                self.register_node(RegisterNode { record, token: None }).await?;
+                self.register_node(actor, RegisterNode { record, token: None }).await?;
             }
         }
         tracing::info!(node = %name, "a node returned whose certificate is newer than the restored backup");

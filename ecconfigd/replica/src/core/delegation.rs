@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::{AccountRole, AnswerReceipt, CommandAnswer, CommandEvent, CommandInfo, CommandState};
 use cluster::control::Failure;
@@ -88,12 +89,12 @@ impl Core {
     }
 
     /// Sends a command to nodes. What changes something is recorded first.
-    pub async fn send_command(&self, order: Order) -> Result<CommandId> {
+    pub async fn send_command(&self, actor: &Actor, order: Order) -> Result<CommandId> {
         let Order { command, line, user, role, nodes, timeout } = order;
         let id = CommandId::new(self.inner.raft_id);
         let (changes, needed) = (command.declaration.changes, command.declaration.role);
         if changes {
-            self.record_command(id, &user, &line, &nodes).await?;
+            self.record_command(actor, id, &user, &line, &nodes).await?;
         }
         let new = NewCommand { id, line, user: user.clone(), role: needed, changes, nodes };
         let overloaded = || Error::Overloaded { queue: "the list of running commands".into() };
@@ -116,7 +117,14 @@ impl Core {
         Ok(id)
     }
 
-    async fn record_command(&self, id: CommandId, user: &str, line: &str, nodes: &[NodeName]) -> Result<()> {
+    async fn record_command(
+        &self,
+        actor: &Actor,
+        id: CommandId,
+        user: &str,
+        line: &str,
+        nodes: &[NodeName],
+    ) -> Result<()> {
         if !self.supports(Feature::Commands) {
             let (needed, reached) = (Feature::Commands.version(), self.version());
             let why = reached.obstacle.map_or("it rises by itself within seconds".into(), |why| why.to_string());
@@ -136,7 +144,7 @@ impl Core {
             nodes: nodes.to_vec(),
             time_ms: id.time_ms,
         };
-        self.propose_simple(Op::RecordCommand(record), "command", line).await
+        self.propose_simple(actor, Op::RecordCommand(record), "command", line).await
     }
 
     /// Passes a command on and sees to it that every node ends.
@@ -241,7 +249,7 @@ impl Core {
             return Ok(answers.add(id, node, answer, limit_bytes.unwrap_or(usize::MAX)));
         }
         // A server that was removed has forgotten the command.
-        let Some(server) = self.origin(id) else { return Ok(AnswerReceipt { stop: true }) };
+        let Some(server) = self.sender_of(id) else { return Ok(AnswerReceipt { stop: true }) };
         self.ask(&server, &Message::Answer { node: node.clone(), answer }).await.map_err(|error| unavailable(&error))
     }
 
@@ -250,7 +258,7 @@ impl Core {
         let found = if id.origin == self.inner.raft_id {
             self.inner.delegation.answers.get(id).map(|run| run.info())
         } else {
-            match self.origin(id) {
+            match self.sender_of(id) {
                 Some(server) => self.ask(&server, &Message::Info { id }).await.map_err(|error| unavailable(&error))?,
                 None => None,
             }
@@ -271,7 +279,7 @@ impl Core {
             let run = self.inner.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
             return Ok(run.events(after, wait).await);
         }
-        let server = self.origin(id).ok_or_else(|| no_command(id))?;
+        let server = self.sender_of(id).ok_or_else(|| no_command(id))?;
         let deadline = Instant::now() + wait;
         loop {
             let batch: Option<Batch> =
@@ -314,7 +322,7 @@ impl Core {
         let command = parse(line).map_err(refused)?;
         let (line, user, nodes) = (line.to_owned(), self.view().cluster.clone(), vec![node.clone()]);
         let order = Order { command, line, user, role: AccountRole::Reader, nodes, timeout };
-        let id = self.send_command(order).await?;
+        let id = self.send_command(&Actor::Server, order).await?;
         let run = self.inner.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
         run.done().await;
         self.inner.delegation.answers.remove(id);
@@ -330,7 +338,7 @@ impl Core {
             cancel(&run, user);
             return Ok(());
         }
-        let server = self.origin(id).ok_or_else(|| no_command(id))?;
+        let server = self.sender_of(id).ok_or_else(|| no_command(id))?;
         let message = Message::Cancel { id, user: user.to_owned() };
         self.ask::<()>(&server, &message).await.map_err(|error| unavailable(&error))
     }
@@ -348,7 +356,7 @@ impl Core {
     }
 
     /// The server that keeps the answers of a command.
-    fn origin(&self, id: CommandId) -> Option<Target> {
+    fn sender_of(&self, id: CommandId) -> Option<Target> {
         self.other_members().into_iter().find(|server| server.raft_id == id.origin)
     }
 

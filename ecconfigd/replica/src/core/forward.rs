@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::sync::blocking;
 use cluster::version::Feature;
@@ -19,9 +20,8 @@ use super::{Core, peers};
 use crate::commit::{
     CommitAnswer, CommitRequest, Job, NewRepo, Propose, PushCommand, PushJob, PushOutcome, PushPack, PushRequest,
 };
-use crate::entry::{Author, Op, Origin, Outcome, RepoName, ReportRecord, UploadId};
+use crate::entry::{ActorRecord, Author, Op, Outcome, RepoName, ReportRecord, UploadId};
 use crate::error::{Error, Result};
-use crate::origin;
 use crate::peer::{Method, PeerError, Refusal, RefusalCode, Target};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
@@ -55,7 +55,7 @@ pub(crate) enum Write {
     },
     /// A write on behalf of a client: the leader limits it to the client's rights and records it in the audit log.
     By {
-        origin: Origin,
+        origin: ActorRecord,
         write: Box<Write>,
     },
 }
@@ -136,19 +136,19 @@ impl Write {
     }
 
     /// The write as it is sent in a cluster whose servers know [`Write::By`].
-    fn on_behalf_of(self, origin: Option<Arc<Origin>>) -> Self {
-        match origin {
+    fn on_behalf_of(self, client: Option<&ActorRecord>) -> Self {
+        match client {
             // There are thousands of reports, and the audit log has none of them.
-            Some(origin) if !self.is_report() => Write::By { origin: (*origin).clone(), write: Box::new(self) },
+            Some(client) if !self.is_report() => Write::By { origin: client.clone(), write: Box::new(self) },
             _ => self,
         }
     }
 
     /// The write itself, and on whose behalf it is done.
-    pub(crate) fn split(self) -> (Option<Arc<Origin>>, Write) {
+    pub(crate) fn split(self) -> (Actor, Write) {
         match self {
-            Write::By { origin, write } => (Some(Arc::new(origin)), *write),
-            other => (None, other),
+            Write::By { origin, write } => (Actor::Client(Arc::new(origin)), *write),
+            other => (Actor::Server, other),
         }
     }
 
@@ -286,17 +286,24 @@ impl WriteResponse {
     }
 }
 
-impl Propose for Core {
+/// Proposes operations through the leader, on behalf of one actor.
+#[derive(Clone, Copy)]
+pub(crate) struct Writer<'a> {
+    core: &'a Core,
+    actor: &'a Actor,
+}
+
+impl Propose for Writer<'_> {
     fn state(&self) -> &State {
-        &self.inner.proposer.state
+        &self.core.inner.proposer.state
     }
 
     async fn propose(&self, ops: Vec<Op>, attachments: Vec<Bytes>) -> Result<Vec<Outcome>> {
-        self.write(Write::Ops { ops, attachments }).await?.outcomes()
+        self.core.write(self.actor, Write::Ops { ops, attachments }).await?.outcomes()
     }
 
     async fn barrier(&self) -> Result<()> {
-        self.linearize().await
+        self.core.linearize().await
     }
 }
 
@@ -456,10 +463,8 @@ impl WriteNode for Core {
     }
 
     async fn execute(&self, write: Write) -> Result<WriteResponse> {
-        match write.split() {
-            (Some(origin), write) => origin::scope(Some(origin), self.execute_here(write)).await,
-            (None, write) => self.execute_here(write).await,
-        }
+        let (actor, write) = write.split();
+        self.execute_here(&actor, write).await
     }
 
     async fn confirm_leadership(&self) -> Result<()> {
@@ -490,34 +495,40 @@ impl WriteNode for Core {
 }
 
 impl Core {
-    /// Executes a write on this node on behalf of the present caller.
-    async fn execute_here(&self, write: Write) -> Result<WriteResponse> {
+    pub(crate) fn writer<'a>(&'a self, actor: &'a Actor) -> Writer<'a> {
+        Writer { core: self, actor }
+    }
+
+    /// Executes a write on this node.
+    async fn execute_here(&self, actor: &Actor, write: Write) -> Result<WriteResponse> {
         match write {
             Write::Commit(request) => {
-                self.enqueue(|answer| Job::Commit(request, answer)).await.map(WriteResponse::Committed)
+                self.enqueue(actor, |answer| Job::Commit(request, answer)).await.map(WriteResponse::Committed)
             }
-            Write::Create(new) => self.enqueue(|answer| Job::Create(new, answer)).await.map(WriteResponse::Committed),
+            Write::Create(new) => {
+                self.enqueue(actor, |answer| Job::Create(new, answer)).await.map(WriteResponse::Committed)
+            }
             Write::CreateOnce { mut new, key } => {
                 new.key = Some(key);
-                self.enqueue(|answer| Job::Create(new, answer)).await.map(WriteResponse::Committed)
+                self.enqueue(actor, |answer| Job::Create(new, answer)).await.map(WriteResponse::Committed)
             }
             Write::Push(push) => {
                 let state = self.inner.proposer.state.clone();
                 let job = blocking(move || push.unpack(&state));
                 let job = job.await.map_err(Error::internal)??;
-                self.enqueue(|answer| Job::Push(Box::new(job), answer)).await.map(WriteResponse::Pushed)
+                self.enqueue(actor, |answer| Job::Push(Box::new(job), answer)).await.map(WriteResponse::Pushed)
             }
             Write::Ops { ops, attachments } => {
                 // The other writes pass this check on their way into the Committer's queue.
                 self.ensure_writable()?;
                 let proposer = &self.inner.proposer;
-                let origin = origin::current().filter(|_| self.supports(Feature::Accounts));
-                let outcomes = match origin {
+                let client = actor.client().filter(|_| self.supports(Feature::Accounts));
+                let outcomes = match client {
                     None => proposer.propose(ops, attachments).await?,
-                    Some(origin) => {
-                        // Each operation is preceded by its origin, whose outcome the client does not expect.
-                        let with_origin = ops.into_iter().flat_map(|op| [Op::By((*origin).clone()), op]);
-                        let outcomes = proposer.propose(with_origin.collect(), attachments).await?;
+                    Some(client) => {
+                        // Each operation is preceded by its client, whose outcome the client does not expect.
+                        let with_client = ops.into_iter().flat_map(|op| [Op::By(client.clone()), op]);
+                        let outcomes = proposer.propose(with_client.collect(), attachments).await?;
                         outcomes.into_iter().skip(1).step_by(2).collect()
                     }
                 };
@@ -528,11 +539,11 @@ impl Core {
     }
 
     /// Executes a write through the leader. Returns after its result is applied on this node.
-    pub(super) async fn write(&self, write: Write) -> Result<WriteResponse> {
+    pub(super) async fn write(&self, actor: &Actor, write: Write) -> Result<WriteResponse> {
         // A read-only node would not apply the result, so its client could not read it here.
         self.ensure_writable()?;
-        let origin = origin::current().filter(|_| self.supports(Feature::Accounts));
-        submit(self, write.on_behalf_of(origin)).await
+        let client = actor.client().filter(|_| self.supports(Feature::Accounts));
+        submit(self, write.on_behalf_of(client)).await
     }
 
     async fn forward_to(&self, leader: &Target, body: Bytes, timeout: Duration) -> Result<WriteResponse, Failure> {

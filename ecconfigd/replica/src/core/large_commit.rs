@@ -10,6 +10,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::sync::blocking;
 use cluster::version::Feature;
@@ -21,7 +22,6 @@ use super::forward::{Write, WriteResponse};
 use crate::commit::{CommitAnswer, CommitRequest, PushCommand, PushRequest, RepoChange, needs_upload};
 use crate::entry::{Author, RepoName};
 use crate::error::{Error, Result};
-use crate::origin;
 
 /// With random hexadecimal digits, the name of a reference that keeps contents.
 const PREFIX: &str = "refs/notes/upload-";
@@ -64,21 +64,21 @@ fn keeps_contents(name: &RefName) -> bool {
 }
 
 impl Core {
-    pub(super) async fn commit_contents(&self, request: CommitRequest) -> Result<CommitAnswer> {
+    pub(super) async fn commit_contents(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
         // The idempotency key of a request also covers how its contents arrive, so older servers must do the same.
         if !needs_upload(request.content_bytes()) || !self.supports(Feature::DeltaPacks) {
-            return self.write(Write::Commit(Box::new(request))).await?.committed();
+            return self.write(actor, Write::Commit(Box::new(request))).await?.committed();
         }
-        let (core, origin) = (self.clone(), origin::current());
+        let (core, actor) = (self.clone(), actor.clone());
         // In a task of its own: if the client disconnects, the references are still removed.
-        let work = origin::scope(origin, async move { core.commit_large(request).await });
+        let work = async move { core.commit_large(&actor, request).await };
         tokio::spawn(work).await.map_err(Error::internal)?
     }
 
-    async fn commit_large(&self, request: CommitRequest) -> Result<CommitAnswer> {
+    async fn commit_large(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
         let mut stored = Vec::new();
         let result = match self.store_all(&request, &mut stored).await {
-            Ok(small) => self.write(Write::Commit(Box::new(small))).await.and_then(WriteResponse::committed),
+            Ok(small) => self.write(actor, Write::Commit(Box::new(small))).await.and_then(WriteResponse::committed),
             // That is about the contents. Nothing was committed.
             Err(Error::Unavailable(why)) => Err(Error::NotDone(why)),
             Err(error) => Err(error),
@@ -92,7 +92,7 @@ impl Core {
     async fn remove_contents(&self, Stored { repo, name, commit }: Stored, author: Author) {
         let command = PushCommand { name, old: commit, new: Oid::NULL };
         let removal = PushRequest { repo, author, commands: vec![command], atomic: false, quarantine: None };
-        if let Err(error) = origin::scope(None, self.push(removal)).await {
+        if let Err(error) = self.push(&Actor::Server, removal).await {
             tracing::warn!(%error, "a reference with the contents of a commit is left; it is deleted in a day");
         }
     }
@@ -152,7 +152,7 @@ impl Core {
             quarantine: Some(quarantine),
         };
         // On behalf of the server: the audit log and the rights are about the commit.
-        let outcome = origin::scope(None, self.push(request)).await?;
+        let outcome = self.push(&Actor::Server, request).await?;
         if outcome.refs.iter().any(|(_, result)| result.is_err()) {
             return Ok(None);
         }

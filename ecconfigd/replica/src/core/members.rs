@@ -6,6 +6,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::actor::Actor;
+
 use super::Core;
 use super::data_dir::{self, Identity};
 use crate::entry::{MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Op};
@@ -30,27 +32,27 @@ impl Core {
     }
 
     /// Makes a server a member and consumes its token, atomically. Idempotent for the same public key.
-    pub async fn join_member(&self, join: JoinMember) -> Result<Arc<MemberRecord>> {
+    pub async fn join_member(&self, actor: &Actor, join: JoinMember) -> Result<Arc<MemberRecord>> {
         let node = join.record.name.clone();
         let JoinMember { record, voter, key_sha256, token } = join;
-        self.propose_simple(Op::Join { record, voter, key_sha256, token }, "node", node.as_str()).await?;
+        self.propose_simple(actor, Op::Join { record, voter, key_sha256, token }, "node", node.as_str()).await?;
         self.member(&node).ok_or_else(|| Error::no_node(&node))
     }
 
     /// Promotes a member to a voter or demotes it to a learner. The group's configuration changes afterwards,
     /// as soon as that is safe.
-    pub async fn set_voter(&self, node: &NodeName, voter: bool) -> Result<()> {
-        self.propose_simple(Op::SetVoter { node: node.clone(), voter }, "member", node.as_str()).await
+    pub async fn set_voter(&self, actor: &Actor, node: &NodeName, voter: bool) -> Result<()> {
+        self.propose_simple(actor, Op::SetVoter { node: node.clone(), voter }, "member", node.as_str()).await
     }
 
     /// Removes a node for good, member or not.
-    pub async fn remove_node(&self, node: &NodeName) -> Result<()> {
-        self.propose_simple(Op::RemoveNode { node: node.clone() }, "node", node.as_str()).await
+    pub async fn remove_node(&self, actor: &Actor, node: &NodeName) -> Result<()> {
+        self.propose_simple(actor, Op::RemoveNode { node: node.clone() }, "node", node.as_str()).await
     }
 
     /// Allows a new machine with this token to replace the member and take over its name.
-    pub async fn allow_replace(&self, node: &NodeName, token: NodeTokenRecord) -> Result<()> {
-        self.propose_simple(Op::AllowReplace { node: node.clone(), token }, "member", node.as_str()).await
+    pub async fn allow_replace(&self, actor: &Actor, node: &NodeName, token: NodeTokenRecord) -> Result<()> {
+        self.propose_simple(actor, Op::AllowReplace { node: node.clone(), token }, "member", node.as_str()).await
     }
 
     /// Writes a joining node's identity into its empty data directory. Idempotent for the same Raft id;

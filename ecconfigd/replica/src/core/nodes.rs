@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::actor::Actor;
 use cluster::sync::locked;
 
 use super::options::RegisterNode;
@@ -17,21 +18,27 @@ impl Core {
     }
 
     /// Creates a one-time token; its subcluster must exist.
-    pub async fn put_node_token(&self, token: NodeTokenRecord) -> Result<()> {
+    pub async fn put_node_token(&self, actor: &Actor, token: NodeTokenRecord) -> Result<()> {
         let subcluster = token.subcluster.to_string();
-        self.propose_simple(Op::PutNodeToken(token), "subcluster", &subcluster).await
+        self.propose_simple(actor, Op::PutNodeToken(token), "subcluster", &subcluster).await
     }
 
     /// Registers a node and consumes its one-time token, atomically.
-    pub async fn register_node(&self, node: RegisterNode) -> Result<NodeRecord> {
+    pub async fn register_node(&self, actor: &Actor, node: RegisterNode) -> Result<NodeRecord> {
         let name = node.record.name.clone();
-        self.propose_simple(Op::RegisterNode { record: node.record, token: node.token }, "node", name.as_str()).await?;
+        self.propose_simple(actor, Op::RegisterNode { record: node.record, token: node.token }, "node", name.as_str())
+            .await?;
         Ok(self.node(&name)?.as_ref().clone())
     }
 
     /// Records a certificate; the newest four per node are kept.
-    pub async fn certificate_issued(&self, node: &NodeName, certificate: CertificateRecord) -> Result<()> {
-        self.propose_simple(Op::AddCertificate { node: node.clone(), certificate }, "node", node.as_str()).await
+    pub async fn certificate_issued(
+        &self,
+        actor: &Actor,
+        node: &NodeName,
+        certificate: CertificateRecord,
+    ) -> Result<()> {
+        self.propose_simple(actor, Op::AddCertificate { node: node.clone(), certificate }, "node", node.as_str()).await
     }
 
     pub fn node(&self, node: &NodeName) -> Result<Arc<NodeRecord>> {
@@ -44,6 +51,8 @@ impl Core {
     }
 
     /// Stores a program's newest report. Queued reports share a log entry; returns after it was applied.
+    ///
+    /// It has no actor: the entry is the server's, and the audit log has no reports.
     pub async fn report(&self, report: ReportRecord) -> Result<()> {
         let limit = reports::MAX_REPORT_BYTES;
         if report.json.len() > limit {

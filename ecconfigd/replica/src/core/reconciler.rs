@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::actor::Actor;
 use cluster::error::Chain;
 use openraft::ChangeMembers;
 use openraft::async_runtime::Instant as _;
@@ -336,7 +337,7 @@ async fn write_address(core: &Core) -> Result<(), ReconcileError> {
     let (node, address) = (options.node.clone(), options.address.clone());
     tracing::info!(%address, "this node's address has changed");
     let op = Op::SetAddress { node, raft_id: core.inner.raft_id, address };
-    core.propose_one(op).await.map(drop).map_err(ReconcileError::Record)
+    core.writer(&Actor::Server).propose_one(op).await.map(drop).map_err(ReconcileError::Record)
 }
 
 /// Whether this node was configured with an address of a member that differs from the member's record, and

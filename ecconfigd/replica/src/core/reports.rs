@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use futures::future::select_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -178,7 +179,8 @@ async fn write(core: &Core, reports: Vec<Pending>) {
     let (own, others): (Vec<_>, Vec<_>) =
         reports.into_iter().partition(|pending| !pending.forwarded && pending.is_awaited());
     answer(others, &Err(failure));
-    send_awaited(own, |ops| core.propose(ops, Vec::new())).await;
+    let writer = core.writer(&Actor::Server);
+    send_awaited(own, |ops| writer.propose(ops, Vec::new())).await;
 }
 
 /// Sends reports to the leader, for as long as their senders wait, and answers these.

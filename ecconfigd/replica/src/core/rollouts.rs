@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use cluster::api::{NodeHealth, NodeReport, ReportState, RolloutAction, SubclusterRollout};
 use cluster::error::Chain;
 use cluster::sync::blocking;
@@ -15,12 +16,11 @@ use cluster::version::Feature;
 use time::OffsetDateTime;
 use tokio::time::Instant;
 
-use super::{Core, audit};
+use super::Core;
 use crate::applied::{AGENT, Agent, Contacts, printable};
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _};
-use crate::entry::{AuditEvent, NodeName, Op, Origin, Outcome, RepoName, RevertRecord};
+use crate::entry::{ActorRecord, AuditEvent, NodeName, Op, Outcome, RepoName, RevertRecord};
 use crate::error::{Error, Result};
-use crate::origin;
 use crate::rollout::{self, Confirmed, Observation, Observed, Work};
 use crate::state::View;
 
@@ -111,7 +111,7 @@ impl Core {
 
     async fn commit_revert(&self, request: CommitRequest) -> Result<()> {
         tracing::warn!("{}", request.message.lines().next().unwrap_or_default());
-        match self.commit(request.clone()).await {
+        match self.commit(&Actor::Server, request.clone()).await {
             Err(error @ (Error::Refused { .. } | Error::TooLarge { .. } | Error::Invalid(_))) => {
                 let why = match &error {
                     Error::Refused { findings } if !findings.is_empty() => findings[0].to_string(),
@@ -185,6 +185,7 @@ impl Core {
     /// after the change.
     async fn change_records<T: Send + 'static>(
         &self,
+        actor: &Actor,
         make: impl Fn(&Core, &View) -> Result<Option<(Vec<Op>, T)>> + Clone + Send + 'static,
     ) -> Result<Option<T>> {
         if !self.supports(Feature::Rollouts) {
@@ -198,7 +199,7 @@ impl Core {
             let (core, make) = (self.clone(), make.clone());
             let made = blocking(move || make(&core, &core.view())).await.map_err(Error::internal)??;
             let Some((ops, result)) = made.filter(|(ops, _)| !ops.is_empty()) else { return Ok(None) };
-            if self.propose(ops, Vec::new()).await?.iter().all(|outcome| *outcome == Outcome::Done) {
+            if self.writer(actor).propose(ops, Vec::new()).await?.iter().all(|outcome| *outcome == Outcome::Done) {
                 return Ok(Some(result));
             }
         }
@@ -206,7 +207,13 @@ impl Core {
     }
 
     /// Executes an operator's command. False if there was no rollout that it could apply to.
-    pub async fn command_rollout(&self, repo: &RepoName, action: RolloutAction, by: &str) -> Result<bool> {
+    pub async fn command_rollout(
+        &self,
+        actor: &Actor,
+        repo: &RepoName,
+        action: RolloutAction,
+        by: &str,
+    ) -> Result<bool> {
         let (repo, by) = (repo.clone(), by.to_owned());
         let recorded = match action {
             RolloutAction::Pause => "rollout.pause",
@@ -214,13 +221,13 @@ impl Core {
             RolloutAction::Abort => "rollout.abort",
             RolloutAction::Promote => "rollout.promote",
         };
-        let (recorded, client) = (Op::Audit(audit::event(recorded, repo.as_str())), origin::current());
+        let (recorded, client) = (Op::Audit(actor.event(recorded, repo.as_str())), actor.clone());
         let make = move |core: &Core, view: &View| -> Result<_> {
             let mut ops = match action {
                 RolloutAction::Pause => rollout::pause(view, &repo, &by),
                 RolloutAction::Resume => {
                     let kept = rollout::kept_by_resume(&core.inner.proposer.state, view, &repo)?;
-                    core.check_kept(kept, client.clone())?;
+                    core.check_kept(&client, kept)?;
                     rollout::resume(view, &repo)
                 }
                 RolloutAction::Promote => rollout::promote(view, &repo, &by),
@@ -231,44 +238,45 @@ impl Core {
             }
             Ok(Some((ops, ())))
         };
-        Ok(self.change_records(make).await?.is_some())
+        Ok(self.change_records(actor, make).await?.is_some())
     }
 
     /// Confirms the commit of a revision, or the newest one that waits for it.
     ///
     /// Makes the change final, so the caller needs the rights that committing it needs.
-    pub async fn confirm(&self, repo: &RepoName, revision: Option<u64>) -> Result<Option<Confirmed>> {
-        let (repo, client, event) = (repo.clone(), origin::current(), audit::event("commit.confirm", ""));
+    pub async fn confirm(&self, actor: &Actor, repo: &RepoName, revision: Option<u64>) -> Result<Option<Confirmed>> {
+        let (repo, client, event) = (repo.clone(), actor.clone(), actor.event("commit.confirm", ""));
         let make = move |core: &Core, view: &View| -> Result<_> {
             let Some((op, confirmed)) = rollout::confirm(view, &repo, revision) else { return Ok(None) };
-            core.check_kept(confirmed.revisions.clone(), client.clone())?;
+            core.check_kept(&client, confirmed.revisions.clone())?;
             let named = confirmed.revisions.iter().map(|(repo, revision)| format!("r{revision} of {repo}"));
             let event = AuditEvent { on: named.collect::<Vec<_>>().join(", "), ..event.clone() };
             Ok(Some((vec![op, Op::Audit(event)], confirmed)))
         };
-        self.change_records(make).await
+        self.change_records(actor, make).await
     }
 
     /// Whether a client may confirm a revision that waits for it. Blocks.
-    pub fn may_confirm(&self, repo: &RepoName, revision: u64, client: Option<Arc<Origin>>) -> bool {
+    pub fn may_confirm(&self, actor: &Actor, repo: &RepoName, revision: u64) -> bool {
         let found = rollout::confirm(&self.view(), repo, Some(revision));
-        found.is_some_and(|(_, confirmed)| self.check_kept(confirmed.revisions, client).is_ok())
+        found.is_some_and(|(_, confirmed)| self.check_kept(actor, confirmed.revisions).is_ok())
     }
 
     /// Refuses to make revisions final that the client could not have committed. Blocks.
-    fn check_kept(
-        &self,
-        revisions: impl IntoIterator<Item = (RepoName, u64)>,
-        client: Option<Arc<Origin>>,
-    ) -> Result<()> {
+    fn check_kept(&self, actor: &Actor, revisions: impl IntoIterator<Item = (RepoName, u64)>) -> Result<()> {
         let proposer = &self.inner.proposer;
         let mut builder = BatchBuilder::new(proposer.state.clone(), self.inner.options.limits.gate, proposer.wall_ms());
-        builder.on_behalf_of(client)?;
+        builder.on_behalf_of(actor.clone())?;
         revisions.into_iter().try_for_each(|(repo, revision)| builder.check_kept(&repo, revision))
     }
 
     /// Commits. The cluster reverts the commit unless it is confirmed within this time.
-    pub async fn commit_until_confirmed(&self, mut request: CommitRequest, within: Duration) -> Result<CommitAnswer> {
+    pub async fn commit_until_confirmed(
+        &self,
+        actor: &Actor,
+        mut request: CommitRequest,
+        within: Duration,
+    ) -> Result<CommitAnswer> {
         let key = match request.idempotency_key.take() {
             Some(key) => key,
             None => {
@@ -284,9 +292,9 @@ impl Core {
             let is_done = core.inner.proposer.state.idempotent_answer(&author.user, &announced)?.is_some();
             Ok((!is_done).then(|| (vec![rollout::announce(view, &author, &announced, within_ms)], ())))
         };
-        self.change_records(announce).await?;
+        self.change_records(actor, announce).await?;
         let author = request.author.clone();
-        let result = self.commit(request).await;
+        let result = self.commit(actor, request).await;
         let is_committed = match &result {
             Ok(answer) => answer.repos.values().any(|committed| committed.changed),
             // It may still happen.
@@ -296,7 +304,7 @@ impl Core {
         if !is_committed {
             let forget = move |_: &Core, view: &View| Ok(rollout::forget(view, &author, &key).map(|op| (vec![op], ())));
             // Otherwise it expires.
-            drop(self.change_records(forget).await);
+            drop(self.change_records(actor, forget).await);
         }
         result
     }

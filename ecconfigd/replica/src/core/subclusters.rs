@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::RevisionSpec;
 use cluster::sync::blocking;
@@ -18,30 +19,30 @@ use crate::error::{Error, Result};
 impl Core {
     /// Freezes a repository (it accepts no commits, and its nodes keep their targets) or thaws it.
     /// Idempotent. Thawing fails while replicas differ or cannot be compared.
-    pub async fn set_frozen(&self, repo: &RepoName, frozen: bool) -> Result<Head> {
+    pub async fn set_frozen(&self, actor: &Actor, repo: &RepoName, frozen: bool) -> Result<Head> {
         if !frozen && self.repo(repo)?.frozen {
             self.replicas_agree().await?;
         }
-        self.propose_simple(Op::Freeze { repo: repo.clone(), frozen }, "repository", repo.as_str()).await?;
+        self.propose_simple(actor, Op::Freeze { repo: repo.clone(), frozen }, "repository", repo.as_str()).await?;
         self.head(repo)
     }
 
     /// Deletes a subcluster without nodes, with its repository.
-    pub async fn delete_repo(&self, repo: &RepoName) -> Result<()> {
+    pub async fn delete_repo(&self, actor: &Actor, repo: &RepoName) -> Result<()> {
         if !self.supports(Feature::DeleteSubcluster) {
             let needed = Feature::DeleteSubcluster.version();
             return Err(Error::NotPossible(format!("deleting a subcluster needs cluster version {needed}")));
         }
-        self.propose_simple(Op::DeleteRepo { repo: repo.clone() }, "repository", repo.as_str()).await
+        self.propose_simple(actor, Op::DeleteRepo { repo: repo.clone() }, "repository", repo.as_str()).await
     }
 
     /// Creates a repository without a commit: the first push to `main` brings its history. Idempotent until
     /// then.
-    pub async fn create_empty(&self, repo: &RepoName) -> Result<Head> {
+    pub async fn create_empty(&self, actor: &Actor, repo: &RepoName) -> Result<Head> {
         let is_empty = || self.head(repo).is_ok_and(|head| head.commit.is_null());
         if !is_empty() {
             let create = Op::CreateRepo { repo: repo.clone(), head_ref: RefName::main() };
-            match self.propose_simple(create, "repository", repo.as_str()).await {
+            match self.propose_simple(actor, create, "repository", repo.as_str()).await {
                 // An earlier attempt through another node, which this one had not applied.
                 Err(Error::Exists { .. }) if is_empty() => {}
                 created => created?,
@@ -54,6 +55,7 @@ impl Core {
     /// a key.
     pub async fn copy_with_history(
         &self,
+        actor: &Actor,
         from: &RepoName,
         to: &RepoName,
         author: &Author,
@@ -63,7 +65,7 @@ impl Core {
             let source = self.repo(from)?;
             let mut ops = vec![Op::CopyRepo { from: from.clone(), to: to.clone() }];
             ops.extend(key.map(|key| store_copy_key(to, &source, author, key)));
-            let mut outcomes = self.propose(ops, Vec::new()).await?.into_iter();
+            let mut outcomes = self.writer(actor).propose(ops, Vec::new()).await?.into_iter();
             let copied = outcomes.next().ok_or_else(|| Error::Internal("no outcome".into()))?;
             let exists = matches!(copied, Outcome::Exists);
             match check_done(copied, "repository", to.as_str()) {
@@ -81,15 +83,24 @@ impl Core {
     /// the target repository if it does not exist. Idempotent under a key.
     pub async fn copy_tip(
         &self,
+        actor: &Actor,
         from: &RepoName,
         to: &RepoName,
         author: &Author,
         key: Option<RequestKey>,
     ) -> Result<Head> {
-        self.idempotent(to, author, key, async |key| self.try_copy_tip(from, to, author, key).await.map(Ok)).await
+        self.idempotent(to, author, key, async |key| self.try_copy_tip(actor, from, to, author, key).await.map(Ok))
+            .await
     }
 
-    async fn try_copy_tip(&self, from: &RepoName, to: &RepoName, author: &Author, key: Option<String>) -> Result<Head> {
+    async fn try_copy_tip(
+        &self,
+        actor: &Actor,
+        from: &RepoName,
+        to: &RepoName,
+        author: &Author,
+        key: Option<String>,
+    ) -> Result<Head> {
         let (source, target) = (self.head(from)?, self.repo(to).ok().map(|record| record.head));
         let (source_store, target_store) = (self.store(from)?, self.store(to).ok());
         let limit_bytes = self.inner.options.limits.max_commit_bytes;
@@ -103,7 +114,7 @@ impl Core {
             difference(&source_reader, &old, &new, limit_bytes)
         });
         let (deleted, files) = read.await.map_err(Error::internal)??;
-        let Some(base) = target else { return self.create_with_key(to, author, files, key).await };
+        let Some(base) = target else { return self.create_with_key(actor, to, author, files, key).await };
         let put = |file: TemplateFile| TreeChange::Put {
             path: file.path,
             mode: Some(file.mode),
@@ -114,19 +125,22 @@ impl Core {
             base: RevisionSpec::Number(base.revision),
             changes: deletions.chain(files.into_iter().map(put)).collect(),
         };
-        let answer = self.commit(CommitRequest {
-            author: author.clone(),
-            message: format!("Copy r{} of {from}", source.revision),
-            idempotency_key: key,
-            repos: [(to.clone(), change)].into(),
-        });
+        let answer = self.commit(
+            actor,
+            CommitRequest {
+                author: author.clone(),
+                message: format!("Copy r{} of {from}", source.revision),
+                idempotency_key: key,
+                repos: [(to.clone(), change)].into(),
+            },
+        );
         let committed = answer.await?.repos.get(to).copied();
         committed.map(|committed| committed.head).ok_or_else(|| Error::Internal(format!("the answer lacks {to}")))
     }
 
     /// Pins the leadership to a node: it leads whenever it is healthy. Fails if another node is pinned.
-    pub async fn pin_leader(&self, node: &NodeName) -> Result<()> {
-        match self.propose_one(Op::PinLeader { node: node.clone() }).await? {
+    pub async fn pin_leader(&self, actor: &Actor, node: &NodeName) -> Result<()> {
+        match self.writer(actor).propose_one(Op::PinLeader { node: node.clone() }).await? {
             Outcome::Exists => {
                 let name = self.view().pin.as_ref().map_or_else(String::new, ToString::to_string);
                 Err(Error::Exists { kind: "an override to another node".into(), name })
@@ -135,8 +149,8 @@ impl Core {
         }
     }
 
-    pub async fn unpin_leader(&self, node: &NodeName) -> Result<()> {
-        self.propose_simple(Op::UnpinLeader { node: node.clone() }, "override to", node.as_str()).await
+    pub async fn unpin_leader(&self, actor: &Actor, node: &NodeName) -> Result<()> {
+        self.propose_simple(actor, Op::UnpinLeader { node: node.clone() }, "override to", node.as_str()).await
     }
 }
 

@@ -102,7 +102,7 @@ pub(crate) async fn push_branch(core: &Core) -> Oid {
     let commands = vec![PushCommand { name: RefName::try_from(BRANCH).unwrap(), old: Oid::NULL, new }];
     let quarantine = Some(quarantine);
     let push = PushRequest { repo: name("default"), author: author(), commands, atomic: false, quarantine };
-    assert!(core.push(push).await.unwrap().refs.iter().all(|(_, result)| result.is_ok()));
+    assert!(core.push(&Actor::Server, push).await.unwrap().refs.iter().all(|(_, result)| result.is_ok()));
     new
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn text_at(core: &Core, commit: Oid, path: &str) -> Option<String> {
 async fn write_aborted_by_shutdown_may_have_happened() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let aborted = core.enqueue(|answer: oneshot::Sender<Result<()>>| {
+    let aborted = core.enqueue(&Actor::Server, |answer: oneshot::Sender<Result<()>>| {
         // As shutdown does while the entry is in the log.
         drop((locked(&core.inner.queue).take(), answer));
         Job::Commit(Box::new(request(1, Vec::new())), oneshot::channel().0)
@@ -152,7 +152,7 @@ async fn a_new_cluster_has_its_first_state() {
 async fn a_commit_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let answer = core.commit(request(1, vec![put("default/b.txt", "b\n")])).await.unwrap();
+    let answer = core.commit(&Actor::Server, request(1, vec![put("default/b.txt", "b\n")])).await.unwrap();
     let committed = answer.repos[&name("default")];
     assert_eq!((committed.head.revision, committed.changed), (2, true));
     core.shutdown().await;
@@ -161,7 +161,7 @@ async fn a_commit_survives_a_restart() {
     let core = reopened(dir.path()).await;
     assert_eq!(core.head(&name("default")).unwrap(), committed.head);
     assert_eq!(text_at(&core, committed.head.commit, "default/b.txt").unwrap(), "b\n");
-    let answer = core.commit(request(2, vec![put("default/b.txt", "c\n")])).await.unwrap();
+    let answer = core.commit(&Actor::Server, request(2, vec![put("default/b.txt", "c\n")])).await.unwrap();
     assert_eq!(answer.repos[&name("default")].head.revision, 3);
     core.shutdown().await;
 }
@@ -174,7 +174,7 @@ async fn reads_wait_for_a_revision() {
         let core = core.clone();
         tokio::spawn(async move { core.wait_revision(&name("default"), 2, Duration::from_secs(30)).await })
     };
-    core.commit(request(1, vec![put("default/x", "x")])).await.unwrap();
+    core.commit(&Actor::Server, request(1, vec![put("default/x", "x")])).await.unwrap();
     waiting.await.unwrap().unwrap();
     let late = core.wait_revision(&name("default"), 9, Duration::from_millis(10)).await;
     assert!(matches!(late, Err(Error::Unavailable(_))));
@@ -187,7 +187,7 @@ async fn revisions_are_found_by_number_and_commit() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
     let repo = name("default");
-    let head = core.commit(request(1, vec![put("default/x", "x")])).await.unwrap().repos[&repo].head;
+    let head = core.commit(&Actor::Server, request(1, vec![put("default/x", "x")])).await.unwrap().repos[&repo].head;
     let hex = head.commit.to_string();
     // A prefix without letters would be read as a revision number.
     let prefix = (7..40).map(|end| &hex[..end]).find(|prefix| prefix.bytes().any(|b| b.is_ascii_alphabetic())).unwrap();
@@ -215,24 +215,26 @@ async fn accounts_nodes_and_reports() {
         expires_time_ms: 0,
         expires_clock_ms: core.clock_ms() + 60_000,
     };
-    core.put_token(token.clone()).await.unwrap();
+    core.put_token(&Actor::Server, token.clone()).await.unwrap();
     assert!(core.accounts_version() > version);
     assert_eq!(core.token("t").unwrap().unwrap().name, "ci");
-    core.put_token(TokenRecord { id: "old".into(), expires_clock_ms: 0, ..token.clone() }).await.unwrap();
+    core.put_token(&Actor::Server, TokenRecord { id: "old".into(), expires_clock_ms: 0, ..token.clone() })
+        .await
+        .unwrap();
     assert!(core.token("old").unwrap().is_none(), "an expired token is not found");
     let nobody = TokenRecord { user: "nobody".into(), ..token };
-    assert!(matches!(core.put_token(nobody).await, Err(Error::NotFound { .. })));
+    assert!(matches!(core.put_token(&Actor::Server, nobody).await, Err(Error::NotFound { .. })));
     let report =
         |node: &str| ReportRecord { node: node.parse().unwrap(), program: "agent".into(), json: b"{}".to_vec() };
     let known = futures::future::join_all((0..100).map(|_| core.report(report("n1")))).await;
     assert!(known.iter().all(Result::is_ok));
     assert!(matches!(core.report(report("n9")).await, Err(Error::NotFound { .. })));
     assert_eq!(core.reports(&"n1".parse().unwrap()).unwrap().len(), 1);
-    let last = core.delete_user("admin").await;
+    let last = core.delete_user(&Actor::Server, "admin").await;
     assert!(matches!(last, Err(Error::NotPossible(_))), "{last:?}");
     let admin = core.user("admin").unwrap().unwrap();
-    core.put_user(UserRecord { name: "other".into(), ..admin }).await.unwrap();
-    core.delete_user("admin").await.unwrap();
+    core.put_user(&Actor::Server, UserRecord { name: "other".into(), ..admin }).await.unwrap();
+    core.delete_user(&Actor::Server, "admin").await.unwrap();
     assert!(core.tokens(None).unwrap().is_empty());
     core.shutdown().await;
 }
@@ -262,7 +264,9 @@ async fn compaction_survives_a_restart() {
     options.limits.segment_bytes = 32 << 10;
     let core = Core::bootstrap(options.clone(), first()).await.unwrap();
     for number in 0..120 {
-        core.commit(request(1, vec![put(&format!("default/f{number}"), &"x".repeat(500))])).await.unwrap();
+        core.commit(&Actor::Server, request(1, vec![put(&format!("default/f{number}"), &"x".repeat(500))]))
+            .await
+            .unwrap();
     }
     let segments = || std::fs::read_dir(dir.path().join("raft")).unwrap().count();
     let first_segment = dir.path().join("raft/0000000000000001.seg");
@@ -279,7 +283,7 @@ async fn compaction_survives_a_restart() {
     core.wait_ready(Duration::from_secs(10)).await.unwrap();
     assert_eq!(core.head(&name("default")).unwrap(), head);
     assert_ne!(core.group().state_hash, hash, "the new leader's blank entry counts");
-    core.commit(request(121, vec![put("default/after", "x")])).await.unwrap();
+    core.commit(&Actor::Server, request(121, vec![put("default/after", "x")])).await.unwrap();
     core.shutdown().await;
 }
 
@@ -293,7 +297,7 @@ async fn log_is_compacted_by_size() {
     let core = Core::bootstrap(options.clone(), first()).await.unwrap();
     for number in 0..40 {
         let text = crate::commit::noise_text(10_000);
-        core.commit(request(1, vec![put(&format!("default/f{number}"), &text)])).await.unwrap();
+        core.commit(&Actor::Server, request(1, vec![put(&format!("default/f{number}"), &text)])).await.unwrap();
     }
     assert!(core.inner.log.stats().bytes() > 2 * options.limits.compact_bytes);
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
@@ -316,7 +320,10 @@ async fn large_contents_are_stored_before_their_commit() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
     let (default, text) = (name("default"), crate::commit::noise_text(12 << 20));
-    let answer = core.commit(request(1, vec![put("default/a/large", &text), put("default/b", "b")])).await.unwrap();
+    let answer = core
+        .commit(&Actor::Server, request(1, vec![put("default/a/large", &text), put("default/b", "b")]))
+        .await
+        .unwrap();
     let head = answer.repos[&default].head;
     assert_eq!((head.revision, core.head(&default).unwrap()), (2, head));
     let reader = core.store(&default).unwrap().reader().unwrap();
@@ -326,11 +333,11 @@ async fn large_contents_are_stored_before_their_commit() {
     }
     assert_eq!(core.refs(&default).unwrap().len(), 1, "only main is left");
     // A refusal names the file, as for any other commit.
-    let refused = core.commit(request(2, vec![put("default/a", &text)])).await;
+    let refused = core.commit(&Actor::Server, request(2, vec![put("default/a", &text)])).await;
     assert!(matches!(&refused, Err(Error::Refused { findings }) if findings[0].file == "default/a"), "{refused:?}");
     assert_eq!(core.refs(&default).unwrap().len(), 1);
     // A large pack may take longer than the timeout of other writes.
-    let upload = core.upload(Bytes::from(vec![7; 3 << 20])).await.unwrap();
+    let upload = core.writer(&Actor::Server).upload(Bytes::from(vec![7; 3 << 20])).await.unwrap();
     assert_eq!(core.write_timeout(Some(upload)), core.write_timeout(None) + Duration::from_secs(3));
     core.shutdown().await;
 }
@@ -355,7 +362,7 @@ fn child_that_commits_until_it_is_killed() {
             let global = RepoChange { base: RevisionSpec::Number(1), changes: vec![put("n", &number.to_string())] };
             let base = core.head(&name("global")).unwrap().revision;
             request.repos.insert(name("global"), RepoChange { base: RevisionSpec::Number(base), ..global });
-            let answer = core.commit(request).await.unwrap();
+            let answer = core.commit(&Actor::Server, request).await.unwrap();
             let (one, other) = (answer.repos[&name("default")].head, answer.repos[&name("global")].head);
             println!("ack {} {} {} {}", one.revision, one.commit, other.revision, other.commit);
         }
@@ -445,7 +452,7 @@ async fn a_panic_stops_the_node() {
 async fn a_failed_checkpoint_stops_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    core.commit(request(1, vec![put("default/x", "x")])).await.unwrap();
+    core.commit(&Actor::Server, request(1, vec![put("default/x", "x")])).await.unwrap();
     let objects = dir.path().join("repos/default.git/objects");
     std::fs::rename(&objects, dir.path().join("away")).unwrap();
     assert!(core.checkpoint().await.is_err());
@@ -453,7 +460,10 @@ async fn a_failed_checkpoint_stops_the_node() {
     // It is unknown what the failed sync has left on the disk, so the node does not go on even if the next
     // one would succeed.
     assert!(core.checkpoint().await.is_err());
-    assert!(matches!(core.commit(request(2, vec![put("default/y", "y")])).await, Err(Error::Unavailable(_))));
+    assert!(matches!(
+        core.commit(&Actor::Server, request(2, vec![put("default/y", "y")])).await,
+        Err(Error::Unavailable(_))
+    ));
     assert!(failed(&core).await.contains("stopped it"));
     core.shutdown().await;
     drop(core);
@@ -472,7 +482,7 @@ async fn a_log_that_cannot_grow_stops_the_node() {
     let mut acknowledged = 1;
     let error = loop {
         let change = put(&format!("default/f{acknowledged}"), &crate::commit::noise_text(100_000));
-        match core.commit(request(1, vec![change])).await {
+        match core.commit(&Actor::Server, request(1, vec![change])).await {
             Ok(answer) => acknowledged = answer.repos[&name("default")].head.revision,
             Err(error) => break error,
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::actor::Actor;
 use cluster::gate::GateLimits;
 use cluster::sync::blocking;
 use repos::{Oid, RefName};
@@ -13,9 +14,8 @@ use repos::{Oid, RefName};
 use super::{Core, Order};
 use crate::commit::{BatchBuilder, CommitRequest, Propose as _, PushOutcome, PushPack, PushRequest, Trial, open_pack};
 use crate::delegation::CommandId;
-use crate::entry::{ChangeSet, Op, Origin, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};
+use crate::entry::{ActorRecord, ChangeSet, Op, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};
 use crate::error::{Error, Result};
-use crate::origin;
 use crate::state::State;
 
 /// The references of trial runs. Clients cannot push to them.
@@ -23,56 +23,60 @@ const NAMESPACE: &str = "refs/try/";
 /// A later trial run removes references whose server was lost, this long after they were made.
 const LOST_AFTER_MS: u64 = 24 * 3600 * 1000;
 
-/// What revisions are built with: the newest state, the present caller, and an unused reference.
+/// What revisions are built with: the newest state, the actor, and an unused reference.
 struct Basis {
     state: Arc<State>,
     gate: GateLimits,
     time_ms: u64,
-    origin: Option<Arc<Origin>>,
+    actor: Actor,
     name: RefName,
 }
 
 impl Basis {
     fn builder(self) -> Result<(BatchBuilder, RefName)> {
         let mut builder = BatchBuilder::new(self.state, self.gate, self.time_ms);
-        builder.on_behalf_of(self.origin)?;
+        builder.on_behalf_of(self.actor)?;
         Ok((builder, self.name))
     }
 }
 
 impl Core {
     /// Builds and stores what a commit would make, on the newest `main`. `None` if that changes nothing.
-    pub async fn store_trial(&self, request: CommitRequest) -> Result<Option<Trial>> {
-        let basis = self.trial_basis().await?;
+    pub async fn store_trial(&self, actor: &Actor, request: CommitRequest) -> Result<Option<Trial>> {
+        let basis = self.trial_basis(actor).await?;
         let build = move || {
             let (builder, name) = basis.builder()?;
             builder.trial_of_commit(&request, name)
         };
         let Some(mut trial) = blocking(build).await.map_err(Error::internal)?? else { return Ok(None) };
-        self.keep(&mut trial).await?;
+        self.keep(actor, &mut trial).await?;
         Ok(Some(trial))
     }
 
     /// The same for a push to `main`, or why that would be refused.
-    pub async fn store_pushed_trial(&self, request: PushRequest) -> Result<std::result::Result<Trial, PushOutcome>> {
-        let basis = self.trial_basis().await?;
-        let pack = self.pack_of(&request).await?;
+    pub async fn store_pushed_trial(
+        &self,
+        actor: &Actor,
+        request: PushRequest,
+    ) -> Result<std::result::Result<Trial, PushOutcome>> {
+        let basis = self.trial_basis(actor).await?;
+        let pack = self.pack_of(actor, &request).await?;
         let uploaded = if let PushPack::Upload(id) = &pack { Some(*id) } else { None };
         let build = move || {
             let (builder, name) = basis.builder()?;
             builder.trial_of_push(&request, &pack, name)
         };
         let stored = match blocking(build).await.map_err(Error::internal)? {
-            Ok(Ok(mut trial)) => self.keep(&mut trial).await.map(|()| Ok(trial)),
+            Ok(Ok(mut trial)) => self.keep(actor, &mut trial).await.map(|()| Ok(trial)),
             other => other,
         };
         if let (Some(upload), Err(_) | Ok(Err(_))) = (uploaded, &stored) {
-            self.abort_upload(upload).await;
+            self.writer(actor).abort_upload(upload).await;
         }
         stored
     }
 
-    async fn pack_of(&self, request: &PushRequest) -> Result<PushPack> {
+    async fn pack_of(&self, actor: &Actor, request: &PushRequest) -> Result<PushPack> {
         let Some(path) = request.quarantine.as_ref().and_then(|quarantine| quarantine.pack_file()) else {
             return Ok(PushPack::None);
         };
@@ -80,11 +84,11 @@ impl Core {
         let opened = blocking(move || open_pack(&path)).await.map_err(Error::internal)?;
         match opened.map_err(Error::internal)? {
             (_, Some(bytes)) => Ok(PushPack::Inline(bytes)),
-            (file, None) => Ok(PushPack::Upload(self.upload(tokio::fs::File::from_std(file)).await?)),
+            (file, None) => Ok(PushPack::Upload(self.writer(actor).upload(tokio::fs::File::from_std(file)).await?)),
         }
     }
 
-    async fn trial_basis(&self) -> Result<Basis> {
+    async fn trial_basis(&self, actor: &Actor) -> Result<Basis> {
         self.ensure_writable()?;
         self.catch_up().await?;
         self.remove_lost_trials().await;
@@ -95,19 +99,19 @@ impl Core {
             state,
             gate: self.inner.options.limits.gate,
             time_ms: self.inner.proposer.wall_ms(),
-            origin: origin::current(),
+            actor: actor.clone(),
             name: RefName::try_from(name).map_err(Error::internal)?,
         })
     }
 
-    async fn keep(&self, trial: &mut Trial) -> Result<()> {
+    async fn keep(&self, actor: &Actor, trial: &mut Trial) -> Result<()> {
         for (repo, pack) in std::mem::take(&mut trial.batch.large) {
-            let upload = self.upload(pack).await?;
+            let upload = self.writer(actor).upload(pack).await?;
             trial.batch.insert_pack(Op::Pack { repo, source: PackSource::Upload(upload) });
         }
         let (ops, attachments) = (std::mem::take(&mut trial.batch.ops), std::mem::take(&mut trial.batch.attachments));
         // The command that follows is recorded with its author; this is no change of the configuration.
-        let outcomes = origin::scope(None, self.propose(ops, attachments)).await?;
+        let outcomes = self.writer(&Actor::Server).propose(ops, attachments).await?;
         let failed = outcomes.into_iter().find(|outcome| !matches!(outcome, Outcome::Done | Outcome::Changed(_)));
         match failed {
             None => Ok(()),
@@ -117,8 +121,8 @@ impl Core {
     }
 
     /// Sends the command that has nodes check stored revisions, and removes these when all nodes have answered.
-    pub async fn run_trial(&self, trial: Trial, order: Order) -> Result<CommandId> {
-        let sent = self.send_command(order).await;
+    pub async fn run_trial(&self, actor: &Actor, trial: Trial, order: Order) -> Result<CommandId> {
+        let sent = self.send_command(actor, order).await;
         let (core, id) = (self.clone(), sent.as_ref().ok().copied());
         tokio::spawn(async move {
             let ended = async {
@@ -140,7 +144,7 @@ impl Core {
         };
         let updates: Vec<RepoUpdate> = revisions.map(removed).collect();
         let set = ChangeSet { updates, unchanged: BTreeMap::new(), idempotency: None };
-        if let Err(error) = origin::scope(None, self.propose_one(Op::Change(set))).await {
+        if let Err(error) = self.writer(&Actor::Server).propose_one(Op::Change(set)).await {
             tracing::info!("the revisions of a trial run are removed later: {error}");
         }
     }

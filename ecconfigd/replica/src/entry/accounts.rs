@@ -35,9 +35,9 @@ pub struct GrantRecord {
     pub limits: Limits,
 }
 
-/// Who causes an operation, and from where.
+/// Who causes an operation, and from where: an [`Actor`](crate::actor::Actor) in the log.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Origin {
+pub struct ActorRecord {
     /// The account; `node:NAME` for a node; empty without a login.
     pub user: String,
     /// The id of the API token that the user logged in with.
@@ -46,7 +46,7 @@ pub struct Origin {
     pub address: String,
 }
 
-impl Origin {
+impl ActorRecord {
     /// The account whose rights decide. Nodes and clients without a login have none: what they may do is decided
     /// before they cause any operation.
     pub fn account(&self) -> Option<&str> {
@@ -54,7 +54,7 @@ impl Origin {
     }
 }
 
-impl fmt::Debug for Origin {
+impl fmt::Debug for ActorRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.user, self.address)
     }
@@ -63,7 +63,7 @@ impl fmt::Debug for Origin {
 /// An event that changes nothing else in the state: a login, a denial, a command to nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEvent {
-    pub origin: Origin,
+    pub origin: ActorRecord,
     /// One or two words with a dot, such as `login` or `node.remove`.
     pub action: String,
     /// What it was done to.

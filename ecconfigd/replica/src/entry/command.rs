@@ -20,9 +20,9 @@ use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, GrantRecord, Head, MemberRecord,
-    NodeName, NodeRecord, NodeTokenRecord, Origin, RepoName, ReportRecord, RevertsRecord, RolloutRecord, TargetRecord,
-    TokenRecord, UserRecord,
+    AccountRecord, ActorRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, GrantRecord, Head,
+    MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, RevertsRecord, RolloutRecord,
+    TargetRecord, TokenRecord, UserRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -203,7 +203,7 @@ pub enum Op {
         record: RevertsRecord,
     },
     /// Names who causes the next operation of this entry, for the audit log.
-    By(Origin),
+    By(ActorRecord),
     /// Writes an event to the audit log.
     Audit(AuditEvent),
     /// Creates an account, or changes one, with what it may do. A new password needs [`Op::SetPassword`].

@@ -15,7 +15,7 @@ mod paths;
 mod rollout;
 mod snapshot;
 
-pub use accounts::{AccountRecord, AuditEvent, AuditOutcome, GrantRecord, Limits, Origin};
+pub use accounts::{AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits};
 pub use alert::{AlertChanges, AlertRecord};
 pub use backup::{BackupRecord, RestoreRecord};
 pub use command::{
@@ -33,3 +33,7 @@ pub use rollout::{
     ConfirmationRecord, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
 };
 pub use snapshot::SnapshotFile;
+
+/// The name of [`ActorRecord`] in released versions.
+#[doc(hidden)]
+pub type Origin = ActorRecord;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::RevisionSpec;
 use lab::linear;
@@ -380,7 +381,7 @@ pub(super) async fn first_state(sim: &Simulation) -> bool {
                 let queue = node.queue.clone();
                 let create = async move {
                     let (answer, answered) = oneshot::channel();
-                    drop(queue.submit(Job::Create(Box::new(new), answer)));
+                    drop(queue.submit(&Actor::Server, Job::Create(Box::new(new), answer)));
                     drop(queue);
                     drop(answered.await);
                 };

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{AsyncRuntime as _, ReadPolicy};
@@ -51,7 +52,7 @@ impl SimWriteNode {
             return Err(Error::Unavailable("it is out of service".into()));
         }
         let (answer, answered) = oneshot::channel();
-        self.queue.submit(job(answer))?;
+        self.queue.submit(&Actor::Server, job(answer))?;
         answered.await.map_err(|_| Error::Unavailable("no answer".into()))?
     }
 }
@@ -86,8 +87,8 @@ impl WriteNode for SimWriteNode {
     }
 
     async fn execute(&self, write: Write) -> Result<WriteResponse> {
-        let (origin, write) = write.split();
-        assert!(origin.is_none(), "simulated clients are the servers' own");
+        let (actor, write) = write.split();
+        assert_eq!(actor, Actor::Server, "simulated clients are the servers' own");
         match write {
             Write::By { .. } => unreachable!("it was split"),
             Write::Commit(request) => {

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use lab::linear;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, Reader, RefName, RepoPath, Signature, TreeChange};
@@ -184,7 +185,9 @@ impl PushToSend {
         let result = if leads {
             // Judged on the quarantine that the pack was received into.
             let (answer, answered) = oneshot::channel();
-            let submitted = node.queue.submit(Job::Push(Box::new(PushJob { request, pack, verdict: None }), answer));
+            let submitted = node
+                .queue
+                .submit(&Actor::Server, Job::Push(Box::new(PushJob { request, pack, verdict: None }), answer));
             drop(node);
             submitted?;
             answered.await.map_err(|_| Error::Unavailable("no answer".into()))?

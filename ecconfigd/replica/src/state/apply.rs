@@ -36,8 +36,8 @@ use super::load::open_store;
 use super::records::{decode, encode, scan_table};
 use super::view::{RepoView, View};
 use crate::entry::{
-    Applied, ChangeSet, Head, IdempotencyKey, NodeTokenRecord, Op, Origin, Outcome, PackSource, Proposal, RepoName,
-    RepoRecord, RepoUpdate, RevisionRecord, TargetRecord, TokenRecord, UploadId,
+    ActorRecord, Applied, ChangeSet, Head, IdempotencyKey, NodeTokenRecord, Op, Outcome, PackSource, Proposal,
+    RepoName, RepoRecord, RepoUpdate, RevisionRecord, TargetRecord, TokenRecord, UploadId,
 };
 use crate::error::KEY_REUSED;
 use crate::raft::Entry;
@@ -257,7 +257,7 @@ struct Applying<'a, 't> {
     /// Repositories whose pack was refused, and why. Later changes of them in this entry are refused, too.
     refused_packs: BTreeMap<RepoName, String>,
     /// Who causes the next operation.
-    origin: Option<&'a Origin>,
+    origin: Option<&'a ActorRecord>,
 }
 
 impl Applying<'_, '_> {

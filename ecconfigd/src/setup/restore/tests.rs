@@ -8,7 +8,7 @@ use cluster::api::{EntryRange, missing_entries};
 use cluster::backup::{Decryption, Encryption, new_key, verify};
 use cluster::sync::blocking;
 use ecconfigd_api::backup::write;
-use ecconfigd_replica::core::audit::event;
+use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::{Core, CoreLimits, CoreOptions};
 use ecconfigd_replica::state::{PART_ENTRIES, audit_part_path};
 
@@ -45,7 +45,9 @@ async fn reopened(data: &Path) -> Core {
 async fn backup_names_lost_parts_of_audit_log() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let core = started(old.path()).await;
-    core.record((0..3 * PART_ENTRIES).map(|number| event("test", number.to_string())).collect()).await.unwrap();
+    core.record((0..3 * PART_ENTRIES).map(|number| Actor::Server.event("test", number.to_string())).collect())
+        .await
+        .unwrap();
     // Proposes a tick, which moves the older entries to files.
     core.compare_replicas(true).await.unwrap();
     core.checkpoint().await.unwrap();

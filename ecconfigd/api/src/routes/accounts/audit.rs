@@ -10,8 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use cluster::api::{AuditEntry, Problem, missing_entries};
 use cluster::audit::Chain;
-use ecconfigd_replica::entry::Origin;
-use ecconfigd_replica::origin;
+use ecconfigd_replica::entry::ActorRecord;
 use futures::StreamExt as _;
 use http::{Extensions, HeaderValue, StatusCode, header};
 use serde::Deserialize;
@@ -21,6 +20,7 @@ use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
+use crate::audit::Sender;
 use crate::extract;
 use crate::extract::{Query, number};
 use crate::problem::{ApiError, ProblemBody};
@@ -36,26 +36,22 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(list)).routes(routes!(export))
 }
 
-/// Serves a request on behalf of its client, and records a denial.
-pub(crate) async fn on_behalf(app: &App, request: Request, next: Next) -> Response {
+/// Serves a request, and records it if it is denied.
+pub(crate) async fn record_denial(app: &App, mut request: Request, next: Next) -> Response {
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let client = Origin { address: address(request.extensions()), ..Origin::default() };
-    let served = async {
-        let response = next.run(request).await;
-        let problem = response.extensions().get::<ProblemBody>().filter(|_| response.status() == StatusCode::FORBIDDEN);
-        if let (Some(ProblemBody(problem)), Some(origin)) = (problem, origin::current()) {
-            // Clients choose the path, and it may have 64 KiB.
-            let operation = format!("{method} {:.300}", uri.path());
-            app.events.denied(&origin, "request", operation, problem.detail.clone());
-        }
-        response
+    let sender = match extract::connection(request.extensions()) {
+        Ok(connection) => Sender::new(connection.remote.ip()),
+        Err(error) => return error.into_response(),
     };
-    origin::scope(Some(Arc::new(client)), served).await
-}
-
-/// The client's address as the audit log has it.
-pub(crate) fn address(extensions: &Extensions) -> String {
-    extract::connection(extensions).map_or_else(|_| String::new(), |info| info.remote.ip().to_canonical().to_string())
+    request.extensions_mut().insert(sender.clone());
+    let response = next.run(request).await;
+    let problem = response.extensions().get::<ProblemBody>().filter(|_| response.status() == StatusCode::FORBIDDEN);
+    if let Some(ProblemBody(problem)) = problem {
+        // Clients choose the path, and it may have 64 KiB.
+        let operation = format!("{method} {:.300}", uri.path());
+        app.events.denied(&sender.record(), "request", operation, problem.detail.clone());
+    }
+    response
 }
 
 /// Which entries to list.

@@ -85,7 +85,7 @@ async fn create_user(
     };
     let (mut user, account) = changed(&app, new, AccountRecord::default(), request)?;
     user.password_hash = app.accounts.hash_password(Secret::new(password)).await?;
-    app.core.put_account(user.clone(), account.clone(), true).await?;
+    app.core.put_account(&caller.actor(), user.clone(), account.clone(), true).await?;
     tracing::info!(by = caller.name(), user = name, "an account was created");
     Ok((StatusCode::CREATED, JsonBody(info(user, account))))
 }
@@ -114,10 +114,10 @@ async fn change_user(
         None => None,
     };
     if !is_only_password {
-        app.core.put_account(user.clone(), account.clone(), false).await?;
+        app.core.put_account(&caller.actor(), user.clone(), account.clone(), false).await?;
     }
     if let Some(hash) = hash {
-        app.core.set_password(&name, hash).await?;
+        app.core.set_password(&caller.actor(), &name, hash).await?;
     }
     tracing::info!(by = caller.name(), user = name, "an account was changed");
     Ok(JsonBody(info(user, account)))
@@ -137,7 +137,7 @@ async fn remove_user(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
-    app.core.delete_user(&name).await?;
+    app.core.delete_user(&caller.actor(), &name).await?;
     tracing::info!(by = caller.name(), user = name, "an account was removed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -158,7 +158,7 @@ async fn reset_password(
     authorize(&caller, Action::ResetPassword)?;
     find_user(&app, &name)?;
     let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
-    app.core.set_password(&name, hash).await?;
+    app.core.set_password(&caller.actor(), &name, hash).await?;
     tracing::info!(by = caller.name(), user = name, "a password was reset");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -204,7 +204,7 @@ async fn put_group(
     }
     let record = GrantRecord { role: stored_role(role), limits: Limits { paths, read, control } };
     check_grant(&record)?;
-    app.core.put_account_group(&name, record).await?;
+    app.core.put_account_group(&caller.actor(), &name, record).await?;
     tracing::info!(by = caller.name(), group = name, "a group was changed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -222,7 +222,7 @@ async fn remove_group(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
-    app.core.delete_account_group(&name).await?;
+    app.core.delete_account_group(&caller.actor(), &name).await?;
     tracing::info!(by = caller.name(), group = name, "a group was removed");
     Ok(StatusCode::NO_CONTENT)
 }

@@ -97,8 +97,8 @@ async fn create(
     };
     let expires = rfc3339(record.expires_time_ms);
     match limit {
-        None => app.core.put_token(record).await?,
-        Some(limit) => app.core.put_limited_token(record, limit).await?,
+        None => app.core.put_token(&caller.actor(), record).await?,
+        Some(limit) => app.core.put_limited_token(&caller.actor(), record, limit).await?,
     }
     tracing::info!(by = caller.name(), id = fresh.id, "an API token was created");
     let body = TokenCreated { id: fresh.id, name: name.to_owned(), token: fresh.text.expose().to_owned(), expires };
@@ -120,7 +120,7 @@ async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<Stri
     if record.user != user && authorize(&caller, Action::AllAccounts).is_err() {
         return Err(unknown());
     }
-    app.core.delete_token(&id).await?;
+    app.core.delete_token(&caller.actor(), &id).await?;
     tracing::info!(by = caller.name(), %id, "an API token was revoked");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -145,7 +145,7 @@ async fn password(
         ));
     }
     let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
-    app.core.set_password(user, hash).await?;
+    app.core.set_password(&caller.actor(), user, hash).await?;
     tracing::info!(user, "a password was changed");
     Ok(StatusCode::NO_CONTENT)
 }

@@ -277,7 +277,7 @@ impl App {
         if changes || !line.starts_with(OF_PAGE) {
             tracing::info!(by = user, command = line, nodes = nodes.len(), "a command is sent");
         }
-        Ok(self.core.send_command(Order { command, line, user, role, nodes, timeout }).await?)
+        Ok(self.core.send_command(&caller.actor(), Order { command, line, user, role, nodes, timeout }).await?)
     }
 
     /// The nodes that a request selects. Their answers show their configuration, so the caller has to be

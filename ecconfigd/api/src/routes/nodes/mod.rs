@@ -232,8 +232,8 @@ async fn remove(
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::ManageNodes)?;
-    app.core.remove_node(&node).await?;
-    app.entries.remove(&app.core, &node).await;
+    app.core.remove_node(&caller.actor(), &node).await?;
+    app.entries.remove(&app.core, &caller.actor(), &node).await;
     tracing::info!(by = caller.name(), %node, "a node was removed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -276,7 +276,7 @@ fn keep_end(text: &mut String) {
 impl App {
     async fn set_voter(&self, caller: &Caller, node: &NodeName, voter: bool) -> Result<StatusCode, ApiError> {
         authorize(caller, Action::ManageNodes)?;
-        self.core.set_voter(node, voter).await?;
+        self.core.set_voter(&caller.actor(), node, voter).await?;
         tracing::info!(by = caller.name(), %node, voter, "a member's vote was changed");
         Ok(StatusCode::NO_CONTENT)
     }

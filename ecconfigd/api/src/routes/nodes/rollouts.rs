@@ -18,8 +18,7 @@ use cluster::api::{
 };
 use cluster::documents::schema::rollout_policy;
 use ecconfigd_replica::applied::{AGENT, Agent, Contacts, parse_reports};
-use ecconfigd_replica::entry::{NodeName, NodeRecord, Origin, RepoName, ReportRecord};
-use ecconfigd_replica::origin;
+use ecconfigd_replica::entry::{ActorRecord, NodeName, NodeRecord, RepoName, ReportRecord};
 use futures::Stream;
 use http::{HeaderMap, StatusCode};
 use time::OffsetDateTime;
@@ -102,7 +101,6 @@ impl App {
 struct Progress {
     app: Arc<App>,
     caller: Caller,
-    origin: Option<Arc<Origin>>,
     repo: RepoName,
     revision: u64,
     contacts: Contacts,
@@ -114,8 +112,8 @@ struct Progress {
 impl Progress {
     async fn new(app: Arc<App>, caller: Caller, repo: RepoName, revision: u64) -> Result<Self, ApiError> {
         let contacts = app.core.contacts().await;
-        let (applied, origin) = (app.core.applied_batches(), origin::current());
-        Ok(Self { app, caller, origin, repo, revision, contacts, contacts_read: Instant::now(), applied })
+        let applied = app.core.applied_batches();
+        Ok(Self { app, caller, repo, revision, contacts, contacts_read: Instant::now(), applied })
     }
 
     async fn read(&mut self) -> Result<Rollout, ApiError> {
@@ -125,12 +123,12 @@ impl Progress {
         // Before the reports are read, so that one that is applied meanwhile is read the next time.
         self.applied.borrow_and_update();
         let (app, caller, repo, revision) = (self.app.clone(), self.caller.clone(), self.repo.clone(), self.revision);
-        let (contacts, origin) = (self.contacts.clone(), self.origin.clone());
+        let contacts = self.contacts.clone();
         let read = move || {
             let mut rollout = nodes_of(&app, &caller, &repo, revision, &contacts)?;
             rollout.may_confirm = rollout.confirm_within.is_some()
                 && authorize(&caller, Action::Commit(&repo)).is_ok()
-                && app.core.may_confirm(&repo, revision, origin);
+                && app.core.may_confirm(&caller.actor(), &repo, revision);
             Ok(rollout)
         };
         self.app.blocking(read).await
@@ -262,7 +260,7 @@ async fn change_rollout(
     };
     authorize(&caller, right)?;
     app.core.repo_or_catch_up(&repo).await?;
-    if app.core.command_rollout(&repo, request.action, caller.name()).await? {
+    if app.core.command_rollout(&caller.actor(), &repo, request.action, caller.name()).await? {
         return Ok(StatusCode::NO_CONTENT);
     }
     let message = match request.action {
@@ -289,7 +287,7 @@ async fn confirm(
 ) -> Result<JsonBody<ConfirmResponse>, ApiError> {
     authorize(&caller, Action::Commit(&repo))?;
     app.core.repo_or_catch_up(&repo).await?;
-    let Some(confirmed) = app.core.confirm(&repo, request.revision).await? else {
+    let Some(confirmed) = app.core.confirm(&caller.actor(), &repo, request.revision).await? else {
         let which = request.revision.map_or_else(String::new, |revision| format!("revision {revision} of "));
         let message = format!("{which}{repo} does not wait for a confirmation");
         return Err(ApiError::new(Code::NotPossible, message).hint("it was confirmed, or reverted: see `eccfg log`"));

@@ -5,6 +5,7 @@
 //! new token (the machine was reinstalled), but not into another subcluster, and never the name of a node
 //! that runs ecconfigd.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,9 +19,9 @@ use cluster::api::{
 use cluster::error::Chain;
 use cluster::identity::{self, JoinToken};
 use cluster::version;
-use ecconfigd_replica::entry::{NodeName, NodeTokenRecord, Origin, RepoName, rfc3339};
+use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::entry::{ActorRecord, NodeName, NodeTokenRecord, RepoName, rfc3339};
 use ecconfigd_replica::environment::now_ms;
-use ecconfigd_replica::origin;
 use http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -79,7 +80,7 @@ async fn node_token(
         cluster::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
         record.secret_sha256 = token.secret().sha256_for(node);
     }
-    app.core.put_node_token(record).await?;
+    app.core.put_node_token(&caller.actor(), record).await?;
     tracing::info!(by = caller.name(), id = token.id(), %subcluster, "a node token was created");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),
@@ -117,7 +118,7 @@ async fn replace(
     authorize(&caller, Action::ManageNodes)?;
     let subcluster = app.core.node(&node)?.subcluster.clone();
     let (token, record) = new_token(&app, &caller, &subcluster, NODE_TOKEN_TTL);
-    app.core.allow_replace(&node, record).await?;
+    app.core.allow_replace(&caller.actor(), &node, record).await?;
     tracing::info!(by = caller.name(), id = token.id(), %node, "a node may be replaced");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),
@@ -144,9 +145,10 @@ async fn enroll(
         check_known_version(&app, program(&headers), ENROLLING_VERSION)?;
     }
     let node = request.node.clone();
-    match app.certify(CertificateRequest::Enroll(request)).await? {
+    let from = extract::connection(&extensions)?.remote.ip();
+    match app.certify(&Actor::anonymous(from), CertificateRequest::Enroll(request)).await? {
         Issued::Enroll(mut body) => {
-            body.note = app.add_entry(&node, &extensions).await?;
+            body.note = app.add_entry(&node, from).await?;
             Ok((no_store(), JsonBody(body)).into_response())
         }
         _ => Err(unexpected_certificate()),
@@ -168,9 +170,10 @@ async fn join(
 ) -> Result<Response, ApiError> {
     check_known_version(&app, program(&headers), version::NEWEST)?;
     let node = request.node.clone();
-    match app.certify(CertificateRequest::Join(request)).await? {
+    let from = extract::connection(&extensions)?.remote.ip();
+    match app.certify(&Actor::anonymous(from), CertificateRequest::Join(request)).await? {
         Issued::Join(mut body) => {
-            body.note = app.add_entry(&node, &extensions).await?;
+            body.note = app.add_entry(&node, from).await?;
             Ok((no_store(), JsonBody(body)).into_response())
         }
         _ => Err(unexpected_certificate()),
@@ -218,7 +221,7 @@ async fn renew(
     let Principal::Node { name, .. } = &caller.principal else {
         return Err(ApiError::new(Code::Forbidden, "only a node can renew its certificate"));
     };
-    app.renew(name, request.csr_pem, Vec::new()).await
+    app.renew(&caller.actor(), name, request.csr_pem, Vec::new()).await
 }
 
 /// Issues a new certificate to a node whose present one is not valid yet, because a clock was ahead when it was
@@ -228,32 +231,39 @@ async fn renew(
     (status = 200, description = "The certificate", body = RenewResponse),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
-async fn reissue(State(app): State<Arc<App>>, Json(request): Json<ReissueRequest>) -> Result<Response, ApiError> {
+async fn reissue(
+    State(app): State<Arc<App>>,
+    extensions: Extensions,
+    Json(request): Json<ReissueRequest>,
+) -> Result<Response, ApiError> {
+    let from = extract::connection(&extensions)?.remote.ip();
     let claim = identity::reissue::verify(&request, app.identity.current().ca_pem());
     let claim = claim.map_err(|error| ApiError::new(Code::Forbidden, Chain(&error).to_string()))?;
-    let caller = app.accounts.node(&claim.peer).await?;
+    let caller = app.accounts.node(&claim.peer, from).await?;
     if !claim.peer.is_of_the_future() {
         let message = format!("the certificate of {} is valid here since {}", caller.name(), claim.peer.not_before);
         return Err(ApiError::new(Code::Invalid, message).hint("is the clock of that machine behind?"));
     }
     let Principal::Node { name, .. } = &caller.principal else { return Err(unexpected_certificate()) };
-    app.renew(name, request.csr_pem, claim.names).await
+    app.renew(&Actor::anonymous(from), name, request.csr_pem, claim.names).await
 }
 
 impl App {
-    async fn renew(&self, node: &NodeName, csr_pem: String, names: Vec<String>) -> Result<Response, ApiError> {
-        match self.certify(CertificateRequest::Renew { node: node.clone(), csr_pem, names }).await? {
+    async fn renew(
+        &self,
+        actor: &Actor,
+        node: &NodeName,
+        csr_pem: String,
+        names: Vec<String>,
+    ) -> Result<Response, ApiError> {
+        match self.certify(actor, CertificateRequest::Renew { node: node.clone(), csr_pem, names }).await? {
             Issued::Renew(body) => Ok((no_store(), JsonBody(body)).into_response()),
             _ => Err(unexpected_certificate()),
         }
     }
 
     /// Names a node that was just added in `global/cluster.toml`. Returns what is left to the operator.
-    async fn add_entry(&self, node: &str, extensions: &Extensions) -> Result<Option<String>, ApiError> {
-        let from = extract::connection(extensions)?.remote.ip();
-        // The machine has no login, but the audit log knows it by now.
-        let client = origin::current().map_or_else(Origin::default, |client| (*client).clone());
-        origin::set(Origin { user: format!("node:{node}"), ..client });
+    async fn add_entry(&self, node: &str, from: IpAddr) -> Result<Option<String>, ApiError> {
         let node = node.parse().map_err(|error: ecconfigd_replica::entry::BadName| ApiError::internal(&error))?;
         Ok(self.entries.add(&self.core, &node, from).await)
     }

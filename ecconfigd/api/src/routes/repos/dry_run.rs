@@ -54,5 +54,5 @@ async fn dry_run(
     let repos = [repo_change((repo, (request.base, request.changes)))?].into();
     let request = commit::CommitRequest { author, message: request.message, idempotency_key: None, repos };
     let _permit = app.permits.readers.acquire().await?;
-    Ok(JsonBody(app.core.dry_run(request, node).await?))
+    Ok(JsonBody(app.core.dry_run(&caller.actor(), request, node).await?))
 }

@@ -23,7 +23,6 @@ use cluster::units::HumanSize;
 use ecconfigd_replica::commit::{NO_RIGHT, PushCommand, PushOutcome, PushRequest};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::RepoName;
-use ecconfigd_replica::origin;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use repos::protocol::push::TOO_LARGE;
 use repos::protocol::receive_pack::{Outcome, Push, RefOutcome};
@@ -389,7 +388,7 @@ async fn receive(
                 Err(outcome) => outcome,
             }
         }
-        Ok(request) => propose(&app, &mut push, request).await,
+        Ok(request) => propose(&app, &caller, &mut push, request).await,
     };
     outcome.messages.extend(push.options.iter().filter(|option| *option != TRY).map(|option| {
         let option: String = option.escape_debug().take(100).collect();
@@ -504,13 +503,13 @@ fn request_of(app: &App, caller: &Caller, repo: RepoName, push: &mut Push) -> Re
 }
 
 /// Proposes a push to the core and converts the result into git's report.
-async fn propose(app: &App, push: &mut Push, request: PushRequest) -> Outcome {
+async fn propose(app: &App, caller: &Caller, push: &mut Push, request: PushRequest) -> Outcome {
     let name = request.repo.to_string();
-    let pushed = app.core.push(request).await;
-    if let (Ok(outcome), Some(origin)) = (&pushed, origin::current())
+    let pushed = app.core.push(&caller.actor(), request).await;
+    if let Ok(outcome) = &pushed
         && outcome.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| why == NO_RIGHT))
     {
-        app.events.denied(&origin, "request", format!("push {name}"), outcome.lines.join("; "));
+        app.events.denied(&caller.actor().record(), "request", format!("push {name}"), outcome.lines.join("; "));
     }
     match pushed {
         Ok(outcome) => outcome_of(outcome),

@@ -88,9 +88,9 @@ async fn create(
     let author = caller.author(app.cluster());
     let key = idempotency_key(&headers)?.map(|key| RequestKey::new(&key, &["create", name.as_str()]));
     let head = if request.empty {
-        app.core.create_empty(&name).await?
+        app.core.create_empty(&caller.actor(), &name).await?
     } else {
-        app.core.create_repo(&name, &author, first_files::subcluster(), key).await?
+        app.core.create_repo(&caller.actor(), &name, &author, first_files::subcluster(), key).await?
     };
     let info =
         RepoInfo { name: name.to_string(), revision: head.revision, commit: head.commit.to_string(), frozen: false };

@@ -83,7 +83,9 @@ async fn try_change(
     let names = repos.keys().cloned().collect();
     let change = commit_request(&app, &caller, MESSAGE.into(), repos).await?;
     let nodes = app.nodes_to_ask(&caller, &names, request.nodes, request.label).await?;
-    let Some(trial) = app.core.store_trial(change).await? else { return Ok(StatusCode::NO_CONTENT.into_response()) };
+    let Some(trial) = app.core.store_trial(&caller.actor(), change).await? else {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    };
     let id = app.send_trial(&caller, trial, nodes, timeout).await?;
     let location = [(header::LOCATION, format!("/api/v1/commands/{id}"))];
     Ok((StatusCode::CREATED, location, JsonBody(app.core.command(id).await?)).into_response())
@@ -142,7 +144,7 @@ impl App {
         // The right to commit these paths is what it needs, and the Committer has checked that.
         let (user, role) = (caller.name().to_owned(), command.declaration.role);
         let order = Order { command, line, user, role, nodes, timeout };
-        Ok(self.core.run_trial(trial, order).await?)
+        Ok(self.core.run_trial(&caller.actor(), trial, order).await?)
     }
 
     /// Begins the trial run of a push. An error is the outcome for git.
@@ -159,7 +161,7 @@ impl App {
         let repos = BTreeSet::from([request.repo.clone()]);
         let nodes = self.nodes_to_ask(caller, &repos, Vec::new(), None).await;
         let nodes = nodes.map_err(|error| refusal(push, error))?;
-        match self.core.store_pushed_trial(request).await {
+        match self.core.store_pushed_trial(&caller.actor(), request).await {
             Ok(Ok(trial)) => {
                 let sent = self.send_trial(caller, trial, nodes, TIMEOUT).await;
                 sent.map_err(|error| refusal(push, error))

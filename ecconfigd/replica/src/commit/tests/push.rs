@@ -1,5 +1,6 @@
 //! Pushes, from the quarantine to the refs.
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, RefName, RepoPath, Signature, TreeChange};
 
@@ -66,7 +67,7 @@ impl Client {
             .map(|(name, old, new)| PushCommand { name: RefName::try_from(*name).unwrap(), old: *old, new: *new })
             .collect();
         let request = PushRequest { repo: name("default"), author: author(), commands, atomic, quarantine };
-        self.core.push(request).await.unwrap()
+        self.core.push(&Actor::Server, request).await.unwrap()
     }
 }
 
@@ -109,7 +110,7 @@ async fn main_only_moves_forward() {
     let outcome = client.push(false, &[(MAIN, start, Oid::NULL)]).await;
     assert_eq!(results(&outcome), [Some("deletion of main is refused")]);
     let behind = client.commit(start, "default/x.txt", b"x\n".to_vec());
-    core.commit(request(1, vec![put_change("default/other", "o")])).await.unwrap();
+    core.commit(&Actor::Server, request(1, vec![put_change("default/other", "o")])).await.unwrap();
     let outcome = client.push(false, &[(MAIN, start, behind)]).await;
     assert!(results(&outcome)[0].unwrap().starts_with("fetch first"), "{outcome:?}");
     assert_eq!(core.head(&name("default")).unwrap().revision, 2);
@@ -160,7 +161,10 @@ async fn commits_name_only_blobs_of_referenced_files() {
     let path = RepoPath::new("default/large").unwrap();
     let blob = client.draft.entry(client.draft.tree_of(upload).unwrap(), &path).unwrap().unwrap().id;
     let commit = || {
-        core.commit(request(1, vec![TreeChange::Put { path: path.clone(), mode: None, content: Content::Blob(blob) }]))
+        core.commit(
+            &Actor::Server,
+            request(1, vec![TreeChange::Put { path: path.clone(), mode: None, content: Content::Blob(blob) }]),
+        )
     };
     assert_eq!(results(&client.push(true, &[(UPLOAD, Oid::NULL, upload)]).await), [None]);
     assert_eq!(results(&client.push(true, &[(UPLOAD, upload, Oid::NULL)]).await), [None]);
@@ -290,7 +294,7 @@ impl Propose for LossyProposer {
         let lost = self.lost.lock().unwrap().pop();
         let answer = match lost {
             Some(false) => Ok(Vec::new()),
-            _ => self.core.propose(ops, attachments).await,
+            _ => self.core.writer(&Actor::Server).propose(ops, attachments).await,
         };
         if lost.is_some() { Err(Error::Unavailable("the response was lost".into())) } else { answer }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::actor::Actor;
 use cluster::api::StepReport;
 use repos::TreeChange;
 use tokio::sync::oneshot;
@@ -26,7 +27,7 @@ fn base(core: &Core) -> u64 {
 }
 
 async fn commit(core: &Core, changes: Vec<TreeChange>) -> Result<CommitAnswer, Error> {
-    core.commit(request(base(core), changes)).await
+    core.commit(&Actor::Server, request(base(core), changes)).await
 }
 
 fn refusal(result: Result<CommitAnswer, Error>) -> String {
@@ -65,7 +66,7 @@ async fn slow_templates_delay_no_other_commit() {
     let changes = (0..10).map(|number| put(&format!("default/nginx/{number}.j2"), slow)).collect();
     let request = request(base(&core), changes);
     let committer = core.clone();
-    let slow = tokio::spawn(async move { committer.commit(request).await });
+    let slow = tokio::spawn(async move { committer.commit(&Actor::Server, request).await });
     let mut others = 0;
     while !slow.is_finished() {
         commit(&core, vec![put("default/other.txt", &others.to_string())]).await.unwrap();
@@ -133,7 +134,7 @@ async fn unjudged_commits_are_not_built_inline() {
     for (directories, is_inline) in [(&[][..], true), (&["nginx"], false)] {
         install(&core, directories).await;
         let change = request(base(&core), vec![put("default/a", "1")]);
-        let jobs = VecDeque::from([Job::Commit(Box::new(change), oneshot::channel().0).into()]);
+        let jobs = VecDeque::from([Queued::new(Actor::Server, Job::Commit(Box::new(change), oneshot::channel().0))]);
         assert_eq!(can_build_inline(&core.proposer().state.view(), &jobs), is_inline, "{directories:?}");
     }
     core.shutdown().await;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::{Checkup, CheckupEvent};
 use cluster::error::Chain;
@@ -194,7 +195,7 @@ impl Core {
         }
         // A tick makes every replica hash its table at the same index.
         let before = self.inner.proposer.state.newest_digest();
-        self.propose_one(Op::Tick).await?;
+        self.writer(&Actor::Server).propose_one(Op::Tick).await?;
         let deadline = tokio::time::Instant::now() + DIGESTS_TIMEOUT;
         let others = self.other_members();
         let mut index = None;

@@ -10,6 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use cluster::identity::{Ca, DEFAULT_VALIDITY, JoinToken, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::net::TcpListener;
@@ -209,7 +210,7 @@ impl Group {
             created_by: "admin".into(),
             expires_clock_ms: u64::MAX,
         };
-        leader.put_node_token(record).await.unwrap();
+        leader.put_node_token(&Actor::Server, record).await.unwrap();
         let record = NodeRecord {
             name: node.parse().unwrap(),
             subcluster: name("default"),
@@ -220,7 +221,10 @@ impl Group {
             certificates: Vec::new(),
         };
         let key_sha256 = random_key_hash(node);
-        let joined = leader.join_member(JoinMember { record, voter, key_sha256, token: token.id() }).await.unwrap();
+        let joined = leader
+            .join_member(&Actor::Server, JoinMember { record, voter, key_sha256, token: token.id() })
+            .await
+            .unwrap();
         member.raft_id = joined.raft_id;
         Core::prepare_joined(member.dir.path(), &joined.node, joined.raft_id).unwrap();
         member
@@ -235,7 +239,7 @@ impl Group {
             let base = core.head(&name("default")).unwrap().revision;
             let mut wanted = request(base, vec![put(path, text)]);
             wanted.idempotency_key = Some(key.clone());
-            match core.commit(wanted).await {
+            match core.commit(&Actor::Server, wanted).await {
                 Ok(answer) => return answer.repos[&name("default")].head.revision,
                 Err(crate::error::Error::Unavailable(why) | crate::error::Error::NotDone(why))
                     if tokio::time::Instant::now() < deadline =>

@@ -23,7 +23,7 @@ async fn deleted_branch_is_pruned_while_a_member_is_away() {
     assert!(has(&core, topic));
     let commands = vec![PushCommand { name: RefName::try_from(BRANCH).unwrap(), old: topic, new: Oid::NULL }];
     let deletion = PushRequest { repo: repo.clone(), author: author(), commands, atomic: false, quarantine: None };
-    assert!(core.push(deletion).await.unwrap().refs.iter().all(|(_, result)| result.is_ok()));
+    assert!(core.push(&Actor::Server, deletion).await.unwrap().refs.iter().all(|(_, result)| result.is_ok()));
     // Maintenance follows commits.
     let (deadline, mut commits) = (tokio::time::Instant::now() + TIMEOUT, 0);
     while has(&core, topic) {

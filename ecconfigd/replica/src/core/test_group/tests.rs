@@ -69,15 +69,15 @@ async fn members_join_vote_and_leave() {
     let core = group.leader().await.core().clone();
     let role = |core: &Core, node: &str| core.group().members.iter().find(|m| m.node == node).map(|m| m.voter);
     assert_eq!(role(&core, "n2"), Some(false));
-    core.set_voter(&"n2".parse().unwrap(), true).await.unwrap();
+    core.set_voter(&Actor::Server, &"n2".parse().unwrap(), true).await.unwrap();
     group.wait("n2 votes", |_| role(&core, "n2") == Some(true)).await;
-    core.set_voter(&"n2".parse().unwrap(), false).await.unwrap();
+    core.set_voter(&Actor::Server, &"n2".parse().unwrap(), false).await.unwrap();
     group.wait("n2 does not vote", |_| role(&core, "n2") == Some(false)).await;
-    assert!(core.set_voter(&"n1".parse().unwrap(), false).await.is_err(), "the last voter");
-    assert!(core.remove_node(&"n1".parse().unwrap()).await.is_err(), "the last voter");
+    assert!(core.set_voter(&Actor::Server, &"n1".parse().unwrap(), false).await.is_err(), "the last voter");
+    assert!(core.remove_node(&Actor::Server, &"n1".parse().unwrap()).await.is_err(), "the last voter");
     // Idempotent.
-    core.set_voter(&"n2".parse().unwrap(), false).await.unwrap();
-    core.remove_node(&"n2".parse().unwrap()).await.unwrap();
+    core.set_voter(&Actor::Server, &"n2".parse().unwrap(), false).await.unwrap();
+    core.remove_node(&Actor::Server, &"n2".parse().unwrap()).await.unwrap();
     group.wait("n2 is gone", |_| role(&core, "n2").is_none()).await;
     // A new machine of the same name is a new member.
     let before = group.member("n2").raft_id;
@@ -145,11 +145,11 @@ async fn the_ca_key_follows_the_vote() {
     group.join("n2", false).await;
     let core = group.leader().await.core().clone();
     let n2 = "n2".parse().unwrap();
-    core.set_voter(&n2, true).await.unwrap();
+    core.set_voter(&Actor::Server, &n2, true).await.unwrap();
     group.wait("the voter holds the key", |group| group.member("n2").holds_ca_key()).await;
     let key = |node: &str| std::fs::read(Ca::key_file(group.member(node).data())).unwrap();
     assert_eq!(key("n1"), key("n2"));
-    core.set_voter(&n2, false).await.unwrap();
+    core.set_voter(&Actor::Server, &n2, false).await.unwrap();
     group.wait("the learner does not", |group| !group.member("n2").holds_ca_key()).await;
     assert!(group.member("n1").holds_ca_key());
     group.stop().await;
@@ -168,7 +168,7 @@ async fn a_full_disk_makes_one_node_read_only() {
     let is_read_only = |group: &Group| matches!(group.member(&full).core().readiness(), Readiness::ReadOnly(_));
     group.wait("it is read-only", is_read_only).await;
     let core = group.member(&full).core().clone();
-    let refused = core.set_voter(&"n1".parse().unwrap(), true).await.unwrap_err();
+    let refused = core.set_voter(&Actor::Server, &"n1".parse().unwrap(), true).await.unwrap_err();
     assert!(refused.to_string().contains("disk is full"), "{refused}");
     let after = group.commit("default/b", "2").await;
     assert!(after > before);
@@ -233,18 +233,18 @@ async fn a_node_whose_disk_is_full_takes_no_snapshot() {
 async fn nothing_is_thawed_while_replicas_differ() {
     let group = Group::start(2).await;
     let repo = name("default");
-    group.leader().await.core().set_frozen(&repo, true).await.unwrap();
+    group.leader().await.core().set_frozen(&Actor::Server, &repo, true).await.unwrap();
     group.converge().await;
     let other = group.member("n2").core().inner.proposer.state.clone();
     other.corrupt_hash();
     for member in &group.members {
-        let error = member.core().set_frozen(&repo, false).await.unwrap_err().to_string();
+        let error = member.core().set_frozen(&Actor::Server, &repo, false).await.unwrap_err().to_string();
         assert!(error.contains("differs from this node's"), "{}: {error}", member.name);
         assert!(member.core().repo(&repo).unwrap().frozen && member.core().out_of_service().is_none());
     }
     // Once more, and it is as it was.
     other.corrupt_hash();
-    group.member("n2").core().set_frozen(&repo, false).await.unwrap();
+    group.member("n2").core().set_frozen(&Actor::Server, &repo, false).await.unwrap();
     group.commit("default/a", "1").await;
     group.stop().await;
 }
@@ -318,7 +318,7 @@ async fn a_new_leader_completes_joint_consensus_first() {
             let core = group.leader().await.core().clone();
             if change_requested {
                 let wanted = core.view().members[&"n4".parse().unwrap()].voter;
-                let done = core.set_voter(&"n4".parse().unwrap(), !wanted).await;
+                let done = core.set_voter(&Actor::Server, &"n4".parse().unwrap(), !wanted).await;
                 assert!(!matches!(done, Err(crate::error::Error::NotPossible(_))), "{done:?}");
             }
             group
@@ -420,7 +420,7 @@ async fn a_removed_member_reports_it_and_serves_nothing() {
     let is_removed = |core: &Core, node: &str| !core.group().members.iter().any(|member| member.node == node);
     // Removed while it is down: it learns that only from the members that it calls.
     group.member_mut(&others[0]).kill().await;
-    core.remove_node(&others[0].parse().unwrap()).await.unwrap();
+    core.remove_node(&Actor::Server, &others[0].parse().unwrap()).await.unwrap();
     group.wait("it is removed from the group", |_| is_removed(&core, &others[0])).await;
     let term = core.group().term;
     group.member_mut(&others[0]).start().await;
@@ -430,17 +430,17 @@ async fn a_removed_member_reports_it_and_serves_nothing() {
     group.wait("it reports its removal", |group| reports(group, &others[0])).await;
     let removed = group.member(&others[0]).core().clone();
     assert!(matches!(removed.readiness(), Readiness::OutOfService(_)), "{:?}", removed.readiness());
-    assert!(removed.set_voter(&others[1].parse().unwrap(), true).await.is_err());
+    assert!(removed.set_voter(&Actor::Server, &others[1].parse().unwrap(), true).await.is_err());
     drop(removed);
     assert_eq!(core.group().term, term, "the removed member started an election");
     // Removed while it runs.
-    core.remove_node(&others[1].parse().unwrap()).await.unwrap();
+    core.remove_node(&Actor::Server, &others[1].parse().unwrap()).await.unwrap();
     group.wait("it is removed from the group", |_| is_removed(&core, &others[1])).await;
     group.wait("it reports its removal", |group| reports(group, &others[1])).await;
     assert_eq!(core.out_of_service(), None);
     let head = core.head(&name("default")).unwrap();
     let request = request(head.revision, vec![put("default/b", "2")]);
-    core.commit(request).await.unwrap();
+    core.commit(&Actor::Server, request).await.unwrap();
     drop(core);
     group.stop().await;
 }
@@ -456,7 +456,7 @@ async fn a_removal_that_costs_the_quorum_waits() {
     let id = group.member(alive).raft_id;
     group.member_mut(dead).kill().await;
     let core = group.member(&leader).core().clone();
-    core.remove_node(&alive.parse().unwrap()).await.unwrap();
+    core.remove_node(&Actor::Server, &alive.parse().unwrap()).await.unwrap();
     let before = core.view().applied_index();
     for number in 0..20 {
         group.commit("default/a", &number.to_string()).await;
@@ -489,10 +489,11 @@ async fn retries_under_a_key_create_and_copy_once() {
     // The same requests through every member, one of which leads.
     for member in &group.members {
         let core = member.core();
-        let created = core.create_repo(&east, &admin, Vec::new(), key("create")).await.unwrap();
-        let copied = core.copy_with_history(&name("default"), &west, &admin, key("history")).await.unwrap();
-        let new = core.copy_tip(&name("default"), &south, &admin, key("new")).await.unwrap();
-        let over = core.copy_tip(&name("default"), &east, &admin, key("over")).await.unwrap();
+        let created = core.create_repo(&Actor::Server, &east, &admin, Vec::new(), key("create")).await.unwrap();
+        let copied =
+            core.copy_with_history(&Actor::Server, &name("default"), &west, &admin, key("history")).await.unwrap();
+        let new = core.copy_tip(&Actor::Server, &name("default"), &south, &admin, key("new")).await.unwrap();
+        let over = core.copy_tip(&Actor::Server, &name("default"), &east, &admin, key("over")).await.unwrap();
         heads.push([created, copied, new, over]);
         // The repository moves on meanwhile; a retry still gets the first answer.
         group.commit("default/moved", &member.name).await;
@@ -504,14 +505,14 @@ async fn retries_under_a_key_create_and_copy_once() {
     let same = [key("same"), key("the same"), None];
     let mut done = Vec::new();
     for key in same {
-        done.push(core.copy_with_history(&name("default"), &name("north"), &admin, key).await.is_ok());
+        done.push(core.copy_with_history(&Actor::Server, &name("default"), &name("north"), &admin, key).await.is_ok());
     }
     assert_eq!(done, [true, false, false]);
     for key in [key("again"), None] {
         let core = group.leader().await.core();
         let exists = |done: crate::error::Result<_>| matches!(done, Err(crate::error::Error::Exists { .. }));
-        assert!(exists(core.create_repo(&east, &admin, Vec::new(), key.clone()).await));
-        assert!(exists(core.copy_with_history(&name("default"), &west, &admin, key).await));
+        assert!(exists(core.create_repo(&Actor::Server, &east, &admin, Vec::new(), key.clone()).await));
+        assert!(exists(core.copy_with_history(&Actor::Server, &name("default"), &west, &admin, key).await));
     }
     group.stop().await;
 }
@@ -533,7 +534,7 @@ async fn a_leader_without_quorum_can_be_stopped() {
             while !ends.is_cancelled() {
                 number += 1;
                 let base = core.head(&name("default")).unwrap().revision;
-                let commit = core.commit(request(base, vec![put("default/a", &number.to_string())]));
+                let commit = core.commit(&Actor::Server, request(base, vec![put("default/a", &number.to_string())]));
                 let _ = tokio::time::timeout(Duration::from_millis(100), commit).await;
             }
         }

@@ -60,8 +60,8 @@ fn summary(core: &Core) -> String {
 
 /// Writes at least one record of every kind.
 async fn fill(core: &Core) {
-    core.commit(request(1, vec![put("default/b.txt", "b\n")])).await.unwrap();
-    core.commit(keyed(1, "the key")).await.unwrap();
+    core.commit(&Actor::Server, request(1, vec![put("default/b.txt", "b\n")])).await.unwrap();
+    core.commit(&Actor::Server, keyed(1, "the key")).await.unwrap();
     let propose = |op| async { core.inner.proposer.propose_one(op).await.unwrap() };
     let token = TokenRecord {
         id: "t1".into(),
@@ -105,7 +105,7 @@ async fn write_the_fixture() {
     push_branch(&core).await;
     core.checkpoint().await.unwrap();
     // An entry that only the log has.
-    core.commit(request(3, vec![put("default/c.txt", "c\n")])).await.unwrap();
+    core.commit(&Actor::Server, request(3, vec![put("default/c.txt", "c\n")])).await.unwrap();
     std::fs::write(dir.path().join("expected"), summary(&core)).unwrap();
     tar(&["-czf"], dir.path());
     core.shutdown().await;
@@ -146,9 +146,9 @@ async fn a_version_1_directory_opens_completely() {
     assert_eq!(uploaded, UPLOADED);
 
     // The state is usable: a key from then is known, and a new request is executed.
-    let replayed = core.commit(keyed(1, "the key")).await.unwrap();
+    let replayed = core.commit(&Actor::Server, keyed(1, "the key")).await.unwrap();
     assert!(replayed.replayed && replayed.repos[&name("global")].head.revision == 2, "{replayed:?}");
-    let done = core.commit(request(head.revision, vec![put("default/d.txt", "d\n")])).await.unwrap();
+    let done = core.commit(&Actor::Server, request(head.revision, vec![put("default/d.txt", "d\n")])).await.unwrap();
     assert_eq!(done.repos[&name("default")].head.revision, head.revision + 1);
     core.shutdown().await;
 }

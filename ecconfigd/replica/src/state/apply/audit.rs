@@ -15,7 +15,7 @@ use redb::ReadableTable as _;
 use serde::{Deserialize, Serialize};
 
 use super::Applying;
-use crate::entry::{AuditOutcome, ChangeSet, Limits, Op, Origin, Outcome, Role, rfc3339};
+use crate::entry::{ActorRecord, AuditOutcome, ChangeSet, Limits, Op, Outcome, Role, rfc3339};
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
 
@@ -65,7 +65,7 @@ impl Applying<'_, '_> {
                 let joining = match op {
                     Op::RegisterNode { record, .. } | Op::Join { record, .. } => {
                         let user = format!("node:{}", record.name);
-                        Some(Origin { user, ..origin.cloned().unwrap_or_default() })
+                        Some(ActorRecord { user, ..origin.cloned().unwrap_or_default() })
                     }
                     _ => None,
                 };
@@ -95,7 +95,7 @@ impl Applying<'_, '_> {
         self.table.put_record(keys::AUDIT, &state)
     }
 
-    fn entry(&self, origin: &Origin, action: &str, on: String) -> AuditEntry {
+    fn entry(&self, origin: &ActorRecord, action: &str, on: String) -> AuditEntry {
         AuditEntry {
             number: 0,
             time: rfc3339(self.proposal.time_ms),

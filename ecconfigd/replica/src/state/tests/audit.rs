@@ -4,7 +4,9 @@ use cluster::api::{AuditEntry, AuditResult};
 use cluster::audit::{Chain, verify};
 
 use super::*;
-use crate::entry::{AccountRecord, AuditEvent, AuditOutcome, GrantRecord, Limits, Origin, RefUpdate, RevertsRecord};
+use crate::entry::{
+    AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits, RefUpdate, RevertsRecord,
+};
 
 /// A state of the version with an audit log, and a function that applies operations to it.
 fn upgraded(dir: &Path) -> (std::sync::Arc<State>, impl FnMut(Vec<Op>) -> Vec<Outcome>) {
@@ -22,12 +24,12 @@ fn upgraded(dir: &Path) -> (std::sync::Arc<State>, impl FnMut(Vec<Op>) -> Vec<Ou
 }
 
 fn by(user: &str) -> Op {
-    Op::By(Origin { user: user.into(), token: None, address: "10.0.0.5".into() })
+    Op::By(ActorRecord { user: user.into(), token: None, address: "10.0.0.5".into() })
 }
 
 fn event(action: &str) -> Op {
     Op::Audit(AuditEvent {
-        origin: Origin::default(),
+        origin: ActorRecord::default(),
         action: action.into(),
         on: String::new(),
         result: AuditOutcome::Denied,
