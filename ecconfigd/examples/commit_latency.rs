@@ -112,7 +112,7 @@ async fn main() -> anyhow::Result<()> {
     let begin = Instant::now();
     let core = Core::open(options).await?;
     core.wait_ready(Duration::from_secs(60)).await?;
-    println!("restart to ready with {} revisions: {:.2?}", core.head(&repo)?.revision, begin.elapsed());
+    println!("restart to ready with {} revisions: {:.2?}", core.repos().head(&repo)?.revision, begin.elapsed());
     core.shutdown().await;
     Ok(())
 }

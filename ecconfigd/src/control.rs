@@ -30,7 +30,7 @@ pub(crate) fn serve(server: &Server, shutdown: &Shutdown) -> Option<(Cancellatio
     let core = &server.app().core;
     let router = router(server, shutdown);
     let stop = shutdown.token().child_token();
-    core.set_command_executor(Delegate::new(PROGRAM, router.clone(), CoreUplink::new(core), stop.clone()));
+    core.commands().set_executor(Delegate::new(PROGRAM, router.clone(), CoreUplink::new(core), stop.clone()));
     match control::Server::bind(&control::ServerOptions::new(PROGRAM, core.node_name().as_str())) {
         Ok(socket) => {
             let task = shutdown.spawn(socket.serve(router, stop.clone()));
@@ -83,7 +83,8 @@ fn status(app: &Arc<App>, addresses: &[String]) -> Value {
 }
 
 fn info(app: &Arc<App>, started: Instant) -> Value {
-    let repos = app.core.repos().into_iter().map(|(name, record)| (name.to_string(), record.head.revision.into()));
+    let repos =
+        app.core.repos().all().into_iter().map(|(name, record)| (name.to_string(), record.head.revision.into()));
     let heads: serde_json::Map<String, Value> = repos.collect();
     let problem = app.core.readiness().problem();
     configuration::info(PROGRAM, app.core.node_name().as_str(), started, heads.into(), problem)

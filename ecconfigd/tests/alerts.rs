@@ -105,7 +105,7 @@ async fn alerts_arrive_at_least_once() {
         json!({"cluster": "test", "subject": "web1", "message": "agent of web1 refuses r48 of default: nginx -t fails"})
     );
     // Marked in the replicated state, it is not sent again.
-    let is_delivered = || server.server.app().core.alerts().unwrap().iter().all(|alert| alert.is_delivered);
+    let is_delivered = || server.server.app().core.alerts().all().unwrap().iter().all(|alert| alert.is_delivered);
     tokio::time::timeout(DEADLINE, async {
         while !is_delivered() {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -308,7 +308,7 @@ async fn short_lived(server: &TestServer, node: &str, life: Duration) -> Arc<Rel
         issued_time_ms: 0,
         not_after_time_ms: 0,
     };
-    app.core.certificate_issued(&Actor::Server, &node.parse().unwrap(), record).await.unwrap();
+    app.core.nodes().certificate_issued(&Actor::Server, &node.parse().unwrap(), record).await.unwrap();
     let dir = server.dir.path().join(format!("short-{node}"));
     identity.store(&dir).unwrap();
     ReloadingIdentity::load(dir).unwrap()
@@ -360,6 +360,7 @@ async fn superseded_certificate_is_refused_and_its_connection_closed() {
                 .server
                 .app()
                 .core
+                .nodes()
                 .certificate_issued(&Actor::Server, &"web1".parse().unwrap(), record)
                 .await
                 .unwrap();

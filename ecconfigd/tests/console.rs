@@ -389,9 +389,9 @@ async fn answers_of_nodes_are_shown_as_text() {
 async fn reader_sees_no_button_that_is_refused() {
     let server = TestServer::start().await;
     let app = server.server.app();
-    let mut reader = app.core.user("admin").unwrap().unwrap();
+    let mut reader = app.core.accounts().user("admin").unwrap().unwrap();
     (reader.name, reader.role) = ("rita".into(), ecconfigd::entry::Role::Reader);
-    app.core.put_user(&Actor::Server, reader).await.unwrap();
+    app.core.accounts().put_user(&Actor::Server, reader).await.unwrap();
     server.commit("default", &[("default/motd", "hello\n")]).await;
     let mut browser = Browser::new(&server);
     browser.post("/login", &[("username", "rita"), ("password", &server.password)]).await.has(303, &[]);

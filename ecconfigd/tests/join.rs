@@ -72,7 +72,7 @@ async fn servers_join_change_roles_and_are_removed() {
     let revision = first.commit("default", &[("default/x.txt", "x")]).await;
     for server in &servers {
         let repo = "default".parse().unwrap();
-        server.app().core.wait_revision(&repo, revision, DEADLINE).await.unwrap();
+        server.app().core.repos().wait_revision(&repo, revision, DEADLINE).await.unwrap();
     }
     let nodes = first.json("/api/v1/nodes").await;
     assert_eq!(nodes.as_array().unwrap().iter().filter(|node| node["role"] == "voter").count(), 3, "{nodes}");
@@ -158,7 +158,7 @@ async fn learner_forwards_certificate_requests_to_a_voter() {
     let revision = first.commit("default", &[("default/y.txt", "y")]).await;
     let repo = "default".parse().unwrap();
     for server in [&learner, &third] {
-        server.app().core.wait_revision(&repo, revision, DEADLINE).await.unwrap();
+        server.app().core.repos().wait_revision(&repo, revision, DEADLINE).await.unwrap();
     }
     for server in [learner, third] {
         let _ = server.shutdown().await;
@@ -189,12 +189,13 @@ async fn ten_learners_replicate_and_accept_writes() {
         let (code, answer) = status(request.send().await.unwrap()).await;
         assert_eq!(code, 201, "{answer}");
     }
-    let (repo, head) = ("default".parse().unwrap(), first.server.app().core.head(&"default".parse().unwrap()).unwrap());
+    let (repo, head) =
+        ("default".parse().unwrap(), first.server.app().core.repos().head(&"default".parse().unwrap()).unwrap());
     for learner in &learners {
         let core = &learner.app().core;
-        core.wait_revision(&repo, head.revision, DEADLINE).await.unwrap();
-        assert_eq!(core.head(&repo).unwrap(), head);
-        assert!(core.store(&repo).unwrap().reader().unwrap().contains(head.commit));
+        core.repos().wait_revision(&repo, head.revision, DEADLINE).await.unwrap();
+        assert_eq!(core.repos().head(&repo).unwrap(), head);
+        assert!(core.repos().store(&repo).unwrap().reader().unwrap().contains(head.commit));
     }
     for learner in learners {
         let _ = learner.shutdown().await;
@@ -230,7 +231,7 @@ async fn member_with_new_address_is_found() {
     }
     let revision = first.commit("default", &[("default/z.txt", "z")]).await;
     let repo = "default".parse().unwrap();
-    second.app().core.wait_revision(&repo, revision, DEADLINE).await.unwrap();
+    second.app().core.repos().wait_revision(&repo, revision, DEADLINE).await.unwrap();
     let _ = second.shutdown().await;
 }
 

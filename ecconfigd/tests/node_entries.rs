@@ -123,7 +123,7 @@ async fn operators_entry_replaces_the_servers() {
 async fn first_commit_names_all_registered_nodes() {
     let server = TestServer::start().await;
     let core = &server.server.app().core;
-    let record = core.node(&"n1".parse().unwrap()).unwrap().as_ref().clone();
+    let record = core.nodes().get(&"n1".parse().unwrap()).unwrap().as_ref().clone();
     for name in ["old1", "old2"] {
         let record = ecconfigd::entry::NodeRecord {
             name: name.parse().unwrap(),
@@ -131,7 +131,7 @@ async fn first_commit_names_all_registered_nodes() {
             address: None,
             ..record.clone()
         };
-        core.register_node(&Actor::Server, ecconfigd::core::RegisterNode { record, token: None }).await.unwrap();
+        core.nodes().register(&Actor::Server, ecconfigd::core::RegisterNode { record, token: None }).await.unwrap();
     }
     let before = document(&server).await;
     enroll(&server, "web1").await;

@@ -33,7 +33,7 @@ async fn issue_ahead(server: &TestServer, node: &str, role: NodeRole, dir: &Path
         issued_time_ms: 0,
         not_after_time_ms: 0,
     };
-    server.server.app().core.certificate_issued(&Actor::Server, &node.parse().unwrap(), record).await.unwrap();
+    server.server.app().core.nodes().certificate_issued(&Actor::Server, &node.parse().unwrap(), record).await.unwrap();
     identity.store(dir).unwrap();
     assert!(identity.peer().is_of_the_future());
     identity
@@ -116,6 +116,6 @@ async fn learner_replaces_certificate_of_the_future() {
     let identity: Arc<ReloadingIdentity> = learner.app().identity.clone();
     wait_valid(&identity).await;
     let revision = first.commit("default", &[("default/x.txt", "x")]).await;
-    learner.app().core.wait_revision(&"default".parse().unwrap(), revision, DEADLINE).await.unwrap();
+    learner.app().core.repos().wait_revision(&"default".parse().unwrap(), revision, DEADLINE).await.unwrap();
     let _ = learner.shutdown().await;
 }

@@ -105,7 +105,7 @@ impl NodeEntries {
 
     async fn add_all(&self, core: &Core, actor: &Actor, waiting: BTreeMap<NodeName, Option<IpAddr>>) -> Result<()> {
         // Another server may have registered the node.
-        if waiting.keys().any(|node| core.node(node).is_err()) {
+        if waiting.keys().any(|node| core.nodes().get(node).is_err()) {
             core.catch_up().await?;
         }
         let is_first = !self.have_begun(core).await?;
@@ -134,7 +134,7 @@ impl NodeEntries {
             return Ok(true);
         }
         let (core, own) = (core.clone(), author(core).to_string());
-        let found = blocking(move || core.has_revision_by(&RepoName::global(), &own));
+        let found = blocking(move || core.repos().has_revision_by(&RepoName::global(), &own));
         let found = found.await.map_err(Error::internal)??;
         self.have_begun.store(found, Ordering::Relaxed);
         Ok(found)
@@ -154,7 +154,7 @@ async fn entry_of(core: &Core, node: &NodeName, address: Option<IpAddr>) -> Opti
     if !core.supports(Feature::DuravipKey) {
         return None;
     }
-    let (core, record) = (core.clone(), core.node(node).ok()?);
+    let (core, record) = (core.clone(), core.nodes().get(node).ok()?);
     blocking(move || Document::read(&core)?.entry(&core, &record, address)).await.ok()?.ok()
 }
 
@@ -166,7 +166,7 @@ async fn add_entries(core: &Core, actor: &Actor, nodes: BTreeMap<NodeName, Optio
         let is_due = |record: &NodeRecord| {
             !named.contains_key(record.name.as_str()) && (all || nodes.contains_key(&record.name))
         };
-        let due: Vec<_> = core.nodes().into_iter().filter(|record| is_due(record)).collect();
+        let due: Vec<_> = core.nodes().all().into_iter().filter(|record| is_due(record)).collect();
         if !due.is_empty() && !core.supports(Feature::DuravipKey) {
             let version = Feature::DuravipKey.version();
             return Err(Error::NotPossible(format!("servers add nodes to it from cluster version {version} on")));
@@ -189,7 +189,7 @@ struct Document {
 impl Document {
     /// Blocks.
     fn read(core: &Core) -> Result<Self> {
-        let head = core.head(&RepoName::global())?;
+        let head = core.repos().head(&RepoName::global())?;
         let files = files(core, &RepoName::global(), head)?;
         let data = files.read(FILE).map_err(Error::internal)?.unwrap_or_default();
         let text = String::from_utf8(data).map_err(|_| Error::Invalid("it is not UTF-8".into()))?;
@@ -204,7 +204,8 @@ impl Document {
     /// The entry for a node, which came from `address` if it runs no ecconfigd. Blocks.
     fn entry(&self, core: &Core, record: &NodeRecord, address: Option<IpAddr>) -> Result<Entry> {
         let server = record.address.as_deref().and_then(|address| address.parse::<HostPort>().ok());
-        let votes = record.kind == NodeKind::Server && core.member(&record.name).is_some_and(|member| member.voter);
+        let votes =
+            record.kind == NodeKind::Server && core.members().get(&record.name).is_some_and(|member| member.voter);
         Ok(Entry {
             node: record.name.to_string(),
             host: server.as_ref().map(|server| server.host.to_string()).or(address.map(|address| address.to_string())),
@@ -217,8 +218,8 @@ impl Document {
     /// Whether a node of the subcluster reads a `duravip.toml` with virtual addresses.
     fn has_addresses(&self, core: &Core, subcluster: &RepoName) -> Result<bool> {
         let global = files(core, &RepoName::global(), self.head)?;
-        let files = Mounted { subcluster: files(core, subcluster, core.head(subcluster)?)?, global };
-        let registered = core.nodes().into_iter().filter(|node| node.subcluster == *subcluster);
+        let files = Mounted { subcluster: files(core, subcluster, core.repos().head(subcluster)?)?, global };
+        let registered = core.nodes().all().into_iter().filter(|node| node.subcluster == *subcluster);
         let named = self.cluster.nodes_of(subcluster.as_str()).map(|node| node.name.clone());
         let nodes: BTreeSet<String> = registered.map(|node| node.name.to_string()).chain(named).collect();
         let own = nodes.iter().map(|node| SearchPath::of_node(node, self.cluster.groups_of(node)));
@@ -242,7 +243,7 @@ impl Document {
 }
 
 fn files(core: &Core, repo: &RepoName, head: Head) -> Result<TreeFiles> {
-    let reader = core.store(repo)?.reader().map_err(Error::internal)?;
+    let reader = core.repos().store(repo)?.reader().map_err(Error::internal)?;
     TreeFiles::of_commit(reader, head.commit).map_err(Error::internal)
 }
 

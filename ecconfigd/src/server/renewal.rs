@@ -53,7 +53,7 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
             || !is_on_record(&app, &current)
             || (names_due <= Instant::now() && !current.covers(&names));
         // Its name may belong to another machine by now.
-        if is_due && !app.core.was_removed() {
+        if is_due && !app.core.quorum().was_removed() {
             let Some(renewed) = app.draining.run_until_cancelled(renew_now(&app, &names)).await else { return };
             changes.borrow_and_update();
             names_due = Instant::now() + RENEWAL_CHECK;
@@ -83,7 +83,7 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
 }
 
 fn is_on_record(app: &App, identity: &Identity) -> bool {
-    let record = app.core.node(app.core.node_name());
+    let record = app.core.nodes().get(app.core.node_name());
     record.map_or(true, |record| issued_to(&record, &identity.peer().fingerprint.to_string()))
 }
 

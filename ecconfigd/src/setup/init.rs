@@ -266,7 +266,7 @@ async fn state(
     let registered = async {
         core.wait_ready(std::time::Duration::from_secs(30)).await?;
         let record = own_record(names, identity, advertise)?;
-        core.register_node(&Actor::Server, RegisterNode { record, token: None }).await
+        core.nodes().register(&Actor::Server, RegisterNode { record, token: None }).await
     };
     let registered = registered.await;
     core.shutdown().await;

@@ -28,9 +28,7 @@ use cluster::api::{AccountRole, CallerKind, NodeRole, Whoami};
 use cluster::identity::Peer;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
-use ecconfigd_replica::entry::{
-    ActorRecord, Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord,
-};
+use ecconfigd_replica::entry::{Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord};
 use ecconfigd_replica::state::Rights;
 use http::{HeaderMap, header};
 use time::OffsetDateTime;
@@ -240,20 +238,20 @@ impl Accounts {
     pub fn revalidate(&self, caller: &Caller) -> bool {
         match (&caller.principal, &caller.authentication) {
             (Principal::User { name, rights, .. }, Authentication::Password { generation }) => {
-                matches!(self.core.user(name), Ok(Some(record)) if record.generation == *generation)
+                matches!(self.core.accounts().user(name), Ok(Some(record)) if record.generation == *generation)
                     && self.has_rights(name, None, rights)
             }
             (Principal::User { name, rights, .. }, Authentication::Token { id }) => {
-                let token = self.core.token(id).ok().flatten().filter(|token| token.user == *name);
+                let token = self.core.accounts().token(id).ok().flatten().filter(|token| token.user == *name);
                 token.is_some() && self.has_rights(name, Some(id), rights)
             }
             (Principal::User { name, rights, .. }, Authentication::Session { id, generation }) => {
-                matches!(self.core.user(name), Ok(Some(record)) if record.generation == *generation)
+                matches!(self.core.accounts().user(name), Ok(Some(record)) if record.generation == *generation)
                     && matches!(self.session_record(id), Ok(Some(_)))
                     && self.has_rights(name, None, rights)
             }
             (Principal::Node { name, subcluster, .. }, Authentication::Certificate { fingerprint, not_after }) => {
-                let record = self.core.node(name).ok().filter(|record| record.subcluster == *subcluster);
+                let record = self.core.nodes().get(name).ok().filter(|record| record.subcluster == *subcluster);
                 record.is_some_and(|record| issued_to(&record, fingerprint)) && *not_after > OffsetDateTime::now_utc()
             }
             _ => false,
@@ -261,7 +259,7 @@ impl Accounts {
     }
 
     fn has_rights(&self, user: &str, token: Option<&str>, rights: &Rights) -> bool {
-        matches!(self.core.rights(user, token), Ok(Some(now)) if now.is_same(rights))
+        matches!(self.core.accounts().rights(user, token), Ok(Some(now)) if now.is_same(rights))
     }
 
     /// Hashes a new password within the limits that verifications have.
@@ -278,12 +276,12 @@ impl Accounts {
         if token::split(password.expose()).is_some() {
             return self.bearer(&password, Some(&user), address).await;
         }
-        let record = self.core.user(&user)?;
+        let record = self.core.accounts().user(&user)?;
         let stored = hash_of(&record);
         let record = match self.logins.check(&user, &password, stored, address).await {
             Err(LoginError::Wrong) => {
                 self.catch_up().await?;
-                let current = self.core.user(&user)?;
+                let current = self.core.accounts().user(&user)?;
                 if hash_of(&current) == stored {
                     return Err(login_error(LoginError::Wrong));
                 }
@@ -315,13 +313,13 @@ impl Accounts {
             Some(user) => user == record.user,
         };
         let Some(token) = self.find_token(text)?.filter(named) else { return Ok(None) };
-        let Some(owner) = self.core.user(&token.user)? else { return Ok(None) };
+        let Some(owner) = self.core.accounts().user(&token.user)? else { return Ok(None) };
         self.user(owner, Authentication::Token { id: token.id }, address)
     }
 
     fn find_token(&self, text: &Secret) -> Result<Option<TokenRecord>, ApiError> {
         let Some((id, secret)) = token::split(text.expose()) else { return Ok(None) };
-        let record = self.core.token(id)?;
+        let record = self.core.accounts().token(id)?;
         Ok(record.filter(|record| token::matches(secret, &record.secret_sha256)))
     }
 
@@ -343,7 +341,7 @@ impl Accounts {
             Err(refused) => refused,
             found => return found,
         };
-        if self.core.readmit(&Actor::anonymous(address), peer).await? {
+        if self.core.backups().readmit(&Actor::anonymous(address), peer).await? {
             self.registered(peer, address)
         } else {
             Err(refused)
@@ -357,7 +355,7 @@ impl Accounts {
             ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN).certificate_revoked()
         };
         let name: NodeName = peer.node.parse().map_err(|_| unregistered())?;
-        let record = self.core.node(&name).map_err(|_| unregistered())?;
+        let record = self.core.nodes().get(&name).map_err(|_| unregistered())?;
         if record.subcluster.as_str() != peer.subcluster {
             let message =
                 format!("the node {name} belongs to {}, its certificate says {}", record.subcluster, peer.subcluster);
@@ -394,7 +392,7 @@ impl Accounts {
             Authentication::Token { id } => Some(id.as_str()),
             _ => None,
         };
-        let Some(rights) = self.core.rights(&record.name, token)? else { return Ok(None) };
+        let Some(rights) = self.core.accounts().rights(&record.name, token)? else { return Ok(None) };
         let or = |text: String, other: String| if text.is_empty() { other } else { text };
         let author = Author {
             user: record.name.clone(),

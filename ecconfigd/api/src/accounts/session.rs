@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cluster::sync::locked;
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::entry::{ActorRecord, TokenRecord, UserRecord};
+use ecconfigd_replica::entry::{TokenRecord, UserRecord};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Error;
 use sha2::{Digest, Sha256};
@@ -149,7 +149,7 @@ impl Accounts {
         if locked(&self.sessions.records).remove(id).is_some() {
             return Ok(());
         }
-        match self.core.delete_token(&caller.actor(), id).await {
+        match self.core.accounts().delete_token(&caller.actor(), id).await {
             Err(Error::NotFound { .. }) => Ok(()),
             done => Ok(done?),
         }
@@ -165,7 +165,7 @@ impl Accounts {
         };
         let (record, text) = self.new_record(Purpose::Link(address.to_canonical()), name, *generation, LINK_TTL)?;
         let expires = record.expires_time_ms;
-        self.core.put_token(&caller.actor(), record).await?;
+        self.core.accounts().put_token(&caller.actor(), record).await?;
         Ok((text, expires))
     }
 
@@ -177,17 +177,17 @@ impl Accounts {
             ApiError::new(Code::Unauthorized, message).hint("log in with the password")
         };
         let (id, secret) = purpose.split(text.expose()).ok_or_else(refused)?;
-        if self.core.token(id)?.is_none() {
+        if self.core.accounts().token(id)?.is_none() {
             self.catch_up().await?;
         }
-        let record = self.core.token(id)?.ok_or_else(refused)?;
+        let record = self.core.accounts().token(id)?.ok_or_else(refused)?;
         let (record, user) = self.with_user(record)?.ok_or_else(refused)?;
         if !matches(purpose, secret, &record, &user) {
             return Err(refused());
         }
         let actor = Actor::user(&user.name, None, address);
         // Of several that follow the link, one deletes the record.
-        match self.core.delete_token(&actor, id).await {
+        match self.core.accounts().delete_token(&actor, id).await {
             Err(Error::NotFound { .. }) => return Err(refused()),
             deleted => deleted?,
         }
@@ -198,17 +198,19 @@ impl Accounts {
     pub(super) fn session_record(&self, id: &str) -> Result<Option<TokenRecord>, ApiError> {
         let now = self.core.clock_ms();
         let local = locked(&self.sessions.records).get(id).filter(|record| record.expires_clock_ms > now).cloned();
-        if local.is_some() { Ok(local) } else { Ok(self.core.token(id)?) }
+        if local.is_some() { Ok(local) } else { Ok(self.core.accounts().token(id)?) }
     }
 
     fn with_user(&self, record: TokenRecord) -> Result<Option<(TokenRecord, UserRecord)>, ApiError> {
-        Ok(self.core.user(&record.user)?.map(|user| (record, user)))
+        Ok(self.core.accounts().user(&record.user)?.map(|user| (record, user)))
     }
 
     async fn begin_session(&self, actor: &Actor, user: &str, generation: u64) -> Result<Secret, ApiError> {
         let (record, text) = self.new_record(Purpose::Session, user, generation, SESSION_TTL)?;
-        let recorded = match self.core.ensure_connected() {
-            Ok(()) => tokio::time::timeout(RECORD_TIMEOUT, self.core.put_token(actor, record.clone())).await.ok(),
+        let recorded = match self.core.quorum().ensure_connected() {
+            Ok(()) => {
+                tokio::time::timeout(RECORD_TIMEOUT, self.core.accounts().put_token(actor, record.clone())).await.ok()
+            }
             Err(_) => None,
         };
         match recorded {
@@ -259,13 +261,13 @@ impl Accounts {
 
     /// A script that logs in again and again must not fill the replicated state.
     async fn end_oldest_session(&self, actor: &Actor, user: &str) {
-        let Ok(mut sessions) = self.core.tokens(Some(user)) else { return };
+        let Ok(mut sessions) = self.core.accounts().tokens(Some(user)) else { return };
         sessions.retain(|record| record.id.starts_with(Purpose::Session.letter()));
         if sessions.len() > SESSIONS_MAX
             && let Some(oldest) = sessions.iter().min_by_key(|record| record.expires_clock_ms)
         {
             // The next login tries again.
-            drop(self.core.delete_token(actor, &oldest.id).await);
+            drop(self.core.accounts().delete_token(actor, &oldest.id).await);
         }
     }
 }

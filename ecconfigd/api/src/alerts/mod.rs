@@ -127,15 +127,15 @@ pub async fn run(app: Arc<App>) {
 
 /// Writes down what is new and what has ended.
 async fn raise(app: &Arc<App>, webhook: &Webhook, survey: &mut Survey) -> Result<()> {
-    let contacts = app.core.contacts().await;
+    let contacts = app.core.agents().contacts().await;
     let is_uncertain = contacts.uncertain.is_some();
     let shared = app.clone();
     let collecting = blocking(move || facts(&shared, &contacts));
     let nodes = collecting.await.map_err(Error::internal)??;
     let mut current = conditions::of_nodes(&nodes, now_ms());
-    current.extend(conditions::of_reverts(&app.core.owed_reverts()));
+    current.extend(conditions::of_reverts(&app.core.rollouts().owed_reverts()));
     current.retain(|_, condition| webhook.events.contains(&condition.event));
-    let known = app.core.alerts()?;
+    let known = app.core.alerts().all()?;
     if webhook.events.contains(&AlertEvent::AddressMoved) {
         let groups = survey.owners(&app.core, &nodes).await;
         current.extend(addresses::conditions(&known, &groups, now_ms()));
@@ -151,21 +151,21 @@ async fn raise(app: &Arc<App>, webhook: &Webhook, survey: &mut Survey) -> Result
     for alert in changes.raised.iter().filter(|alert| !alert.is_delivered) {
         tracing::info!(event = alert.event, "alert: {}", alert.message);
     }
-    app.core.change_alerts(changes).await
+    app.core.alerts().change(changes).await
 }
 
 /// Drops alerts that no webhook will get.
 async fn forget(app: &App) -> Result<()> {
     let since = now_ms().saturating_sub(UNSENT_MS);
-    let old = app.core.alerts()?.into_iter().filter(|alert| alert.time_ms < since);
+    let old = app.core.alerts().all()?.into_iter().filter(|alert| alert.time_ms < since);
     let ended = old.map(|alert| alert.key).collect();
-    app.core.change_alerts(AlertChanges { ended, ..AlertChanges::default() }).await
+    app.core.alerts().change(AlertChanges { ended, ..AlertChanges::default() }).await
 }
 
 /// What is known about every node. Blocks.
 fn facts(app: &App, contacts: &ecconfigd_replica::applied::Contacts) -> Result<Vec<NodeFacts>> {
     let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
-    for record in app.core.all_reports()? {
+    for record in app.core.reports().all()? {
         // One of a later build may be unreadable here.
         if let Ok(report) = serde_json::from_slice(&record.json) {
             reports.entry(record.node).or_default().push(report);
@@ -183,7 +183,7 @@ fn facts(app: &App, contacts: &ecconfigd_replica::applied::Contacts) -> Result<V
             certificate_until_ms,
         }
     };
-    Ok(app.core.nodes().into_iter().map(fact).collect())
+    Ok(app.core.nodes().all().into_iter().map(fact).collect())
 }
 
 /// Compares the alerts with what is wrong now. An alert that was not delivered stays when its condition has ended.
@@ -213,7 +213,7 @@ fn changes(known: &[AlertRecord], current: BTreeMap<String, Condition>, now_ms: 
 
 /// Sends the oldest alerts that wait, and marks those that arrived.
 async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Result<()> {
-    let mut waiting = app.core.alerts()?;
+    let mut waiting = app.core.alerts().all()?;
     waiting.retain(|alert| !alert.is_delivered);
     let count = waiting.len();
     attempts.select_due(&mut waiting);
@@ -238,7 +238,7 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
         }
     }
     let has_delivered = !delivered.is_empty();
-    let marked = app.core.change_alerts(AlertChanges { delivered, ..AlertChanges::default() }).await;
+    let marked = app.core.alerts().change(AlertChanges { delivered, ..AlertChanges::default() }).await;
     if has_delivered && marked.is_ok() {
         // Also after a failure: a receiver that takes a few at a time gets the next ones soon.
         attempts.receiver = Retry::default();

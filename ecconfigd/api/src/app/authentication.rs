@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::entry::ActorRecord;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, header};
 use subtle::ConstantTimeEq as _;

@@ -116,7 +116,7 @@ impl App {
                 let contents = self.renewal(&node, &names, &verified_by).await?;
                 let chain = self.sign(ca, &csr_pem, &contents)?;
                 // Committed before the client gets it: a node whose certificate is not on record is refused.
-                self.core.certificate_issued(actor, &node, issued(&chain)?).await?;
+                self.core.nodes().certificate_issued(actor, &node, issued(&chain)?).await?;
                 Ok(Issued::Renew(RenewResponse { certificate_pem: chain.pem, ca_pem: chain.ca_pem }))
             }
         }
@@ -139,7 +139,7 @@ impl App {
     async fn enroll(&self, actor: &Actor, ca: &Ca, request: &EnrollRequest) -> Result<EnrollResponse, ApiError> {
         let name = self.new_node_name(&request.node)?;
         let token = find_token(self, &name, &request.token).await?;
-        let existing = self.core.nodes().into_iter().find(|node| node.name == name);
+        let existing = self.core.nodes().all().into_iter().find(|node| node.name == name);
         check_existing(existing.as_deref(), &name, &token.subcluster)?;
         let address = self.node_address(&name).await;
         let contents = certificate_for(&name, &token.subcluster, NodeRole::Client, address.as_deref());
@@ -153,7 +153,7 @@ impl App {
             joined_time_ms: now_ms(),
             certificates: vec![issued(&chain)?],
         };
-        self.core.register_node(actor, RegisterNode { record, token: Some(token.id) }).await?;
+        self.core.nodes().register(actor, RegisterNode { record, token: Some(token.id) }).await?;
         tracing::info!(node = %name, subcluster = %token.subcluster, "a node enrolled");
         Ok(EnrollResponse {
             certificate_pem: chain.pem,
@@ -184,7 +184,7 @@ impl App {
         };
         let key_sha256 = public_key_sha256(&chain.pem).map_err(|error| ApiError::internal(&error))?;
         let member =
-            self.core.join_member(actor, JoinMember { record, voter: !request.learner, key_sha256, token }).await?;
+            self.core.members().join(actor, JoinMember { record, voter: !request.learner, key_sha256, token }).await?;
         tracing::info!(node = %name, %subcluster, raft_id = member.raft_id, "a server joined");
         Ok(JoinResponse {
             certificate_pem: chain.pem,
@@ -198,7 +198,7 @@ impl App {
 
     /// The contents of a node's new certificate: from the replicated state, not from the old certificate.
     async fn renewal(&self, node: &NodeName, names: &[String], verified_by: &VerifiedBy) -> Result<NodeCert, ApiError> {
-        let record = self.core.node(node)?;
+        let record = self.core.nodes().get(node)?;
         let is_own = match verified_by {
             VerifiedBy::ThisNode => true,
             VerifiedBy::Member(peer) => peer.node == node.as_str(),
@@ -212,7 +212,7 @@ impl App {
                     ApiError::new(Code::Unavailable, message).hint("send the request to that node or to a voter")
                 );
             }
-            NodeKind::Server if self.core.member(node).is_some_and(|member| member.voter) => NodeRole::Voter,
+            NodeKind::Server if self.core.members().get(node).is_some_and(|member| member.voter) => NodeRole::Voter,
             NodeKind::Server => NodeRole::Learner,
         };
         let address = self.node_address(node).await;
@@ -226,6 +226,7 @@ impl App {
         let taken: BTreeSet<String> = self
             .core
             .nodes()
+            .all()
             .iter()
             .filter(|other| other.name != *node)
             .flat_map(|other| [Some(other.name.to_string()), other.address.as_deref().map(host)])
@@ -275,12 +276,12 @@ impl Certifier for App {
 /// so that a join can be repeated. Whether the key is the member's, too, is checked when the entry is
 /// applied.
 async fn find_join_token(app: &App, name: &NodeName, text: &str) -> Result<(String, RepoName), ApiError> {
-    if let Some(member) = app.core.member(name)
+    if let Some(member) = app.core.members().get(name)
         && let Ok(token) = text.parse::<JoinToken>()
         && token.id() == member.token
         && token.is_valid_for(name.as_str(), &member.token_sha256)
     {
-        return Ok((token.id(), app.core.node(name)?.subcluster.clone()));
+        return Ok((token.id(), app.core.nodes().get(name)?.subcluster.clone()));
     }
     find_token(app, name, text).await.map(|token| (token.id, token.subcluster))
 }
@@ -294,10 +295,10 @@ async fn find_token(app: &App, node: &NodeName, text: &str) -> Result<NodeTokenR
             .hint("eccfg node token makes a fresh one")
     };
     let token: JoinToken = text.parse().map_err(|_| wrong())?;
-    let mut record = app.core.node_token(&token.id())?;
+    let mut record = app.core.nodes().token(&token.id())?;
     if record.is_none() {
         app.core.catch_up().await?;
-        record = app.core.node_token(&token.id())?;
+        record = app.core.nodes().token(&token.id())?;
     }
     record.filter(|record| token.is_valid_for(node.as_str(), &record.secret_sha256)).ok_or_else(wrong)
 }

@@ -18,13 +18,17 @@ pub(crate) struct NodeRepos {
 impl NodeRepos {
     pub(crate) fn current(app: &App, subcluster: &RepoName) -> Result<Self, ApiError> {
         let global = RepoName::global();
-        let heads = app.core.heads(&[subcluster, &global])?;
+        let heads = app.core.repos().heads(&[subcluster, &global])?;
         let [subcluster_head, global_head] = heads[..] else {
             return Err(ApiError::internal(&"two heads were asked for"));
         };
         Ok(Self {
-            subcluster: (app.core.store(subcluster)?, committed(subcluster, subcluster_head)?, subcluster.clone()),
-            global: (app.core.store(&global)?, global_head),
+            subcluster: (
+                app.core.repos().store(subcluster)?,
+                committed(subcluster, subcluster_head)?,
+                subcluster.clone(),
+            ),
+            global: (app.core.repos().store(&global)?, global_head),
         })
     }
 

@@ -43,11 +43,11 @@ impl App {
 
     async fn read_required_daemons(&self) -> Result<Arc<RequiredDaemons>, ApiError> {
         let mut nodes: BTreeMap<RepoName, Vec<NodeName>> = BTreeMap::new();
-        for record in self.core.nodes() {
+        for record in self.core.nodes().all() {
             nodes.entry(record.subcluster.clone()).or_default().push(record.name.clone());
         }
         let global = RepoName::global();
-        let heads = self.core.heads(&nodes.keys().chain([&global]).collect::<Vec<_>>())?;
+        let heads = self.core.repos().heads(&nodes.keys().chain([&global]).collect::<Vec<_>>())?;
         let inputs = Inputs { nodes, heads };
         let known = locked(&self.required_daemons.0)
             .as_ref()

@@ -72,13 +72,13 @@ impl Schedule {
 
     /// The newest scheduled backup, as this server knows it. Empty as long as no server has a schedule.
     pub fn status(&self, core: &Core) -> BackupRecord {
-        if core.supports(Feature::BackupSchedule) { core.backup_record() } else { locked(&self.own).clone() }
+        if core.supports(Feature::BackupSchedule) { core.backups().record() } else { locked(&self.own).clone() }
     }
 
     /// Lets the other servers know whether this one has a schedule: without any, no backup is missing.
     async fn announce(&self, core: &Core, has_schedule: bool) {
         if core.supports(Feature::BackupSchedule) {
-            core.announce_schedule(has_schedule).await;
+            core.backups().announce_schedule(has_schedule).await;
         } else if !has_schedule {
             *locked(&self.own) = BackupRecord::default();
         }
@@ -94,7 +94,7 @@ impl Schedule {
             return false;
         }
         if core.supports(Feature::BackupSchedule) {
-            return core.begin_backup(every_ms, retry).await;
+            return core.backups().begin(every_ms, retry).await;
         }
         *locked(&self.own) = status.begun(node, every_ms, clock_ms);
         true
@@ -104,7 +104,7 @@ impl Schedule {
         let ended = locked(&self.own).ended(failure, now_ms());
         *locked(&self.own) = ended;
         if core.supports(Feature::BackupSchedule) {
-            core.end_backup(failure).await;
+            core.backups().end(failure).await;
         }
     }
 
@@ -128,7 +128,7 @@ impl Schedule {
             if !self.begin(&core, schedule.every.as_millis(), is_new).await {
                 continue;
             }
-            core.complete_audit_log().await;
+            core.audit().complete().await;
             let (making, stop) = (core.clone(), draining.clone());
             let made = blocking(move || make(&making, &schedule, &stop)).await;
             let failure = match made {

@@ -87,7 +87,7 @@ fn write_in_background(
         error => WriteError::Ca(error),
     })?;
     let time_ms = ecconfigd_replica::environment::now_ms();
-    let copy = core.copy_state()?;
+    let copy = core.backups().copy_state()?;
     // After the copy, for which commits wait. A failure costs speed only.
     let _ = rustix::process::nice(NICENESS);
     let (audit, missing): (Vec<&AuditPart>, Vec<_>) =
@@ -100,7 +100,7 @@ fn write_in_background(
     let gaps = BackupGaps { without_quorum, unconfirmed: behind.len() as u64, missing_audit };
     let about = about(core, &ca, &copy, time_ms, gaps);
     begin(&about);
-    let paced = Paced { out, rate: RateLimit::new(core.backup_bytes_per_s()) };
+    let paced = Paced { out, rate: RateLimit::new(core.backups().bytes_per_s()) };
     let mut backup = BackupWriter::new(paced, encryption).map_err(WriteError::Encryption)?;
     backup.part(&Part::About(about.clone()), |_| io::Result::Ok(()))?;
     backup.part(&Part::CaCertificate, |out| out.write_all(ca.certificate_pem().as_bytes()))?;
@@ -151,7 +151,7 @@ fn write_repo<W: Write>(
     backup: &mut BackupWriter<W>,
 ) -> Result<(), WriteError> {
     let failed = |source| WriteError::Repo { repo: repo.clone(), source };
-    let store = core.store(repo).map_err(|_| WriteError::Removed(repo.clone()))?;
+    let store = core.repos().store(repo).map_err(|_| WriteError::Removed(repo.clone()))?;
     // A restore needs the objects of all refs, and would be the worst time to find that some are missing.
     let (tips, reader) = (copy.tips(repo)?, store.reader().map_err(failed)?);
     if !tips.iter().all(|tip| reader.contains(*tip)) {

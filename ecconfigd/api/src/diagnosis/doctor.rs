@@ -113,7 +113,7 @@ async fn examine(app: &App, deep: bool, lines: &mpsc::Sender<DoctorLine>) -> Res
     let mut findings = Findings { lines, bad: 0, warned: 0 };
     let (sender, mut events) = mpsc::channel(QUEUE);
     let core = app.core.clone();
-    let examining = tokio::spawn(async move { core.examine_all(deep, sender).await });
+    let examining = tokio::spawn(async move { core.self_check().examine_all(deep, sender).await });
     while let Some((node, event)) = events.recv().await {
         match event {
             CheckupEvent::Checkup(checkup) => check_server(&mut findings, &node, &checkup, now_ms()).await?,
@@ -135,7 +135,7 @@ async fn examine(app: &App, deep: bool, lines: &mpsc::Sender<DoctorLine>) -> Res
     drop(examining.await);
     let own = app.core.node_name().to_string();
     // Needs a digest of all members at one index, which no server's own report can contain.
-    match app.core.compare_replicas(deep).await {
+    match app.core.self_check().compare_replicas(deep).await {
         Ok(()) => findings.add(&own, "replicas", Level::Ok, "all servers that answer have the same state").await?,
         Err(error) => findings.add(&own, "replicas", Level::Bad, error.to_string()).await?,
     }
@@ -249,7 +249,7 @@ async fn check_backups(app: &App, findings: &mut Findings<'_>) -> Result<(), Dis
 
 /// Parts of the audit log that no server has. A complete log is no finding: `eccfg audit verify` verifies it.
 async fn check_audit(app: &App, findings: &mut Findings<'_>, own: &str) -> Result<(), Disconnected> {
-    let lost = app.core.lost_audit_entries().await.unwrap_or_default();
+    let lost = app.core.audit().lost_entries().await.unwrap_or_default();
     match missing_entries(&lost) {
         Some(words) => findings.add(own, "audit", Level::Bad, words).await,
         None => Ok(()),
@@ -258,8 +258,8 @@ async fn check_audit(app: &App, findings: &mut Findings<'_>, own: &str) -> Resul
 
 /// Findings about certificates, and about the targets that programs have reached.
 async fn check_nodes(app: &App, findings: &mut Findings<'_>) -> Result<(), Disconnected> {
-    let contacts = app.core.contacts().await;
-    for record in app.core.nodes() {
+    let contacts = app.core.agents().contacts().await;
+    for record in app.core.nodes().all() {
         let node = record.name.to_string();
         let newest = record.certificates.iter().map(|certificate| certificate.not_after_time_ms).max();
         let left_ms = newest.map(|until| until.saturating_sub(now_ms()));
@@ -275,8 +275,8 @@ async fn check_nodes(app: &App, findings: &mut Findings<'_>) -> Result<(), Disco
             }
             None => {}
         }
-        let reports = parse_reports(&app.core.reports(&record.name).unwrap_or_default());
-        let target = app.core.target(&record.name).ok().map(|target| target.api());
+        let reports = parse_reports(&app.core.reports().of_node(&record.name).unwrap_or_default());
+        let target = app.core.watches().target(&record.name).ok().map(|target| target.api());
         let agent = Agent::new(&record.name, &reports, &contacts, OffsetDateTime::now_utc());
         if agent.exists() {
             check_agent(findings, &node, &agent, target.as_ref()).await?;

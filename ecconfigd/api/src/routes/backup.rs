@@ -55,7 +55,7 @@ async fn backup(
         Ok(()) => None,
         Err(Error::NotDone(why)) if request.without_quorum => {
             tracing::warn!(by = caller.name(), why, "a backup is taken without a quorum");
-            Some(app.core.received_entries().await?)
+            Some(app.core.backups().received_entries().await?)
         }
         Err(error) => return Err(ApiError::from(error).hint(WITHOUT_QUORUM)),
     };
@@ -68,9 +68,9 @@ async fn backup(
         // Written once there is one.
         app.events.done(AuditEvent { detail, ..caller.actor().event("backup", "") });
     } else {
-        app.core.record(vec![caller.actor().event("backup", "")]).await?;
+        app.core.audit().record(vec![caller.actor().event("backup", "")]).await?;
     }
-    app.core.complete_audit_log().await;
+    app.core.audit().complete().await;
     let limits = app.limits.current();
     let transfer =
         TransferLimits { stall_timeout: limits.stall_timeout, deadline: Instant::now() + limits.transfer_timeout };

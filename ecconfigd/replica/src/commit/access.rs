@@ -13,7 +13,7 @@ use cluster::gate::{self, Controls, controlled_change, controls};
 use repos::{Change, Mode, ObjectKind, Oid, Reader, RepoPath};
 
 use super::build::BatchBuilder;
-use crate::entry::{ActorRecord, RepoName};
+use crate::entry::RepoName;
 use crate::error::{Error, Result};
 use crate::state::{Action, RepoView, Rights, refusal};
 

@@ -14,7 +14,7 @@ use repos::{PatchOptions, Reader};
 use super::build::{BatchBuilder, Candidate};
 use super::gate_check::file_finding;
 use super::types::CommitRequest;
-use crate::entry::{ActorRecord, NodeName, RepoName};
+use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::state::State;
 use crate::tree_files::{LazyFiles, TreeFiles};

@@ -24,7 +24,7 @@ use super::push::{PushPack, refuse_accepted};
 use super::types::{CommitAnswer, CommitRequest, PushOutcome, PushRequest, RepoChange};
 use super::verdict::Verdict;
 use super::{INLINE_PACK_BYTES, gate_check};
-use crate::entry::{ActorRecord, Op, Outcome, PackSource, RepoName, UploadId};
+use crate::entry::{Op, Outcome, PackSource, RepoName, UploadId};
 use crate::error::{Error, Result};
 use crate::raft::{RaftTypes, TypeConfig};
 use crate::state::{State, View};

@@ -103,8 +103,8 @@ fn show(result: Result<CommitAnswer>) -> String {
 
 fn heads(core: &Core) -> String {
     let mut out = String::new();
-    for (name, repo) in core.repos() {
-        let reader = core.store(&name).unwrap().reader().unwrap();
+    for (name, repo) in core.repos().all() {
+        let reader = core.repos().store(&name).unwrap().reader().unwrap();
         let tree = reader.tree_of(repo.head.commit).unwrap();
         let files: Vec<String> = reader
             .list(tree, None, true)
@@ -182,9 +182,9 @@ stories!(same_file, disjoint, renames, two_repositories, keys, no_change, rules,
 async fn only_simple_commits_are_built_inline() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let first = core.head(&name("default")).unwrap().commit;
+    let first = core.repos().head(&name("default")).unwrap().commit;
     core.commit(&Actor::Server, commit_request(&["default/a=1".into()])).await.unwrap();
-    let head = core.head(&name("default")).unwrap().commit;
+    let head = core.repos().head(&name("default")).unwrap().commit;
     let state = core.proposer().state;
     let jobs = |args: &str| -> VecDeque<Queued> {
         let requests =
@@ -230,11 +230,11 @@ async fn concurrent_clients_lose_no_commit() {
     for task in tasks {
         task.await.unwrap();
     }
-    assert_eq!(core.head(&name("default")).unwrap().revision, 81);
+    assert_eq!(core.repos().head(&name("default")).unwrap().revision, 81);
     let figures = core.figures();
     assert!(figures.entries < figures.requests, "a burst shares entries: {figures:?}");
-    let reader = core.store(&name("default")).unwrap().reader().unwrap();
-    let head = core.head(&name("default")).unwrap().commit;
+    let reader = core.repos().store(&name("default")).unwrap().reader().unwrap();
+    let head = core.repos().head(&name("default")).unwrap().commit;
     assert_eq!(reader.list(reader.tree_of(head).unwrap(), None, true).unwrap().len(), 81);
     let chain = reader.log(head, &repos::LogOptions { limit: 1000, ..Default::default() }).unwrap();
     assert_eq!(chain.len(), 81, "one history, one commit per revision");
@@ -299,7 +299,7 @@ async fn a_large_commit_is_uploaded_in_chunks() {
     let answer = core.commit(&Actor::Server, request).await.unwrap();
     assert!(core.group().applied - before >= 6, "six chunks and the entry that names them");
     let head = answer.repos[&name("default")].head.commit;
-    let reader = core.store(&name("default")).unwrap().reader().unwrap();
+    let reader = core.repos().store(&name("default")).unwrap().reader().unwrap();
     let file = reader.read(head, &RepoPath::new("default/noise").unwrap(), 8 << 20).unwrap().unwrap();
     assert_eq!(file.data, noise);
     core.shutdown().await;
@@ -316,7 +316,8 @@ async fn former_mistakes_can_be_copied() {
     let exempt = put(".gate.toml", "skip_syntax = [\"**\"]\n");
     core.commit(&Actor::Server, request(1, vec![exempt, put("default/twice.yaml", "a: 1\na: 2\n")])).await.unwrap();
     core.commit(&Actor::Server, request(2, vec![TreeChange::Delete { path: rules }])).await.unwrap();
-    let copy = core.copy_tip(&Actor::Server, &name("default"), &name("south"), &author(), None).await.unwrap();
+    let copy =
+        core.subclusters().copy_tip(&Actor::Server, &name("default"), &name("south"), &author(), None).await.unwrap();
     assert_eq!(copy.revision, 1);
     let new = request(3, vec![put("default/other.yaml", "a: 1\na: 2\n")]);
     assert!(matches!(core.commit(&Actor::Server, new).await, Err(Error::Refused { .. })));

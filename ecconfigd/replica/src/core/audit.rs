@@ -13,7 +13,7 @@ use cluster::version::Feature;
 
 use super::Core;
 use crate::commit::Propose as _;
-use crate::entry::{ActorRecord, AuditEvent, Op};
+use crate::entry::{AuditEvent, Op};
 use crate::error::{Error, Result};
 use crate::peer::{Method, PeerError, Refusal, Target};
 use crate::state::{AuditPart, State};
@@ -23,50 +23,62 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How long a missing part is looked for at one member.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The audit log.
+#[derive(Clone, Copy)]
+pub struct Audit<'a> {
+    core: &'a Core,
+}
+
 impl Core {
+    pub fn audit(&self) -> Audit<'_> {
+        Audit { core: self }
+    }
+}
+
+impl Audit<'_> {
     /// Writes events to the audit log. Returns once they are committed.
-    pub async fn record(&self, events: Vec<AuditEvent>) -> Result<()> {
+    pub async fn record(self, events: Vec<AuditEvent>) -> Result<()> {
         // The first release has no audit log; its servers log such events themselves.
-        if events.is_empty() || !self.supports(Feature::Accounts) {
+        if events.is_empty() || !self.core.supports(Feature::Accounts) {
             return Ok(());
         }
         let ops = events.into_iter().map(Op::Audit).collect();
         // Events name their own actor.
-        self.writer(&Actor::Server).propose(ops, Vec::new()).await.map(drop)
+        self.core.writer(&Actor::Server).propose(ops, Vec::new()).await.map(drop)
     }
 
     /// The newest entry of the audit log.
-    pub fn audit_end(&self) -> Result<Chain> {
-        Ok(self.inner.proposer.state.audit_end()?)
+    pub fn end(self) -> Result<Chain> {
+        Ok(self.core.inner.proposer.state.audit_end()?)
     }
 
     /// The lines of the entries `first..=last`. Gets parts that this node lacks from others.
-    pub async fn audit_lines(&self, first: u64, last: u64) -> Result<Vec<String>> {
-        let state = self.inner.proposer.state.clone();
+    pub async fn lines(self, first: u64, last: u64) -> Result<Vec<String>> {
+        let state = self.core.inner.proposer.state.clone();
         let read = move |state: Arc<State>| blocking(move || state.audit_lines(first, last));
         if let Ok(lines) = read(state.clone()).await.map_err(Error::internal)? {
             return Ok(lines);
         }
-        let lost = self.lost_audit_entries().await?;
+        let lost = self.lost_entries().await?;
         let read = read(state).await.map_err(Error::internal)?;
         read.map_err(|error| missing_entries(&lost).map_or_else(|| error.into(), Error::Unavailable))
     }
 
     /// The position after an entry; `None` if there is no such entry.
-    pub async fn audit_position(&self, number: u64) -> Result<Option<Chain>> {
-        let state = self.inner.proposer.state.clone();
+    pub async fn position(self, number: u64) -> Result<Option<Chain>> {
+        let state = self.core.inner.proposer.state.clone();
         Ok(blocking(move || state.audit_position(number)).await.map_err(Error::internal)??)
     }
 
     /// Gets the parts of the audit log that this node lacks from other members. Returns the entries that none of them
     /// has.
-    pub async fn lost_audit_entries(&self) -> Result<Vec<EntryRange>> {
-        let state = self.inner.proposer.state.clone();
+    pub async fn lost_entries(self) -> Result<Vec<EntryRange>> {
+        let state = self.core.inner.proposer.state.clone();
         let checked = state.clone();
         let missing = blocking(move || checked.missing_audit_parts()).await.map_err(Error::internal)??;
-        let (mut members, mut lost) = (self.other_members(), Vec::new());
+        let (mut members, mut lost) = (self.core.other_members(), Vec::new());
         for part in missing {
-            if !self.fetch_audit_part(&state, &part, &mut members).await? {
+            if !self.fetch_part(&state, &part, &mut members).await? {
                 lost.push(part.entries());
             }
         }
@@ -74,13 +86,13 @@ impl Core {
     }
 
     /// Gets missing parts for a backup, which names those that it lacks.
-    pub async fn complete_audit_log(&self) {
-        drop(tokio::time::timeout(FETCH_TIMEOUT, self.lost_audit_entries()).await);
+    pub async fn complete(self) {
+        drop(tokio::time::timeout(FETCH_TIMEOUT, self.lost_entries()).await);
     }
 
     /// Removes members that cannot be reached: each would delay every further part by a connection attempt.
-    async fn fetch_audit_part(&self, state: &Arc<State>, part: &AuditPart, members: &mut Vec<Target>) -> Result<bool> {
-        let Some(client) = &self.inner.client else { return Ok(false) };
+    async fn fetch_part(self, state: &Arc<State>, part: &AuditPart, members: &mut Vec<Target>) -> Result<bool> {
+        let Some(client) = &self.core.inner.client else { return Ok(false) };
         let mut next = 0;
         while let Some(target) = members.get(next) {
             let body = Bytes::copy_from_slice(&part.first.to_le_bytes());
@@ -107,9 +119,9 @@ impl Core {
     }
 
     /// Answers [`Method::AUDIT_PART`].
-    pub(super) async fn serve_audit_part(&self, body: &[u8]) -> Result<Bytes, Refusal> {
+    pub(super) async fn serve_part(self, body: &[u8]) -> Result<Bytes, Refusal> {
         let first = u64::from_le_bytes(body.try_into().map_err(|_| Refusal::bad("not a number"))?);
-        let path = self.inner.proposer.state.audit_part_path(first);
+        let path = self.core.inner.proposer.state.audit_part_path(first);
         tokio::fs::read(path).await.map(Bytes::from).map_err(Refusal::failed)
     }
 }
@@ -117,7 +129,7 @@ impl Core {
 /// Keeps this node's copy of the audit log complete. Runs until the core stops.
 pub(super) async fn run(core: Core) {
     loop {
-        match core.inner.stopping.run_until_cancelled(core.lost_audit_entries()).await {
+        match core.inner.stopping.run_until_cancelled(core.audit().lost_entries()).await {
             Some(Ok(lost)) => missing_entries(&lost).iter().for_each(|note| tracing::warn!("{note}")),
             Some(Err(error)) => tracing::warn!("the audit log is not complete on this node: {}", ErrorChain(&error)),
             None => return,

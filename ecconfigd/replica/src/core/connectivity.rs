@@ -162,23 +162,36 @@ fn removal(view: &View, issued: u64, node: &NodeName, raft_id: u64) -> Option<St
     }
 }
 
+/// This server's contact with the majority.
+#[derive(Clone, Copy)]
+pub struct Quorum<'a> {
+    core: &'a Core,
+    connectivity: &'a Connectivity,
+}
+
 impl Core {
+    pub fn quorum(&self) -> Quorum<'_> {
+        Quorum { core: self, connectivity: &self.inner.connectivity }
+    }
+}
+
+impl Quorum<'_> {
     /// Why this node cannot know what the cluster commits, if so.
-    pub(super) fn isolation(&self, metrics: &Metrics) -> Option<String> {
-        let reported_by = |id| self.health().isolation_of(id);
-        isolation(metrics, self.inner.raft_id, &self.inner.leader_contact, reported_by)
+    pub(super) fn isolation(self, metrics: &Metrics) -> Option<String> {
+        let reported_by = |id| self.core.health().isolation_of(id);
+        isolation(metrics, self.core.inner.raft_id, &self.core.inner.leader_contact, reported_by)
     }
 
     /// What this node reports to its followers: why it is a leader without a quorum, if so.
-    pub(super) fn lost_quorum(&self) -> Option<String> {
-        let metrics = self.inner.proposer.raft.metrics().borrow_watched().clone();
+    pub(super) fn lost_quorum(self) -> Option<String> {
+        let metrics = self.core.inner.proposer.raft.metrics().borrow_watched().clone();
         if metrics.state.is_leader() { self.isolation(&metrics) } else { None }
     }
 
     /// Updates [`Connectivity`] and disconnects the watchers of a node that has become isolated or was
-    /// removed. Called several times a second with the result of [`Core::isolation`].
-    pub(super) fn update_connectivity(&self, metrics: &Metrics, isolation: Option<String>) {
-        let inner = &self.inner;
+    /// removed. Called several times a second with the result of [`Quorum::isolation`].
+    pub(super) fn update(self, metrics: &Metrics, isolation: Option<String>) {
+        let inner = &self.core.inner;
         let connectivity = &inner.connectivity;
         let leads = metrics.state.is_leader();
         // A removed node that still gets heartbeats stays in service: the group needs its vote until the
@@ -216,33 +229,33 @@ impl Core {
         }
     }
 
-    fn removal(&self) -> Option<String> {
-        let inner = &self.inner;
+    fn removal(self) -> Option<String> {
+        let inner = &self.core.inner;
         // Read the counter before the view: an id issued later belongs to records that the view does not have
         // yet.
         let issued = inner.proposer.state.highest_raft_id().ok()?;
-        removal(&self.view(), issued, &inner.options.node, inner.raft_id)
+        removal(&self.core.view(), issued, &inner.options.node, inner.raft_id)
     }
 
     /// Whether this server was removed, or another machine has replaced it, by the records that it has
     /// applied. It may still serve until the others can do without its vote.
-    pub fn was_removed(&self) -> bool {
+    pub fn was_removed(self) -> bool {
         self.removal().is_some()
     }
 
     /// Why this node is no member any more, if so.
-    pub(super) fn removed(&self) -> Option<String> {
-        locked(&self.inner.connectivity.removed).clone()
+    pub(super) fn removed(self) -> Option<String> {
+        locked(&self.connectivity.removed).clone()
     }
 
     /// Refuses new watchers while this node is isolated: it would have no events for them.
-    pub fn ensure_connected(&self) -> Result<()> {
-        self.inner.connectivity.isolated().map_or(Ok(()), |why| Err(Error::NotDone(why)))
+    pub fn ensure_connected(self) -> Result<()> {
+        self.connectivity.isolated().map_or(Ok(()), |why| Err(Error::NotDone(why)))
     }
 
     /// Whether this node has no contact with the quorum at the moment.
-    pub(super) fn is_isolated(&self) -> bool {
-        let metrics = self.inner.proposer.raft.metrics().borrow_watched().clone();
+    pub(super) fn is_isolated(self) -> bool {
+        let metrics = self.core.inner.proposer.raft.metrics().borrow_watched().clone();
         self.isolation(&metrics).is_some()
     }
 }

@@ -205,38 +205,51 @@ impl Drop for OpenWatch {
     }
 }
 
+/// The nodes' agents: when they were heard, and their connections to this server.
+#[derive(Clone, Copy)]
+pub struct Agents<'a> {
+    core: &'a Core,
+    book: &'a ContactBook,
+}
+
 impl Core {
+    pub fn agents(&self) -> Agents<'_> {
+        Agents { core: self, book: &self.inner.contacts }
+    }
+}
+
+impl Agents<'_> {
     /// Records that a node's agent was heard.
-    pub fn agent_heard(&self, node: &NodeName) {
-        locked(&self.inner.contacts.nodes).entry(node.clone()).or_insert(Contact::UNKNOWN).last = Some(Instant::now());
+    pub fn heard(self, node: &NodeName) {
+        locked(&self.book.nodes).entry(node.clone()).or_insert(Contact::UNKNOWN).last = Some(Instant::now());
     }
 
     /// Records a target watch, which is about to be answered: that of an agent, which also asks for its target at
     /// the interval `poll`, or of a program that does not say what it is.
-    pub fn agent_watches(&self, node: &NodeName, is_named: bool, poll: Option<Duration>) -> OpenWatch {
+    pub fn open_watch(self, node: &NodeName, is_named: bool, poll: Option<Duration>) -> OpenWatch {
         let stream = Arc::new(AgentStream::new(is_named, poll));
         {
-            let mut nodes = locked(&self.inner.contacts.nodes);
+            let mut nodes = locked(&self.book.nodes);
             nodes.entry(node.clone()).or_insert(Contact::UNKNOWN).streams.push(stream.clone());
         }
         if is_named {
             // After the stream is known, so that no command is missed; the agent ignores repetitions.
-            stream.push_commands(self.commands_for(node));
+            stream.push_commands(self.core.commands().pending_for(node));
         }
-        OpenWatch { core: self.clone(), node: node.clone(), stream }
+        OpenWatch { core: self.core.clone(), node: node.clone(), stream }
     }
 
     /// When the nodes' agents were last heard by any server.
-    pub async fn contacts(&self) -> Contacts {
+    pub async fn contacts(self) -> Contacts {
         let outdated = self.collect_contacts().await;
         let now = Instant::now();
-        let nodes = locked(&self.inner.contacts.nodes);
+        let nodes = locked(&self.book.nodes);
         let last = |contact: &Contact| contact.heard_here(now).max(contact.last_elsewhere);
         let ago = nodes.iter().filter_map(|(node, contact)| Some((node.clone(), now.duration_since(last(contact)?))));
         let unnamed = nodes.iter().filter_map(|(node, contact)| Some((node.clone(), contact.unnamed?.0)));
         let uncertain = if let Some(server) = outdated {
             Some(format!("{server} runs a version that does not say which nodes it hears"))
-        } else if now.duration_since(self.inner.contacts.started) < SILENT_AFTER {
+        } else if now.duration_since(self.book.started) < SILENT_AFTER {
             Some("the server that answers has just started".to_owned())
         } else {
             None
@@ -245,15 +258,15 @@ impl Core {
     }
 
     /// Asks all other servers. Returns the name of one whose build does not know the question.
-    async fn collect_contacts(&self) -> Option<String> {
-        let targets = self.other_members();
-        let answers = match &self.inner.client {
+    async fn collect_contacts(self) -> Option<String> {
+        let targets = self.core.other_members();
+        let answers = match &self.core.inner.client {
             Some(client) => join_all(targets.iter().map(|target| contacts_of(client, target))).await,
             None => Vec::new(),
         };
         let now = Instant::now();
         let mut outdated = None;
-        let mut nodes = locked(&self.inner.contacts.nodes);
+        let mut nodes = locked(&self.book.nodes);
         nodes.values_mut().for_each(|contact| contact.unnamed_elsewhere = 0);
         for (target, answer) in targets.iter().zip(answers) {
             match answer {
@@ -278,8 +291,8 @@ impl Core {
 
     /// Passes an event to the agents of these nodes that are connected to this server, and returns their
     /// nodes.
-    pub(super) fn pass_to_agents(&self, nodes: &[NodeName], event: &Bytes) -> BTreeSet<NodeName> {
-        let contacts = locked(&self.inner.contacts.nodes);
+    pub(super) fn pass(self, nodes: &[NodeName], event: &Bytes) -> BTreeSet<NodeName> {
+        let contacts = locked(&self.book.nodes);
         let streams =
             |node: &NodeName| contacts.get(node).map(|contact| contact.streams.as_slice()).unwrap_or_default();
         // An agent that has just reconnected may have an old connection, which looks open: all of them get
@@ -292,9 +305,9 @@ impl Core {
     }
 
     /// Answers [`Method::CONTACTS`].
-    pub(super) fn serve_contacts(&self) -> Result<Bytes, Refusal> {
+    pub(super) fn serve_contacts(self) -> Result<Bytes, Refusal> {
         let now = Instant::now();
-        let nodes = locked(&self.inner.contacts.nodes);
+        let nodes = locked(&self.book.nodes);
         let ago_ms = |contact: &Contact| {
             let ago = now.duration_since(contact.heard_here(now)?);
             Some(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX))
@@ -306,14 +319,14 @@ impl Core {
     }
 
     /// Asks a node's agent to try a target again that failed, on whichever server it is connected to.
-    pub async fn retry_target(&self, node: &NodeName) -> Result<Retried> {
-        self.node(node)?;
+    pub async fn retry_target(self, node: &NodeName) -> Result<Retried> {
+        self.core.nodes().get(node)?;
         let here = self.retry_target_here(node);
-        let (Retried::NotConnected | Retried::Unsupported, Some(client)) = (here, &self.inner.client) else {
+        let (Retried::NotConnected | Retried::Unsupported, Some(client)) = (here, &self.core.inner.client) else {
             return Ok(here);
         };
         let body = Bytes::from(serde_json::to_vec(node).map_err(Error::internal)?);
-        let targets = self.other_members();
+        let targets = self.core.other_members();
         let calls =
             targets.iter().map(|target| client.call(target, Method::RETRY_TARGET, body.clone(), ANSWER_TIMEOUT));
         let answers = join_all(calls).await.into_iter().map(|answer| match answer {
@@ -326,8 +339,8 @@ impl Core {
         Ok(answers.fold(here, Ord::max))
     }
 
-    fn retry_target_here(&self, node: &NodeName) -> Retried {
-        let nodes = locked(&self.inner.contacts.nodes);
+    fn retry_target_here(self, node: &NodeName) -> Retried {
+        let nodes = locked(&self.book.nodes);
         let streams = nodes.get(node).map(|contact| contact.streams.as_slice()).unwrap_or_default();
         let able: Vec<_> = streams.iter().filter(|stream| stream.is_named).collect();
         able.iter().for_each(|stream| stream.retry.notify_one());
@@ -339,7 +352,7 @@ impl Core {
     }
 
     /// Answers [`Method::RETRY_TARGET`].
-    pub(super) fn serve_retry_target(&self, body: &[u8]) -> Result<Bytes, Refusal> {
+    pub(super) fn serve_retry_target(self, body: &[u8]) -> Result<Bytes, Refusal> {
         let node: NodeName = serde_json::from_slice(body).map_err(Refusal::bad)?;
         serde_json::to_vec(&self.retry_target_here(&node)).map(Bytes::from).map_err(Refusal::failed)
     }
@@ -354,7 +367,7 @@ async fn contacts_of(client: &Client, target: &Target) -> Result<ContactsRespons
 /// Collects the others' knowledge until the core stops, and forgets removed nodes.
 pub(super) async fn run(core: Core) {
     while core.inner.stopping.run_until_cancelled(tokio::time::sleep(COLLECT_INTERVAL)).await.is_some() {
-        core.collect_contacts().await;
+        core.agents().collect_contacts().await;
         let view = core.view();
         locked(&core.inner.contacts.nodes)
             .retain(|node, contact| !contact.streams.is_empty() || view.nodes.contains_key(node));

@@ -82,23 +82,36 @@ enum Message {
     Flush,
 }
 
+/// Commands to nodes, and the answers that this server keeps.
+#[derive(Clone, Copy)]
+pub struct Commands<'a> {
+    core: &'a Core,
+    delegation: &'a Delegation,
+}
+
 impl Core {
+    pub fn commands(&self) -> Commands<'_> {
+        Commands { core: self, delegation: &self.inner.delegation }
+    }
+}
+
+impl Commands<'_> {
     /// Sets what executes commands on this node while it has no agent.
-    pub fn set_command_executor(&self, executor: Delegate) {
-        *locked(&self.inner.delegation.executor) = Some(executor);
+    pub fn set_executor(self, executor: Delegate) {
+        *locked(&self.delegation.executor) = Some(executor);
     }
 
     /// Sends a command to nodes. What changes something is recorded first.
-    pub async fn send_command(&self, actor: &Actor, order: Order) -> Result<CommandId> {
+    pub async fn send(self, actor: &Actor, order: Order) -> Result<CommandId> {
         let Order { command, line, user, role, nodes, timeout } = order;
-        let id = CommandId::new(self.inner.raft_id);
+        let id = CommandId::new(self.core.inner.raft_id);
         let (changes, needed) = (command.declaration.changes, command.declaration.role);
         if changes {
             self.record_command(actor, id, &user, &line, &nodes).await?;
         }
         let new = NewCommand { id, line, user: user.clone(), role: needed, changes, nodes };
         let overloaded = || Error::Overloaded { queue: "the list of running commands".into() };
-        let run = self.inner.delegation.answers.start(new).ok_or_else(overloaded)?;
+        let run = self.delegation.answers.start(new).ok_or_else(overloaded)?;
         let command = Delegated {
             id: id.to_string(),
             program: command.program.map(str::to_owned),
@@ -109,24 +122,24 @@ impl Core {
             changes,
             time_left_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         };
-        let core = self.clone();
+        let core = self.core.clone();
         tokio::spawn(async move {
             let stopping = core.inner.stopping.clone();
-            stopping.run_until_cancelled(core.conduct(&run, command, timeout)).await;
+            stopping.run_until_cancelled(core.commands().conduct(&run, command, timeout)).await;
         });
         Ok(id)
     }
 
     async fn record_command(
-        &self,
+        self,
         actor: &Actor,
         id: CommandId,
         user: &str,
         line: &str,
         nodes: &[NodeName],
     ) -> Result<()> {
-        if !self.supports(Feature::Commands) {
-            let (needed, reached) = (Feature::Commands.version(), self.version());
+        if !self.core.supports(Feature::Commands) {
+            let (needed, reached) = (Feature::Commands.version(), self.core.version());
             let why = reached.obstacle.map_or("it rises by itself within seconds".into(), |why| why.to_string());
             let now = reached.version;
             return Err(Error::NotPossible(format!(
@@ -144,22 +157,22 @@ impl Core {
             nodes: nodes.to_vec(),
             time_ms: id.time_ms,
         };
-        self.propose_simple(actor, Op::RecordCommand(record), "command", line).await
+        self.core.replicated().propose_simple(actor, Op::RecordCommand(record), "command", line).await
     }
 
     /// Passes a command on and sees to it that every node ends.
-    async fn conduct(&self, run: &Run, command: Delegated, timeout: Duration) {
+    async fn conduct(self, run: &Run, command: Delegated, timeout: Duration) {
         let deadline = Instant::now() + timeout;
         let nodes = run.unreached();
         run.reached(&self.pass_here(&command, &nodes));
-        let servers = self.other_members();
+        let servers = self.core.other_members();
         let message = &Message::Pass { command: command.clone(), nodes };
         let passed = servers.iter().map(|server| self.pass_to_server(server, message, run));
         let failed: BTreeMap<String, PeerError> = join_all(passed).await.into_iter().flatten().collect();
         self.execute_without_agents(run, &command, &servers).await;
         let missing = run.unreached();
         if !missing.is_empty() {
-            let contacts = self.contacts().await;
+            let contacts = self.core.agents().contacts().await;
             for node in missing {
                 if let Some(why) = absence(&contacts, &node) {
                     run.end(&node, Err(why));
@@ -190,7 +203,7 @@ impl Core {
     }
 
     /// Has another server pass a command on. Returns its name if it does not.
-    async fn pass_to_server(&self, server: &Target, message: &Message, run: &Run) -> Option<(String, PeerError)> {
+    async fn pass_to_server(self, server: &Target, message: &Message, run: &Run) -> Option<(String, PeerError)> {
         match self.ask(server, message).await {
             Ok(reached) => {
                 run.reached(&reached);
@@ -202,22 +215,22 @@ impl Core {
 
     /// Passes a command to the agents that are connected to this server, and to those that connect before its
     /// deadline. Returns the nodes of the former.
-    fn pass_here(&self, command: &Delegated, nodes: &[NodeName]) -> BTreeSet<NodeName> {
+    fn pass_here(self, command: &Delegated, nodes: &[NodeName]) -> BTreeSet<NodeName> {
         // First, so that no agent connects in between.
-        self.inner.delegation.passing.add(command, nodes);
-        self.pass_to_agents(nodes, &event(command, Duration::from_millis(command.time_left_ms)))
+        self.delegation.passing.add(command, nodes);
+        self.core.agents().pass(nodes, &event(command, Duration::from_millis(command.time_left_ms)))
     }
 
     /// The events for an agent that has just connected.
-    pub(super) fn commands_for(&self, node: &NodeName) -> Vec<Bytes> {
-        self.inner.delegation.passing.events_for(node)
+    pub(super) fn pending_for(self, node: &NodeName) -> Vec<Bytes> {
+        self.delegation.passing.events_for(node)
     }
 
     /// Lets the servers among the unreached nodes execute the command themselves.
-    async fn execute_without_agents(&self, run: &Run, command: &Delegated, servers: &[Target]) {
+    async fn execute_without_agents(self, run: &Run, command: &Delegated, servers: &[Target]) {
         let missing = run.unreached();
-        if missing.contains(self.node_name()) && self.run_here(command) {
-            run.reached(&BTreeSet::from([self.node_name().clone()]));
+        if missing.contains(self.core.node_name()) && self.run_here(command) {
+            run.reached(&BTreeSet::from([self.core.node_name().clone()]));
         }
         let message = &Message::Execute { command: command.clone() };
         let asked = servers.iter().filter_map(|server| {
@@ -227,25 +240,25 @@ impl Core {
         join_all(asked).await;
     }
 
-    async fn execute_on_server(&self, server: &Target, message: &Message, run: &Run, node: &NodeName) {
+    async fn execute_on_server(self, server: &Target, message: &Message, run: &Run, node: &NodeName) {
         if self.ask(server, message).await.unwrap_or(false) {
             run.reached(&BTreeSet::from([node.clone()]));
         }
     }
 
-    fn run_here(&self, command: &Delegated) -> bool {
-        let executor = locked(&self.inner.delegation.executor).clone();
+    fn run_here(self, command: &Delegated) -> bool {
+        let executor = locked(&self.delegation.executor).clone();
         let Some(executor) = executor else { return false };
         executor.run(command.clone());
         true
     }
 
     /// Keeps what a node has answered, on the server that sent the command.
-    pub async fn command_answer(&self, node: &NodeName, answer: CommandAnswer) -> Result<AnswerReceipt> {
+    pub async fn answer(self, node: &NodeName, answer: CommandAnswer) -> Result<AnswerReceipt> {
         let id = answer.command.parse::<CommandId>().map_err(|error| Error::Invalid(error.to_string()))?;
-        if id.origin == self.inner.raft_id {
-            let limit_bytes = usize::try_from(self.inner.options.limits.command_answers_bytes.get());
-            let answers = &self.inner.delegation.answers;
+        if id.origin == self.core.inner.raft_id {
+            let limit_bytes = usize::try_from(self.core.inner.options.limits.command_answers_bytes.get());
+            let answers = &self.delegation.answers;
             return Ok(answers.add(id, node, answer, limit_bytes.unwrap_or(usize::MAX)));
         }
         // A server that was removed has forgotten the command.
@@ -254,9 +267,9 @@ impl Core {
     }
 
     /// A command without its answers.
-    pub async fn command(&self, id: CommandId) -> Result<CommandInfo> {
-        let found = if id.origin == self.inner.raft_id {
-            self.inner.delegation.answers.get(id).map(|run| run.info())
+    pub async fn get(self, id: CommandId) -> Result<CommandInfo> {
+        let found = if id.origin == self.core.inner.raft_id {
+            self.delegation.answers.get(id).map(|run| run.info())
         } else {
             match self.sender_of(id) {
                 Some(server) => self.ask(&server, &Message::Info { id }).await.map_err(|error| unavailable(&error))?,
@@ -274,9 +287,9 @@ impl Core {
     }
 
     /// The events of a command after a position; waits for the first one.
-    pub async fn command_events(&self, id: CommandId, after: usize, wait: Duration) -> Result<Batch> {
-        if id.origin == self.inner.raft_id {
-            let run = self.inner.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
+    pub async fn events(self, id: CommandId, after: usize, wait: Duration) -> Result<Batch> {
+        if id.origin == self.core.inner.raft_id {
+            let run = self.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
             return Ok(run.events(after, wait).await);
         }
         let server = self.sender_of(id).ok_or_else(|| no_command(id))?;
@@ -293,48 +306,48 @@ impl Core {
     }
 
     /// The newest commands of all servers first: those whose answers are kept, and the recorded ones.
-    pub async fn commands(&self) -> Result<Vec<CommandInfo>> {
+    pub async fn all(self) -> Result<Vec<CommandInfo>> {
         let mut all: BTreeMap<CommandId, CommandInfo> = BTreeMap::new();
         for record in self.recorded_commands().await? {
             if let Ok(id) = record.name.parse::<CommandId>() {
                 all.insert(id, forgotten(record));
             }
         }
-        let (servers, list) = (self.other_members(), Message::List);
+        let (servers, list) = (self.core.other_members(), Message::List);
         let asked = servers.iter().map(|server| self.ask::<Vec<CommandInfo>>(server, &list));
         // The answers of a server that does not respond cannot be read, either.
         let others = join_all(asked).await.into_iter().flatten().flatten();
-        let kept = self.inner.delegation.answers.list().into_iter().chain(others);
+        let kept = self.delegation.answers.list().into_iter().chain(others);
         all.extend(kept.filter_map(|info| Some((info.id.parse::<CommandId>().ok()?, info))));
         Ok(all.into_values().rev().collect())
     }
 
     /// Waits until all nodes have answered a command that this server has sent.
-    pub(super) async fn command_done(&self, id: CommandId) {
-        if let Some(run) = self.inner.delegation.answers.get(id) {
+    pub(super) async fn done(self, id: CommandId) {
+        if let Some(run) = self.delegation.answers.get(id) {
             run.done().await;
         }
     }
 
     /// What a node answers to a command that only reads, and that no user has sent. It is not kept.
-    pub async fn ask_node(&self, line: &str, node: &NodeName, timeout: Duration) -> Result<Value> {
+    pub async fn ask_node(self, line: &str, node: &NodeName, timeout: Duration) -> Result<Value> {
         let refused = |failure: Failure| Error::NotPossible(failure.to_string());
         let command = parse(line).map_err(refused)?;
-        let (line, user, nodes) = (line.to_owned(), self.view().cluster.clone(), vec![node.clone()]);
+        let (line, user, nodes) = (line.to_owned(), self.core.view().cluster.clone(), vec![node.clone()]);
         let order = Order { command, line, user, role: AccountRole::Reader, nodes, timeout };
-        let id = self.send_command(&Actor::Server, order).await?;
-        let run = self.inner.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
+        let id = self.send(&Actor::Server, order).await?;
+        let run = self.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
         run.done().await;
-        self.inner.delegation.answers.remove(id);
+        self.delegation.answers.remove(id);
         let end = run.events(0, Duration::ZERO).await.events.into_iter().rfind(CommandEvent::is_end);
         let end = end.ok_or_else(|| Error::Internal("a command ended without an answer".into()))?;
         end.error.map_or(Ok(end.ok.unwrap_or_default()), |error| Err(Error::NotPossible(error)))
     }
 
     /// Ends a command: answers that arrive later are refused, which also ends it on the nodes.
-    pub async fn cancel_command(&self, id: CommandId, user: &str) -> Result<()> {
-        if id.origin == self.inner.raft_id {
-            let run = self.inner.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
+    pub async fn cancel(self, id: CommandId, user: &str) -> Result<()> {
+        if id.origin == self.core.inner.raft_id {
+            let run = self.delegation.answers.get(id).ok_or_else(|| no_command(id))?;
             cancel(&run, user);
             return Ok(());
         }
@@ -344,25 +357,25 @@ impl Core {
     }
 
     /// Forgets the answers of finished commands, on all servers that respond.
-    pub async fn flush_commands(&self) {
-        self.inner.delegation.answers.flush();
-        let (servers, flush) = (self.other_members(), Message::Flush);
+    pub async fn flush(self) {
+        self.delegation.answers.flush();
+        let (servers, flush) = (self.core.other_members(), Message::Flush);
         join_all(servers.iter().map(|server| self.ask::<()>(server, &flush))).await;
     }
 
-    async fn recorded_commands(&self) -> Result<Vec<CommandRecord>> {
-        let state = Arc::clone(&self.inner.proposer.state);
+    async fn recorded_commands(self) -> Result<Vec<CommandRecord>> {
+        let state = Arc::clone(&self.core.inner.proposer.state);
         Ok(blocking(move || state.commands()).await.map_err(Error::internal)??)
     }
 
     /// The server that keeps the answers of a command.
-    fn sender_of(&self, id: CommandId) -> Option<Target> {
-        self.other_members().into_iter().find(|server| server.raft_id == id.origin)
+    fn sender_of(self, id: CommandId) -> Option<Target> {
+        self.core.other_members().into_iter().find(|server| server.raft_id == id.origin)
     }
 
-    async fn ask<T: DeserializeOwned>(&self, server: &Target, message: &Message) -> Result<T, PeerError> {
+    async fn ask<T: DeserializeOwned>(self, server: &Target, message: &Message) -> Result<T, PeerError> {
         let lost = |why: String| PeerError::Lost { peer: server.node.clone(), why };
-        let Some(client) = &self.inner.client else {
+        let Some(client) = &self.core.inner.client else {
             return Err(PeerError::Unreachable {
                 peer: server.node.clone(),
                 why: "this server calls no others".into(),
@@ -374,17 +387,15 @@ impl Core {
     }
 
     /// Answers [`Method::COMMANDS`].
-    pub(super) async fn serve_commands(&self, body: &[u8]) -> Result<Bytes, Refusal> {
+    pub(super) async fn serve(self, body: &[u8]) -> Result<Bytes, Refusal> {
         fn json(value: &impl Serialize) -> Result<Bytes, Refusal> {
             serde_json::to_vec(value).map(Bytes::from).map_err(Refusal::failed)
         }
-        let answers = &self.inner.delegation.answers;
+        let answers = &self.delegation.answers;
         match serde_json::from_slice(body).map_err(Refusal::bad)? {
             Message::Pass { command, nodes } => json(&self.pass_here(&command, &nodes)),
             Message::Execute { command } => json(&self.run_here(&command)),
-            Message::Answer { node, answer } => {
-                json(&self.command_answer(&node, answer).await.map_err(Refusal::failed)?)
-            }
+            Message::Answer { node, answer } => json(&self.answer(&node, answer).await.map_err(Refusal::failed)?),
             Message::Info { id } => json(&answers.get(id).map(|run| run.info())),
             Message::Events { id, after } => match answers.get(id) {
                 Some(run) => json(&Some(run.events(after, Duration::ZERO).await)),
@@ -471,7 +482,7 @@ impl Uplink for CoreUplink {
             let inner = self.core.upgrade().ok_or_else(|| UplinkError::Refused(Failure::new("the server stops")))?;
             let core = Core { inner };
             let node = core.node_name().clone();
-            let taken = core.command_answer(&node, answer.clone()).await;
+            let taken = core.commands().answer(&node, answer.clone()).await;
             taken.map_err(|error| UplinkError::Unavailable(error.to_string()))
         };
         sent.boxed()

@@ -600,7 +600,7 @@ impl Core {
                     }
                 };
                 let outcomes = tokio::select! {
-                    outcomes = self.collect_reports(reports, true) => outcomes,
+                    outcomes = self.reports().collect(reports, true) => outcomes,
                     () = deposed => return Err(Refusal::new(RefusalCode::Unavailable, "it is no longer the leader")),
                 };
                 let result = outcomes.map(WriteResponse::Outcomes);

@@ -133,7 +133,7 @@ impl Core {
         author: &Author,
         change: &mut RepoChange,
     ) -> Result<Option<Stored>> {
-        let store = self.store(repo)?;
+        let store = self.repos().store(repo)?;
         let mut contents: Vec<&mut Content> = change.changes.iter_mut().filter_map(content_of).collect();
         let data: Vec<Bytes> = contents.iter().filter_map(|content| bytes_of(content)).collect();
         let who = Signature { name: author.name.clone(), email: author.email.clone(), time_s: 0, offset_min: 0 };

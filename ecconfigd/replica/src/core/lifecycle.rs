@@ -1,5 +1,6 @@
 //! Starts and stops the core.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +17,13 @@ use super::connectivity::{Connectivity, LeaderContact, Metrics};
 use super::data_dir::{self, Identity};
 use super::options::{Bootstrap, CoreOptions, Readiness};
 use super::peers::PeerService;
-use super::reports::Reporter;
+use super::reports::ReportQueue;
 use super::{
     Core, Inner, audit, contacts, delegation, disk, health, leadership, maintenance, readiness, reconciler, reports,
     rollouts, version,
 };
 use crate::commit::{BatchBuilder, CommitQueue, Decision, NewRepo, Proposer};
-use crate::entry::{Author, NodeKind, NodeRecord, Op, Outcome};
+use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome};
 use crate::error::{Error, Result};
 use crate::peer;
 use crate::raft::log::LogStore;
@@ -188,7 +189,7 @@ impl Core {
         );
         let proposer = Proposer { raft, state };
         let (queue, committer) = CommitQueue::new(proposer.clone(), limits.gate, limits.commit_queue);
-        let (reporter, queued_reports) = Reporter::new(limits.report_queue);
+        let (report_queue, queued_reports) = ReportQueue::new(limits.report_queue);
         let (readiness, _) = watch::channel(Readiness::Starting("reading the log".into()));
         let stopping = CancellationToken::new();
         let inner = Arc::new(Inner {
@@ -198,7 +199,7 @@ impl Core {
             log,
             committer_stats: queue.stats.clone(),
             queue: std::sync::Mutex::new(Some(queue)),
-            reporter: std::sync::Mutex::new(Some(reporter)),
+            reports: report_queue,
             readiness: readiness.clone(),
             stopping: stopping.clone(),
             client: client.clone(),
@@ -219,7 +220,7 @@ impl Core {
         if !suspects.is_empty() {
             // Replaying the log may restore the missing objects; until then nothing of them is served.
             let why = format!("packs of {} were damaged", suspects.join(", "));
-            core.leave_service(health::Component::Objects, why).await;
+            core.self_check().leave_service(health::Component::Objects, why).await;
         }
         disk::check(&proposer, &options.data, &options.limits, &disk_full).await;
         let spawn = |task| readiness::spawn_essential(&readiness, task);
@@ -276,7 +277,7 @@ impl Core {
         inner.proposer.state.hub().close();
         // The Committer and the reporter end when the last sender is gone; queued work is finished first.
         drop(locked(&inner.queue).take());
-        drop(locked(&inner.reporter).take());
+        inner.reports.close();
         end_within(WRITES_TIMEOUT, [("the Committer", tasks.committer), ("the reporter", tasks.reporter)]).await;
         inner.stopping.cancel();
         // Aborting maintenance could interrupt a checkpoint. That is crash-safe, but waiting saves a log
@@ -318,7 +319,7 @@ impl Core {
         let _ = inner.proposer.raft.shutdown().await;
         inner.proposer.state.hub().close();
         drop(locked(&inner.queue).take());
-        drop(locked(&inner.reporter).take());
+        inner.reports.close();
         for task in [tasks.committer, tasks.reporter, tasks.maintenance, tasks.readiness, tasks.reconciler, tasks.disk]
         {
             let _ = task.await;
@@ -353,6 +354,12 @@ impl Core {
     pub async fn checkpoint(&self) -> Result<()> {
         let state = self.inner.proposer.state.clone();
         blocking(move || state.checkpoint().map(drop)).await.map_err(Error::internal)?.map_err(Error::internal)
+    }
+
+    /// Writes a joining node's identity into its empty data directory. Idempotent for the same Raft id;
+    /// refuses a directory that belongs to another member.
+    pub fn prepare_joined(data: &Path, node: &NodeName, raft_id: u64) -> Result<()> {
+        data_dir::write_identity(data, &Identity { version: 1, raft_id, node: node.to_string() })
     }
 }
 

@@ -3,14 +3,13 @@
 //! These operations only write records. The leader's [`reconciler`](super::reconciler) changes the group
 //! accordingly.
 
-use std::path::Path;
 use std::sync::Arc;
 
+use super::replicated::Replicated;
+use super::{Core, check_done};
 use crate::actor::Actor;
-
-use super::Core;
-use super::data_dir::{self, Identity};
-use crate::entry::{MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Op};
+use crate::commit::Propose as _;
+use crate::entry::{MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Op, Outcome};
 use crate::error::{Error, Result};
 
 /// A server's request to join the group.
@@ -26,42 +25,65 @@ pub struct JoinMember {
     pub token: String,
 }
 
+/// The records of the servers, and which of them is to lead.
+#[derive(Clone, Copy)]
+pub struct Members<'a> {
+    replicated: Replicated<'a>,
+}
+
 impl Core {
-    pub fn member(&self, node: &NodeName) -> Option<Arc<MemberRecord>> {
-        self.view().members.get(node).cloned()
+    pub fn members(&self) -> Members<'_> {
+        Members { replicated: self.replicated() }
+    }
+}
+
+impl Members<'_> {
+    pub fn get(self, node: &NodeName) -> Option<Arc<MemberRecord>> {
+        self.replicated.view().members.get(node).cloned()
     }
 
     /// Makes a server a member and consumes its token, atomically. Idempotent for the same public key.
-    pub async fn join_member(&self, actor: &Actor, join: JoinMember) -> Result<Arc<MemberRecord>> {
+    pub async fn join(self, actor: &Actor, join: JoinMember) -> Result<Arc<MemberRecord>> {
         let node = join.record.name.clone();
         let JoinMember { record, voter, key_sha256, token } = join;
-        self.propose_simple(actor, Op::Join { record, voter, key_sha256, token }, "node", node.as_str()).await?;
-        self.member(&node).ok_or_else(|| Error::no_node(&node))
+        self.replicated
+            .propose_simple(actor, Op::Join { record, voter, key_sha256, token }, "node", node.as_str())
+            .await?;
+        self.get(&node).ok_or_else(|| Error::no_node(&node))
     }
 
     /// Promotes a member to a voter or demotes it to a learner. The group's configuration changes afterwards,
     /// as soon as that is safe.
-    pub async fn set_voter(&self, actor: &Actor, node: &NodeName, voter: bool) -> Result<()> {
-        self.propose_simple(actor, Op::SetVoter { node: node.clone(), voter }, "member", node.as_str()).await
+    pub async fn set_voter(self, actor: &Actor, node: &NodeName, voter: bool) -> Result<()> {
+        self.replicated.propose_simple(actor, Op::SetVoter { node: node.clone(), voter }, "member", node.as_str()).await
     }
 
     /// Removes a node for good, member or not.
-    pub async fn remove_node(&self, actor: &Actor, node: &NodeName) -> Result<()> {
-        self.propose_simple(actor, Op::RemoveNode { node: node.clone() }, "node", node.as_str()).await
+    pub async fn remove_node(self, actor: &Actor, node: &NodeName) -> Result<()> {
+        self.replicated.propose_simple(actor, Op::RemoveNode { node: node.clone() }, "node", node.as_str()).await
     }
 
     /// Allows a new machine with this token to replace the member and take over its name.
-    pub async fn allow_replace(&self, actor: &Actor, node: &NodeName, token: NodeTokenRecord) -> Result<()> {
-        self.propose_simple(actor, Op::AllowReplace { node: node.clone(), token }, "member", node.as_str()).await
+    pub async fn allow_replace(self, actor: &Actor, node: &NodeName, token: NodeTokenRecord) -> Result<()> {
+        self.replicated
+            .propose_simple(actor, Op::AllowReplace { node: node.clone(), token }, "member", node.as_str())
+            .await
     }
 
-    /// Writes a joining node's identity into its empty data directory. Idempotent for the same Raft id;
-    /// refuses a directory that belongs to another member.
-    pub fn prepare_joined(data: &Path, node: &NodeName, raft_id: u64) -> Result<()> {
-        data_dir::write_identity(data, &Identity { version: 1, raft_id, node: node.to_string() })
+    /// Pins the leadership to a node: it leads whenever it is healthy. Fails if another node is pinned.
+    pub async fn pin_leader(self, actor: &Actor, node: &NodeName) -> Result<()> {
+        match self.replicated.writer(actor).propose_one(Op::PinLeader { node: node.clone() }).await? {
+            Outcome::Exists => {
+                let name = self.replicated.view().pin.as_ref().map_or_else(String::new, ToString::to_string);
+                Err(Error::Exists { kind: "an override to another node".into(), name })
+            }
+            outcome => check_done(outcome, "server node", node.as_str()),
+        }
     }
 
-    pub fn data_dir(&self) -> &Path {
-        &self.inner.options.data
+    pub async fn unpin_leader(self, actor: &Actor, node: &NodeName) -> Result<()> {
+        self.replicated
+            .propose_simple(actor, Op::UnpinLeader { node: node.clone() }, "override to", node.as_str())
+            .await
     }
 }

@@ -421,13 +421,13 @@ impl Service for PeerService {
             Method::PRE_VOTE => self.vote(body, true).boxed(),
             Method::TRANSFER_LEADER => self.transfer_leader(body).boxed(),
             Method::READ_INDEX => self.read_index().boxed(),
-            Method::HASHES => async move { self.core()?.serve_hashes(&body) }.boxed(),
+            Method::HASHES => async move { self.core()?.self_check().serve_hashes(&body) }.boxed(),
             Method::FORWARD => async move { self.core()?.serve_forwarded(body).await }.boxed(),
             Method::STATUS => futures::future::ready(self.status(&body)).boxed(),
-            Method::CONTACTS => async move { self.core()?.serve_contacts() }.boxed(),
-            Method::RETRY_TARGET => async move { self.core()?.serve_retry_target(&body) }.boxed(),
-            Method::COMMANDS => async move { self.core()?.serve_commands(&body).await }.boxed(),
-            Method::AUDIT_PART => async move { self.core()?.serve_audit_part(&body).await }.boxed(),
+            Method::CONTACTS => async move { self.core()?.agents().serve_contacts() }.boxed(),
+            Method::RETRY_TARGET => async move { self.core()?.agents().serve_retry_target(&body) }.boxed(),
+            Method::COMMANDS => async move { self.core()?.commands().serve(&body).await }.boxed(),
+            Method::AUDIT_PART => async move { self.core()?.audit().serve_part(&body).await }.boxed(),
             Method::CERTIFY => async move { self.core()?.serve_certify(&caller, body).await }.boxed(),
             Method::CA_KEY => {
                 let caller = self.is_member(caller.raft_id, &caller.peer.node).then_some(caller.raft_id);
@@ -448,7 +448,7 @@ impl Service for PeerService {
         match method {
             Method::SNAPSHOT => self.install_snapshot(caller.raft_id, head, stream).boxed(),
             Method::OBJECTS => self.objects(head, stream).boxed(),
-            Method::EXAMINE => async move { self.core()?.serve_examination(head, stream).await }.boxed(),
+            Method::EXAMINE => async move { self.core()?.self_check().serve_examination(head, stream).await }.boxed(),
             Method::FRESH_SNAPSHOT => {
                 async move { health::state_transfer::serve(&self.core()?, head, stream).await }.boxed()
             }

@@ -47,10 +47,10 @@ pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
         if !caught_up && now.current_leader.is_some() {
             caught_up = core.has_caught_up().await;
         }
-        let isolation = core.isolation(&now);
-        core.update_connectivity(&now, isolation.clone());
+        let isolation = core.quorum().isolation(&now);
+        core.quorum().update(&now, isolation.clone());
         let out_of_service =
-            outage.borrow_and_update().as_ref().map(health::Outage::message).or_else(|| core.removed());
+            outage.borrow_and_update().as_ref().map(health::Outage::message).or_else(|| core.quorum().removed());
         let read_only = full.borrow_and_update().clone();
         let next = match (out_of_service, read_only, caught_up, isolation) {
             (Some(why), ..) => Readiness::OutOfService(why),

@@ -163,7 +163,7 @@ pub(super) async fn run(core: Core) {
                 keep_connections(client, proposer, &view);
                 key.record("the CA's key", reconcile_ca_key(proposer, raft_id, options, client, &view).await);
             }
-            let isolated = core.is_isolated();
+            let isolated = core.quorum().is_isolated();
             // The voters that rejected this server had outdated data, and know it again.
             if let Some(client) = client
                 && client.has_left()

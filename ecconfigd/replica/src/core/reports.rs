@@ -9,14 +9,16 @@
 //! also while a server looks for the leader: the sender may have reached another server.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::actor::Actor;
+use cluster::sync::locked;
 use futures::future::select_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::Core;
+use super::{Core, stopping};
+use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::entry::{NodeName, Op, Outcome, ReportRecord};
 use crate::error::{Error, Result};
@@ -26,13 +28,68 @@ const BATCH_REPORTS: usize = 512;
 /// … and their total size.
 const BATCH_BYTES: usize = 2 << 20;
 /// The largest report. Agents truncate the output of commands well below it.
-pub(super) const MAX_REPORT_BYTES: usize = 256 << 10;
+const MAX_REPORT_BYTES: usize = 256 << 10;
 /// So many nodes may report within [`RECENT`] without any delay; each further one adds [`PAUSE_PER_NODE`] to the
 /// time between two entries, up to [`MAX_PAUSE`].
 const UNDELAYED_NODES: u32 = 5;
 const RECENT: Duration = Duration::from_secs(1);
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// What the nodes' programs report, and the queue in which reports wait for an entry.
+#[derive(Clone, Copy)]
+pub struct Reports<'a> {
+    core: &'a Core,
+    queue: &'a ReportQueue,
+}
+
+impl Core {
+    pub fn reports(&self) -> Reports<'_> {
+        Reports { core: self, queue: &self.inner.reports }
+    }
+}
+
+impl Reports<'_> {
+    /// Stores a program's newest report. Queued reports share a log entry; returns after it was applied.
+    ///
+    /// It has no actor: the entry is the server's, and the audit log has no reports.
+    pub async fn store(self, report: ReportRecord) -> Result<()> {
+        let limit = MAX_REPORT_BYTES;
+        if report.json.len() > limit {
+            return Err(Error::TooLarge { what: "the report".into(), limit_bytes: limit as u64 });
+        }
+        self.core.ensure_writable()?;
+        let node = report.node.clone();
+        match self.collect(vec![report], false).await?.pop() {
+            Some(Outcome::Done) => Ok(()),
+            Some(Outcome::NotFound) => Err(Error::no_node(&node)),
+            Some(Outcome::Refused(why)) => Err(Error::Invalid(why)),
+            other => Err(Error::Internal(format!("unexpected outcome for a report: {other:?}"))),
+        }
+    }
+
+    /// Stores reports together with others that arrive at the same time. Forwarded ones are stored only if
+    /// this server leads.
+    pub(super) async fn collect(self, reports: Vec<ReportRecord>, forwarded: bool) -> Result<Vec<Outcome>> {
+        let answered = reports.into_iter().map(|report| self.queue.submit(report, forwarded));
+        let answered: Vec<_> = answered.collect::<Result<_>>()?;
+        let mut outcomes = Vec::with_capacity(answered.len());
+        for answer in answered {
+            outcomes.push(answer.await.map_err(|_| stopping())??);
+        }
+        Ok(outcomes)
+    }
+
+    /// The newest reports of all programs on all nodes, in the order of the nodes' names.
+    pub fn all(self) -> Result<Vec<ReportRecord>> {
+        Ok(self.core.inner.proposer.state.all_reports()?)
+    }
+
+    /// The newest report of each program on the node.
+    pub fn of_node(self, node: &NodeName) -> Result<Vec<ReportRecord>> {
+        Ok(self.core.inner.proposer.state.reports(node)?)
+    }
+}
 
 type Answer = oneshot::Sender<Result<Outcome>>;
 
@@ -46,28 +103,34 @@ struct Job {
 /// The receiving end of the queue, for [`run`].
 pub(super) struct QueuedReports(mpsc::Receiver<Job>);
 
-/// The sending end of the queue. [`run`] ends when the last clone is dropped.
-#[derive(Clone)]
-pub(super) struct Reporter {
-    jobs: mpsc::Sender<Job>,
+/// The sending end of the queue. [`run`] ends when it is closed.
+pub(super) struct ReportQueue {
+    /// `None` once the core stops.
+    jobs: Mutex<Option<mpsc::Sender<Job>>>,
 }
 
-impl Reporter {
+impl ReportQueue {
     /// Creates a queue of this capacity; a report that does not fit is [`Error::Overloaded`].
-    pub(super) fn new(capacity: usize) -> (Reporter, QueuedReports) {
+    pub(super) fn new(capacity: usize) -> (Self, QueuedReports) {
         let (jobs, receiver) = mpsc::channel(capacity);
-        (Reporter { jobs }, QueuedReports(receiver))
+        (Self { jobs: Mutex::new(Some(jobs)) }, QueuedReports(receiver))
+    }
+
+    /// Accepts no more reports. Those in the queue are still written.
+    pub(super) fn close(&self) {
+        drop(locked(&self.jobs).take());
     }
 
     /// Queues a report. The receiver gets the outcome once it is applied.
-    pub(super) fn submit(&self, report: ReportRecord, forwarded: bool) -> Result<oneshot::Receiver<Result<Outcome>>> {
+    fn submit(&self, report: ReportRecord, forwarded: bool) -> Result<oneshot::Receiver<Result<Outcome>>> {
         let (answer, answered) = oneshot::channel();
-        match self.jobs.try_send(Job { report, forwarded, answer }) {
+        let jobs = locked(&self.jobs).clone().ok_or_else(stopping)?;
+        match jobs.try_send(Job { report, forwarded, answer }) {
             Ok(()) => Ok(answered),
             Err(mpsc::error::TrySendError::Full(_)) => {
                 Err(Error::Overloaded { queue: "the queue of node reports".into() })
             }
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(super::stopping()),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(stopping()),
         }
     }
 }

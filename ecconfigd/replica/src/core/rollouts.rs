@@ -4,7 +4,6 @@
 //! operator's command at the same time, cannot cause a wrong one: the later of the two is refused and decided again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::actor::Actor;
@@ -19,7 +18,7 @@ use tokio::time::Instant;
 use super::Core;
 use crate::applied::{AGENT, Agent, Contacts, printable};
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _};
-use crate::entry::{ActorRecord, AuditEvent, NodeName, Op, Outcome, RepoName, RevertRecord};
+use crate::entry::{AuditEvent, NodeName, Op, Outcome, RepoName, RevertRecord};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Confirmed, Observation, Observed, Work};
 use crate::state::View;
@@ -61,7 +60,7 @@ pub(super) async fn run(core: Core) {
             continue;
         }
         batches.borrow_and_update();
-        match core.inner.stopping.run_until_cancelled(core.take_step(&mut memory)).await {
+        match core.inner.stopping.run_until_cancelled(core.rollouts().take_step(&mut memory)).await {
             Some(Ok(true)) => pause = NEXT_STEP,
             Some(Ok(false)) if rollout::is_due(&core.view()) => {
                 drop(tokio::time::timeout(SILENCE_INTERVAL, batches.changed()).await);
@@ -76,16 +75,28 @@ pub(super) async fn run(core: Core) {
     }
 }
 
+/// The records of rollouts, reverts and confirmations.
+#[derive(Clone, Copy)]
+pub struct Rollouts<'a> {
+    core: &'a Core,
+}
+
 impl Core {
+    pub fn rollouts(&self) -> Rollouts<'_> {
+        Rollouts { core: self }
+    }
+}
+
+impl Rollouts<'_> {
     /// Takes the next step, and returns whether there was one.
-    async fn take_step(&self, memory: &mut Memory) -> Result<bool> {
-        let view = self.view();
+    async fn take_step(self, memory: &mut Memory) -> Result<bool> {
+        let view = self.core.view();
         let repos: BTreeSet<RepoName> = view.repos.keys().cloned().collect();
         if memory.searched.as_ref().is_none_or(|(version, known)| *version != view.version || *known != repos) {
             let searched = view.clone();
             let found = blocking(move || rollout::adopt(&searched)).await.map_err(Error::internal)??;
             if !found.is_empty() {
-                self.inner.proposer.propose(found, Vec::new()).await?;
+                self.core.inner.proposer.propose(found, Vec::new()).await?;
             }
             memory.searched = Some((view.version, repos));
         }
@@ -93,15 +104,15 @@ impl Core {
             return Ok(false);
         }
         let contacts = self.recent_contacts(memory, &view).await;
-        let (core, state) = (self.clone(), self.inner.proposer.state.clone());
+        let (core, state) = (self.core.clone(), self.core.inner.proposer.state.clone());
         let next = blocking(move || {
-            let observed = core.observe(&view, &contacts)?;
+            let observed = core.rollouts().observe(&view, &contacts)?;
             rollout::next(&state, &view, &observed)
         });
         match next.await.map_err(Error::internal)?? {
             None => Ok(false),
             Some(Work::Propose(ops)) => {
-                let outcomes = self.inner.proposer.propose(ops, Vec::new()).await?;
+                let outcomes = self.core.inner.proposer.propose(ops, Vec::new()).await?;
                 // After a refusal something has changed meanwhile, and it is decided again.
                 Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Done))
             }
@@ -109,17 +120,17 @@ impl Core {
         }
     }
 
-    async fn commit_revert(&self, request: CommitRequest) -> Result<()> {
+    async fn commit_revert(self, request: CommitRequest) -> Result<()> {
         tracing::warn!("{}", request.message.lines().next().unwrap_or_default());
-        match self.commit(&Actor::Server, request.clone()).await {
+        match self.core.commit(&Actor::Server, request.clone()).await {
             Err(error @ (Error::Refused { .. } | Error::TooLarge { .. } | Error::Invalid(_))) => {
                 let why = match &error {
                     Error::Refused { findings } if !findings.is_empty() => findings[0].to_string(),
                     error => error.to_string(),
                 };
                 tracing::error!("a revert is refused: {why}");
-                match rollout::record_obstacle(&self.view(), &request, why) {
-                    Some(op) => self.inner.proposer.propose_one(op).await.map(drop),
+                match rollout::record_obstacle(&self.core.view(), &request, why) {
+                    Some(op) => self.core.inner.proposer.propose_one(op).await.map(drop),
                     None => Ok(()),
                 }
             }
@@ -129,14 +140,14 @@ impl Core {
         }
     }
 
-    async fn recent_contacts(&self, memory: &mut Memory, view: &View) -> Contacts {
+    async fn recent_contacts(self, memory: &mut Memory, view: &View) -> Contacts {
         if !rollout::needs_nodes(view) {
             return Contacts::default();
         }
         match &memory.contacts {
             Some((read, contacts)) if read.elapsed() < CONTACTS_INTERVAL => contacts.clone(),
             _ => {
-                let contacts = self.contacts().await;
+                let contacts = self.core.agents().contacts().await;
                 memory.contacts = Some((Instant::now(), contacts.clone()));
                 contacts
             }
@@ -144,7 +155,7 @@ impl Core {
     }
 
     /// What the nodes of subclusters with rollouts report. Blocks.
-    fn observe(&self, view: &View, contacts: &Contacts) -> Result<Observed> {
+    fn observe(self, view: &View, contacts: &Contacts) -> Result<Observed> {
         let mut observed =
             Observed { clock_ms: view.clock_now_ms(), nodes: BTreeMap::new(), is_early: contacts.uncertain.is_some() };
         if !rollout::needs_nodes(view) {
@@ -153,7 +164,7 @@ impl Core {
         let has_rollouts =
             |node: &NodeName| view.nodes.get(node).is_some_and(|record| view.rollouts.contains_key(&record.subcluster));
         let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
-        for record in self.all_reports()?.into_iter().filter(|record| has_rollouts(&record.node)) {
+        for record in self.core.reports().all()?.into_iter().filter(|record| has_rollouts(&record.node)) {
             if let Ok(report) = serde_json::from_slice::<NodeReport>(&record.json) {
                 // Its time is that of a wall clock, by which nothing is decided.
                 reports.entry(record.node).or_default().push(NodeReport { time: None, ..report });
@@ -184,22 +195,17 @@ impl Core {
     /// nothing to do. The record for the audit log is one of them: a caller may leave, and this server may end, right
     /// after the change.
     async fn change_records<T: Send + 'static>(
-        &self,
+        self,
         actor: &Actor,
         make: impl Fn(&Core, &View) -> Result<Option<(Vec<Op>, T)>> + Clone + Send + 'static,
     ) -> Result<Option<T>> {
-        if !self.supports(Feature::Rollouts) {
-            let version = Feature::Rollouts.version();
-            let reached = self.version();
-            let why = reached.obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
-            return Err(Error::NotPossible(format!("this needs cluster version {version}{why}")));
-        }
-        self.catch_up().await?;
+        self.core.replicated().require(Feature::Rollouts)?;
+        self.core.catch_up().await?;
         for _ in 0..ATTEMPTS {
-            let (core, make) = (self.clone(), make.clone());
+            let (core, make) = (self.core.clone(), make.clone());
             let made = blocking(move || make(&core, &core.view())).await.map_err(Error::internal)??;
             let Some((ops, result)) = made.filter(|(ops, _)| !ops.is_empty()) else { return Ok(None) };
-            if self.writer(actor).propose(ops, Vec::new()).await?.iter().all(|outcome| *outcome == Outcome::Done) {
+            if self.core.writer(actor).propose(ops, Vec::new()).await?.iter().all(|outcome| *outcome == Outcome::Done) {
                 return Ok(Some(result));
             }
         }
@@ -207,13 +213,7 @@ impl Core {
     }
 
     /// Executes an operator's command. False if there was no rollout that it could apply to.
-    pub async fn command_rollout(
-        &self,
-        actor: &Actor,
-        repo: &RepoName,
-        action: RolloutAction,
-        by: &str,
-    ) -> Result<bool> {
+    pub async fn command(self, actor: &Actor, repo: &RepoName, action: RolloutAction, by: &str) -> Result<bool> {
         let (repo, by) = (repo.clone(), by.to_owned());
         let recorded = match action {
             RolloutAction::Pause => "rollout.pause",
@@ -227,7 +227,7 @@ impl Core {
                 RolloutAction::Pause => rollout::pause(view, &repo, &by),
                 RolloutAction::Resume => {
                     let kept = rollout::kept_by_resume(&core.inner.proposer.state, view, &repo)?;
-                    core.check_kept(&client, kept)?;
+                    core.rollouts().check_kept(&client, kept)?;
                     rollout::resume(view, &repo)
                 }
                 RolloutAction::Promote => rollout::promote(view, &repo, &by),
@@ -244,11 +244,11 @@ impl Core {
     /// Confirms the commit of a revision, or the newest one that waits for it.
     ///
     /// Makes the change final, so the caller needs the rights that committing it needs.
-    pub async fn confirm(&self, actor: &Actor, repo: &RepoName, revision: Option<u64>) -> Result<Option<Confirmed>> {
+    pub async fn confirm(self, actor: &Actor, repo: &RepoName, revision: Option<u64>) -> Result<Option<Confirmed>> {
         let (repo, client, event) = (repo.clone(), actor.clone(), actor.event("commit.confirm", ""));
         let make = move |core: &Core, view: &View| -> Result<_> {
             let Some((op, confirmed)) = rollout::confirm(view, &repo, revision) else { return Ok(None) };
-            core.check_kept(&client, confirmed.revisions.clone())?;
+            core.rollouts().check_kept(&client, confirmed.revisions.clone())?;
             let named = confirmed.revisions.iter().map(|(repo, revision)| format!("r{revision} of {repo}"));
             let event = AuditEvent { on: named.collect::<Vec<_>>().join(", "), ..event.clone() };
             Ok(Some((vec![op, Op::Audit(event)], confirmed)))
@@ -257,22 +257,23 @@ impl Core {
     }
 
     /// Whether a client may confirm a revision that waits for it. Blocks.
-    pub fn may_confirm(&self, actor: &Actor, repo: &RepoName, revision: u64) -> bool {
-        let found = rollout::confirm(&self.view(), repo, Some(revision));
+    pub fn may_confirm(self, actor: &Actor, repo: &RepoName, revision: u64) -> bool {
+        let found = rollout::confirm(&self.core.view(), repo, Some(revision));
         found.is_some_and(|(_, confirmed)| self.check_kept(actor, confirmed.revisions).is_ok())
     }
 
     /// Refuses to make revisions final that the client could not have committed. Blocks.
-    fn check_kept(&self, actor: &Actor, revisions: impl IntoIterator<Item = (RepoName, u64)>) -> Result<()> {
-        let proposer = &self.inner.proposer;
-        let mut builder = BatchBuilder::new(proposer.state.clone(), self.inner.options.limits.gate, proposer.wall_ms());
+    fn check_kept(self, actor: &Actor, revisions: impl IntoIterator<Item = (RepoName, u64)>) -> Result<()> {
+        let proposer = &self.core.inner.proposer;
+        let mut builder =
+            BatchBuilder::new(proposer.state.clone(), self.core.inner.options.limits.gate, proposer.wall_ms());
         builder.on_behalf_of(actor.clone())?;
         revisions.into_iter().try_for_each(|(repo, revision)| builder.check_kept(&repo, revision))
     }
 
     /// Commits. The cluster reverts the commit unless it is confirmed within this time.
     pub async fn commit_until_confirmed(
-        &self,
+        self,
         actor: &Actor,
         mut request: CommitRequest,
         within: Duration,
@@ -280,7 +281,8 @@ impl Core {
         let key = match request.idempotency_key.take() {
             Some(key) => key,
             None => {
-                let random: [u8; 16] = self.inner.proposer.state.environment().random().map_err(Error::internal)?;
+                let random: [u8; 16] =
+                    self.core.inner.proposer.state.environment().random().map_err(Error::internal)?;
                 hex::encode(random)
             }
         };
@@ -294,7 +296,7 @@ impl Core {
         };
         self.change_records(actor, announce).await?;
         let author = request.author.clone();
-        let result = self.commit(actor, request).await;
+        let result = self.core.commit(actor, request).await;
         let is_committed = match &result {
             Ok(answer) => answer.repos.values().any(|committed| committed.changed),
             // It may still happen.
@@ -310,18 +312,18 @@ impl Core {
     }
 
     /// How far a revision is, by subcluster. Blocks.
-    pub fn rollout_stages(&self, repo: &RepoName, revision: u64) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
-        rollout::stages(&self.inner.proposer.state, &self.view(), repo, revision)
+    pub fn stages(self, repo: &RepoName, revision: u64) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
+        rollout::stages(&self.core.inner.proposer.state, &self.core.view(), repo, revision)
     }
 
     /// What the cluster itself still has to revert.
-    pub fn owed_reverts(&self) -> Vec<RevertRecord> {
-        self.view().reverts.reverts.clone()
+    pub fn owed_reverts(self) -> Vec<RevertRecord> {
+        self.core.view().reverts.reverts.clone()
     }
 
     /// How long a revision may still wait for its confirmation, if it does.
-    pub fn confirm_within(&self, repo: &RepoName, revision: u64) -> Option<HumanDuration> {
-        rollout::confirm_within(&self.view(), repo, revision)
+    pub fn confirm_within(self, repo: &RepoName, revision: u64) -> Option<HumanDuration> {
+        rollout::confirm_within(&self.core.view(), repo, revision)
     }
 }
 

@@ -1,109 +1,129 @@
-//! Operations on whole repositories (freeze, copy) and on the leadership.
+//! Operations on whole repositories: create, freeze, copy, delete.
 
 use std::collections::BTreeMap;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::RevisionSpec;
 use cluster::sync::blocking;
 use cluster::version::Feature;
 use repos::{Content, Entry, Mode, Reader, RefName, RepoPath, TreeChange};
 
+use super::forward::Write;
 use super::{Core, RequestKey, check_done};
-use crate::commit::{CommitRequest, Propose as _, RepoChange, TemplateFile};
-use crate::entry::{
-    Author, ChangeSet, Head, IdempotencyKey, NodeName, Op, Outcome, RefUpdate, RepoName, RepoRecord, RepoUpdate,
-};
+use crate::actor::Actor;
+use crate::commit::{CommitRequest, NewRepo, Propose as _, RepoChange, TemplateFile};
+use crate::entry::{Author, ChangeSet, Head, IdempotencyKey, Op, Outcome, RefUpdate, RepoName, RepoRecord, RepoUpdate};
 use crate::error::{Error, Result};
 
+/// Repositories as wholes.
+#[derive(Clone, Copy)]
+pub struct Subclusters<'a> {
+    core: &'a Core,
+}
+
 impl Core {
+    pub fn subclusters(&self) -> Subclusters<'_> {
+        Subclusters { core: self }
+    }
+}
+
+impl Subclusters<'_> {
     /// Freezes a repository (it accepts no commits, and its nodes keep their targets) or thaws it.
     /// Idempotent. Thawing fails while replicas differ or cannot be compared.
-    pub async fn set_frozen(&self, actor: &Actor, repo: &RepoName, frozen: bool) -> Result<Head> {
-        if !frozen && self.repo(repo)?.frozen {
-            self.replicas_agree().await?;
+    pub async fn set_frozen(self, actor: &Actor, repo: &RepoName, frozen: bool) -> Result<Head> {
+        if !frozen && self.core.repos().get(repo)?.frozen {
+            self.core.self_check().replicas_agree().await?;
         }
-        self.propose_simple(actor, Op::Freeze { repo: repo.clone(), frozen }, "repository", repo.as_str()).await?;
-        self.head(repo)
+        self.core
+            .replicated()
+            .propose_simple(actor, Op::Freeze { repo: repo.clone(), frozen }, "repository", repo.as_str())
+            .await?;
+        self.core.repos().head(repo)
     }
 
     /// Deletes a subcluster without nodes, with its repository.
-    pub async fn delete_repo(&self, actor: &Actor, repo: &RepoName) -> Result<()> {
-        if !self.supports(Feature::DeleteSubcluster) {
+    pub async fn delete(self, actor: &Actor, repo: &RepoName) -> Result<()> {
+        if !self.core.supports(Feature::DeleteSubcluster) {
             let needed = Feature::DeleteSubcluster.version();
             return Err(Error::NotPossible(format!("deleting a subcluster needs cluster version {needed}")));
         }
-        self.propose_simple(actor, Op::DeleteRepo { repo: repo.clone() }, "repository", repo.as_str()).await
+        self.core
+            .replicated()
+            .propose_simple(actor, Op::DeleteRepo { repo: repo.clone() }, "repository", repo.as_str())
+            .await
     }
 
     /// Creates a repository without a commit: the first push to `main` brings its history. Idempotent until
     /// then.
-    pub async fn create_empty(&self, actor: &Actor, repo: &RepoName) -> Result<Head> {
-        let is_empty = || self.head(repo).is_ok_and(|head| head.commit.is_null());
+    pub async fn create_empty(self, actor: &Actor, repo: &RepoName) -> Result<Head> {
+        let is_empty = || self.core.repos().head(repo).is_ok_and(|head| head.commit.is_null());
         if !is_empty() {
             let create = Op::CreateRepo { repo: repo.clone(), head_ref: RefName::main() };
-            match self.propose_simple(actor, create, "repository", repo.as_str()).await {
+            match self.core.replicated().propose_simple(actor, create, "repository", repo.as_str()).await {
                 // An earlier attempt through another node, which this one had not applied.
                 Err(Error::Exists { .. }) if is_empty() => {}
                 created => created?,
             }
         }
-        self.head(repo)
+        self.core.repos().head(repo)
     }
 
     /// Creates a repository with the whole history of another one: refs, revisions, objects. Idempotent under
     /// a key.
     pub async fn copy_with_history(
-        &self,
+        self,
         actor: &Actor,
         from: &RepoName,
         to: &RepoName,
         author: &Author,
         key: Option<RequestKey>,
     ) -> Result<Head> {
-        self.idempotent(to, author, key, async |key| {
-            let source = self.repo(from)?;
-            let mut ops = vec![Op::CopyRepo { from: from.clone(), to: to.clone() }];
-            ops.extend(key.map(|key| store_copy_key(to, &source, author, key)));
-            let mut outcomes = self.writer(actor).propose(ops, Vec::new()).await?.into_iter();
-            let copied = outcomes.next().ok_or_else(|| Error::Internal("no outcome".into()))?;
-            let exists = matches!(copied, Outcome::Exists);
-            match check_done(copied, "repository", to.as_str()) {
-                Ok(()) => self.head(to).map(Ok),
-                // It existed before this entry, but is already a copy: the entry has stored the key, so this
-                // is no repeat of an earlier request, and the error is final.
-                Err(error) if exists && matches!(outcomes.next(), Some(Outcome::Changed(_))) => Ok(Err(error)),
-                Err(error) => Err(error),
-            }
-        })
-        .await
+        self.core
+            .idempotent(to, author, key, async |key| {
+                let source = self.core.repos().get(from)?;
+                let mut ops = vec![Op::CopyRepo { from: from.clone(), to: to.clone() }];
+                ops.extend(key.map(|key| store_copy_key(to, &source, author, key)));
+                let mut outcomes = self.core.writer(actor).propose(ops, Vec::new()).await?.into_iter();
+                let copied = outcomes.next().ok_or_else(|| Error::Internal("no outcome".into()))?;
+                let exists = matches!(copied, Outcome::Exists);
+                match check_done(copied, "repository", to.as_str()) {
+                    Ok(()) => self.core.repos().head(to).map(Ok),
+                    // It existed before this entry, but is already a copy: the entry has stored the key, so this
+                    // is no repeat of an earlier request, and the error is final.
+                    Err(error) if exists && matches!(outcomes.next(), Some(Outcome::Changed(_))) => Ok(Err(error)),
+                    Err(error) => Err(error),
+                }
+            })
+            .await
     }
 
     /// Commits the newest tree of one repository to another, as one revision that passes the gate. Creates
     /// the target repository if it does not exist. Idempotent under a key.
     pub async fn copy_tip(
-        &self,
+        self,
         actor: &Actor,
         from: &RepoName,
         to: &RepoName,
         author: &Author,
         key: Option<RequestKey>,
     ) -> Result<Head> {
-        self.idempotent(to, author, key, async |key| self.try_copy_tip(actor, from, to, author, key).await.map(Ok))
+        self.core
+            .idempotent(to, author, key, async |key| self.try_copy_tip(actor, from, to, author, key).await.map(Ok))
             .await
     }
 
     async fn try_copy_tip(
-        &self,
+        self,
         actor: &Actor,
         from: &RepoName,
         to: &RepoName,
         author: &Author,
         key: Option<String>,
     ) -> Result<Head> {
-        let (source, target) = (self.head(from)?, self.repo(to).ok().map(|record| record.head));
-        let (source_store, target_store) = (self.store(from)?, self.store(to).ok());
-        let limit_bytes = self.inner.options.limits.max_commit_bytes;
+        let (source, target) =
+            (self.core.repos().head(from)?, self.core.repos().get(to).ok().map(|record| record.head));
+        let (source_store, target_store) = (self.core.repos().store(from)?, self.core.repos().store(to).ok());
+        let limit_bytes = self.core.inner.options.limits.max_commit_bytes;
         let read = blocking(move || {
             let source_reader = source_store.reader().map_err(Error::internal)?;
             let new = files_of(&source_reader, source)?;
@@ -125,7 +145,7 @@ impl Core {
             base: RevisionSpec::Number(base.revision),
             changes: deletions.chain(files.into_iter().map(put)).collect(),
         };
-        let answer = self.commit(
+        let answer = self.core.commit(
             actor,
             CommitRequest {
                 author: author.clone(),
@@ -138,19 +158,35 @@ impl Core {
         committed.map(|committed| committed.head).ok_or_else(|| Error::Internal(format!("the answer lacks {to}")))
     }
 
-    /// Pins the leadership to a node: it leads whenever it is healthy. Fails if another node is pinned.
-    pub async fn pin_leader(&self, actor: &Actor, node: &NodeName) -> Result<()> {
-        match self.writer(actor).propose_one(Op::PinLeader { node: node.clone() }).await? {
-            Outcome::Exists => {
-                let name = self.view().pin.as_ref().map_or_else(String::new, ToString::to_string);
-                Err(Error::Exists { kind: "an override to another node".into(), name })
-            }
-            outcome => check_done(outcome, "server node", node.as_str()),
-        }
+    /// Creates a repository whose first commit, revision 1, has these files. Idempotent under a key.
+    pub async fn create(
+        self,
+        actor: &Actor,
+        repo: &RepoName,
+        author: &Author,
+        files: Vec<TemplateFile>,
+        key: Option<RequestKey>,
+    ) -> Result<Head> {
+        let create = async |key| self.create_with_key(actor, repo, author, files, key).await.map(Ok);
+        self.core.idempotent(repo, author, key, create).await
     }
 
-    pub async fn unpin_leader(&self, actor: &Actor, node: &NodeName) -> Result<()> {
-        self.propose_simple(actor, Op::UnpinLeader { node: node.clone() }, "override to", node.as_str()).await
+    async fn create_with_key(
+        self,
+        actor: &Actor,
+        repo: &RepoName,
+        author: &Author,
+        files: Vec<TemplateFile>,
+        key: Option<String>,
+    ) -> Result<Head> {
+        let new = NewRepo { repo: repo.clone(), author: author.clone(), files, key: None };
+        let write = match key {
+            None => Write::Create(Box::new(new)),
+            Some(key) => Write::CreateOnce { new: Box::new(new), key },
+        };
+        let answer = self.core.write(actor, write).await?.committed()?;
+        let head = answer.repos.get(repo).map(|committed| committed.head);
+        head.ok_or_else(|| Error::Internal(format!("the commit's answer lacks {repo}")))
     }
 }
 

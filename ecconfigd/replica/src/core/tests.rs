@@ -7,11 +7,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use repos::{Content, Draft, NewCommit, PackLimits, RefName, RepoPath, Signature, TreeChange};
+use cluster::api::RevisionSpec;
+use cluster::sync::locked;
+use repos::{Content, Draft, NewCommit, Oid, PackLimits, RefName, RepoPath, Signature, TreeChange};
+use tokio::sync::oneshot;
 
 use super::*;
-use crate::commit::{PushCommand, RepoChange};
-use crate::entry::{ReportRecord, Role, TokenRecord, UserRecord};
+use crate::actor::Actor;
+use crate::commit::{CommitRequest, Job, Propose as _, PushCommand, PushRequest, RepoChange};
+use crate::entry::{Author, RepoName, ReportRecord, Role, TokenRecord, UserRecord};
 
 pub(crate) const BRANCH: &str = "refs/heads/topic";
 
@@ -87,8 +91,8 @@ pub(crate) async fn reopened(data: &Path) -> Core {
 
 /// Pushes [`BRANCH`] with a pack of its own, and returns its commit.
 pub(crate) async fn push_branch(core: &Core) -> Oid {
-    let store = core.store(&name("default")).unwrap();
-    let tip = core.head(&name("default")).unwrap().commit;
+    let store = core.repos().store(&name("default")).unwrap();
+    let tip = core.repos().head(&name("default")).unwrap().commit;
     let mut draft = Draft::new(&store).unwrap();
     let tree = draft.tree_of(tip).unwrap();
     let tree = draft.apply(tree, &[put("default/topic.txt", "on a branch\n")]).unwrap();
@@ -107,7 +111,7 @@ pub(crate) async fn push_branch(core: &Core) -> Oid {
 }
 
 pub(crate) fn text_at(core: &Core, commit: Oid, path: &str) -> Option<String> {
-    let reader = core.store(&name("default")).unwrap().reader().unwrap();
+    let reader = core.repos().store(&name("default")).unwrap().reader().unwrap();
     let file = reader.read(commit, &RepoPath::new(path).unwrap(), 1 << 20).unwrap()?;
     Some(String::from_utf8(file.data).unwrap())
 }
@@ -131,19 +135,19 @@ async fn write_aborted_by_shutdown_may_have_happened() {
 async fn a_new_cluster_has_its_first_state() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let heads = core.heads(&[&name("default"), &name("global")]).unwrap();
+    let heads = core.repos().heads(&[&name("default"), &name("global")]).unwrap();
     assert_eq!((heads[0].revision, heads[1].revision), (1, 1));
     assert_eq!(text_at(&core, heads[0].commit, "default/a.txt").unwrap(), "one\ntwo\nthree\n");
-    let target = core.target(&"n1".parse().unwrap()).unwrap();
+    let target = core.watches().target(&"n1".parse().unwrap()).unwrap();
     assert_eq!(target.record.serial, 1);
     assert_eq!(target.record.repos.len(), 2);
-    assert_eq!(core.user("admin").unwrap().unwrap().role, Role::Admin);
+    assert_eq!(core.accounts().user("admin").unwrap().unwrap().role, Role::Admin);
     assert_eq!(core.group().leader.as_deref(), Some("n1"));
     let registry = cluster::telemetry::Metrics::new("ecconfigd", "n1");
     core.register_metrics(&registry);
     let text = registry.render();
     assert!(text.contains("\necconfigd_log_syncs_total ") && text.contains("\necconfigd_state_hash "), "{text}");
-    assert!(matches!(core.revision(&name("default"), 2).await, Err(Error::NotFound { .. })));
+    assert!(matches!(core.repos().revision(&name("default"), 2).await, Err(Error::NotFound { .. })));
     core.shutdown().await;
     assert!(matches!(Core::bootstrap(options(dir.path()), first()).await, Err(Error::Exists { .. })));
 }
@@ -159,7 +163,7 @@ async fn a_commit_survives_a_restart() {
     drop(core);
 
     let core = reopened(dir.path()).await;
-    assert_eq!(core.head(&name("default")).unwrap(), committed.head);
+    assert_eq!(core.repos().head(&name("default")).unwrap(), committed.head);
     assert_eq!(text_at(&core, committed.head.commit, "default/b.txt").unwrap(), "b\n");
     let answer = core.commit(&Actor::Server, request(2, vec![put("default/b.txt", "c\n")])).await.unwrap();
     assert_eq!(answer.repos[&name("default")].head.revision, 3);
@@ -172,11 +176,11 @@ async fn reads_wait_for_a_revision() {
     let core = started(dir.path()).await;
     let waiting = {
         let core = core.clone();
-        tokio::spawn(async move { core.wait_revision(&name("default"), 2, Duration::from_secs(30)).await })
+        tokio::spawn(async move { core.repos().wait_revision(&name("default"), 2, Duration::from_secs(30)).await })
     };
     core.commit(&Actor::Server, request(1, vec![put("default/x", "x")])).await.unwrap();
     waiting.await.unwrap().unwrap();
-    let late = core.wait_revision(&name("default"), 9, Duration::from_millis(10)).await;
+    let late = core.repos().wait_revision(&name("default"), 9, Duration::from_millis(10)).await;
     assert!(matches!(late, Err(Error::Unavailable(_))));
     core.linearize().await.unwrap();
     core.shutdown().await;
@@ -192,11 +196,14 @@ async fn revisions_are_found_by_number_and_commit() {
     // A prefix without letters would be read as a revision number.
     let prefix = (7..40).map(|end| &hex[..end]).find(|prefix| prefix.bytes().any(|b| b.is_ascii_alphabetic())).unwrap();
     for text in ["2", "r2", &hex, prefix] {
-        let found = core.resolve(&repo, &text.parse().unwrap()).await.unwrap();
+        let found = core.repos().resolve(&repo, &text.parse().unwrap()).await.unwrap();
         assert_eq!((found.commit, found.revision), (head.commit, Some(2)), "{text}");
     }
     for text in ["3", "r0", "0123456789", "0123456789012345678901234567890123456789"] {
-        assert!(matches!(core.resolve(&repo, &text.parse().unwrap()).await, Err(Error::NotFound { .. })), "{text}");
+        assert!(
+            matches!(core.repos().resolve(&repo, &text.parse().unwrap()).await, Err(Error::NotFound { .. })),
+            "{text}"
+        );
     }
     core.shutdown().await;
 }
@@ -205,7 +212,7 @@ async fn revisions_are_found_by_number_and_commit() {
 async fn accounts_nodes_and_reports() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let version = core.accounts_version();
+    let version = core.accounts().version();
     let token = TokenRecord {
         id: "t".into(),
         secret_sha256: [1; 32],
@@ -215,27 +222,28 @@ async fn accounts_nodes_and_reports() {
         expires_time_ms: 0,
         expires_clock_ms: core.clock_ms() + 60_000,
     };
-    core.put_token(&Actor::Server, token.clone()).await.unwrap();
-    assert!(core.accounts_version() > version);
-    assert_eq!(core.token("t").unwrap().unwrap().name, "ci");
-    core.put_token(&Actor::Server, TokenRecord { id: "old".into(), expires_clock_ms: 0, ..token.clone() })
+    core.accounts().put_token(&Actor::Server, token.clone()).await.unwrap();
+    assert!(core.accounts().version() > version);
+    assert_eq!(core.accounts().token("t").unwrap().unwrap().name, "ci");
+    core.accounts()
+        .put_token(&Actor::Server, TokenRecord { id: "old".into(), expires_clock_ms: 0, ..token.clone() })
         .await
         .unwrap();
-    assert!(core.token("old").unwrap().is_none(), "an expired token is not found");
+    assert!(core.accounts().token("old").unwrap().is_none(), "an expired token is not found");
     let nobody = TokenRecord { user: "nobody".into(), ..token };
-    assert!(matches!(core.put_token(&Actor::Server, nobody).await, Err(Error::NotFound { .. })));
+    assert!(matches!(core.accounts().put_token(&Actor::Server, nobody).await, Err(Error::NotFound { .. })));
     let report =
         |node: &str| ReportRecord { node: node.parse().unwrap(), program: "agent".into(), json: b"{}".to_vec() };
-    let known = futures::future::join_all((0..100).map(|_| core.report(report("n1")))).await;
+    let known = futures::future::join_all((0..100).map(|_| core.reports().store(report("n1")))).await;
     assert!(known.iter().all(Result::is_ok));
-    assert!(matches!(core.report(report("n9")).await, Err(Error::NotFound { .. })));
-    assert_eq!(core.reports(&"n1".parse().unwrap()).unwrap().len(), 1);
-    let last = core.delete_user(&Actor::Server, "admin").await;
+    assert!(matches!(core.reports().store(report("n9")).await, Err(Error::NotFound { .. })));
+    assert_eq!(core.reports().of_node(&"n1".parse().unwrap()).unwrap().len(), 1);
+    let last = core.accounts().delete_user(&Actor::Server, "admin").await;
     assert!(matches!(last, Err(Error::NotPossible(_))), "{last:?}");
-    let admin = core.user("admin").unwrap().unwrap();
-    core.put_user(&Actor::Server, UserRecord { name: "other".into(), ..admin }).await.unwrap();
-    core.delete_user(&Actor::Server, "admin").await.unwrap();
-    assert!(core.tokens(None).unwrap().is_empty());
+    let admin = core.accounts().user("admin").unwrap().unwrap();
+    core.accounts().put_user(&Actor::Server, UserRecord { name: "other".into(), ..admin }).await.unwrap();
+    core.accounts().delete_user(&Actor::Server, "admin").await.unwrap();
+    assert!(core.accounts().tokens(None).unwrap().is_empty());
     core.shutdown().await;
 }
 
@@ -248,7 +256,7 @@ async fn a_killed_bootstrap_is_started_over() {
     let error = Core::open(options(dir.path())).await.err().unwrap().to_string();
     assert!(error.contains("incomplete cluster"), "{error}");
     let core = started(dir.path()).await;
-    assert_eq!(core.head(&name("default")).unwrap().revision, 1);
+    assert_eq!(core.repos().head(&name("default")).unwrap().revision, 1);
     core.shutdown().await;
     let error = Core::open(CoreOptions { node: "n2".parse().unwrap(), ..options(dir.path()) }).await.err().unwrap();
     assert!(error.to_string().contains("belongs to node n1"), "{error}");
@@ -276,12 +284,12 @@ async fn compaction_survives_a_restart() {
         // Maintenance runs on a timer; there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let (hash, head) = (core.group().state_hash, core.head(&name("default")).unwrap());
+    let (hash, head) = (core.group().state_hash, core.repos().head(&name("default")).unwrap());
     core.shutdown().await;
     drop(core);
     let core = Core::open(options).await.unwrap();
     core.wait_ready(Duration::from_secs(10)).await.unwrap();
-    assert_eq!(core.head(&name("default")).unwrap(), head);
+    assert_eq!(core.repos().head(&name("default")).unwrap(), head);
     assert_ne!(core.group().state_hash, hash, "the new leader's blank entry counts");
     core.commit(&Actor::Server, request(121, vec![put("default/after", "x")])).await.unwrap();
     core.shutdown().await;
@@ -306,12 +314,12 @@ async fn log_is_compacted_by_size() {
         // Maintenance runs on a timer; there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let head = core.head(&name("default")).unwrap();
+    let head = core.repos().head(&name("default")).unwrap();
     core.shutdown().await;
     drop(core);
     let core = Core::open(options).await.unwrap();
     core.wait_ready(Duration::from_secs(60)).await.unwrap();
-    assert_eq!(core.head(&name("default")).unwrap(), head);
+    assert_eq!(core.repos().head(&name("default")).unwrap(), head);
     core.shutdown().await;
 }
 
@@ -325,17 +333,17 @@ async fn large_contents_are_stored_before_their_commit() {
         .await
         .unwrap();
     let head = answer.repos[&default].head;
-    assert_eq!((head.revision, core.head(&default).unwrap()), (2, head));
-    let reader = core.store(&default).unwrap().reader().unwrap();
+    assert_eq!((head.revision, core.repos().head(&default).unwrap()), (2, head));
+    let reader = core.repos().store(&default).unwrap().reader().unwrap();
     for (path, expected) in [("default/a/large", text.as_str()), ("default/b", "b")] {
         let file = reader.read(head.commit, &path.parse().unwrap(), u64::MAX).unwrap().unwrap();
         assert!(file.data == expected.as_bytes(), "{path}");
     }
-    assert_eq!(core.refs(&default).unwrap().len(), 1, "only main is left");
+    assert_eq!(core.repos().refs(&default).unwrap().len(), 1, "only main is left");
     // A refusal names the file, as for any other commit.
     let refused = core.commit(&Actor::Server, request(2, vec![put("default/a", &text)])).await;
     assert!(matches!(&refused, Err(Error::Refused { findings }) if findings[0].file == "default/a"), "{refused:?}");
-    assert_eq!(core.refs(&default).unwrap().len(), 1);
+    assert_eq!(core.repos().refs(&default).unwrap().len(), 1);
     // A large pack may take longer than the timeout of other writes.
     let upload = core.writer(&Actor::Server).upload(Bytes::from(vec![7; 3 << 20])).await.unwrap();
     assert_eq!(core.write_timeout(Some(upload)), core.write_timeout(None) + Duration::from_secs(3));
@@ -360,7 +368,7 @@ fn child_that_commits_until_it_is_killed() {
         for number in 0.. {
             let mut request = request(1, vec![put(&format!("default/{}/{number}", std::process::id()), "x")]);
             let global = RepoChange { base: RevisionSpec::Number(1), changes: vec![put("n", &number.to_string())] };
-            let base = core.head(&name("global")).unwrap().revision;
+            let base = core.repos().head(&name("global")).unwrap().revision;
             request.repos.insert(name("global"), RepoChange { base: RevisionSpec::Number(base), ..global });
             let answer = core.commit(&Actor::Server, request).await.unwrap();
             let (one, other) = (answer.repos[&name("default")].head, answer.repos[&name("global")].head);
@@ -405,14 +413,15 @@ fn kill_9_loses_no_acknowledged_commit() {
         for line in &acknowledged {
             let parts: Vec<&str> = line.split(' ').collect();
             for (repo, at) in [("default", 0), ("global", 2)] {
-                let record = core.revision(&name(repo), parts[at].parse().unwrap()).await.unwrap();
+                let record = core.repos().revision(&name(repo), parts[at].parse().unwrap()).await.unwrap();
                 assert_eq!(record.commit.to_string(), parts[at + 1], "{line}");
             }
         }
-        let (default, global) = (core.head(&name("default")).unwrap(), core.head(&name("global")).unwrap());
+        let (default, global) =
+            (core.repos().head(&name("default")).unwrap(), core.repos().head(&name("global")).unwrap());
         assert_eq!(default.revision, global.revision, "both repositories moved together every time");
         for (repo, head) in [("default", default), ("global", global)] {
-            let store = core.store(&name(repo)).unwrap();
+            let store = core.repos().store(&name(repo)).unwrap();
             assert_eq!(store.verify(&[head.commit]).unwrap(), [], "every object is there");
             let log =
                 store.reader().unwrap().log(head.commit, &repos::LogOptions { limit: 10_000, ..Default::default() });
@@ -468,7 +477,7 @@ async fn a_failed_checkpoint_stops_the_node() {
     core.shutdown().await;
     drop(core);
     let core = reopened(dir.path()).await;
-    let head = core.head(&name("default")).unwrap();
+    let head = core.repos().head(&name("default")).unwrap();
     assert_eq!(text_at(&core, head.commit, "default/x").as_deref(), Some("x"));
     core.shutdown().await;
 }
@@ -494,6 +503,10 @@ async fn a_log_that_cannot_grow_stops_the_node() {
     drop(core);
     std::fs::rename(dir.path().join("away"), dir.path().join("raft")).unwrap();
     let core = reopened(dir.path()).await;
-    assert_eq!(core.head(&name("default")).unwrap().revision, acknowledged, "the one that failed was never written");
+    assert_eq!(
+        core.repos().head(&name("default")).unwrap().revision,
+        acknowledged,
+        "the one that failed was never written"
+    );
     core.shutdown().await;
 }

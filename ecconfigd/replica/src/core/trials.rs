@@ -14,7 +14,7 @@ use repos::{Oid, RefName};
 use super::{Core, Order};
 use crate::commit::{BatchBuilder, CommitRequest, Propose as _, PushOutcome, PushPack, PushRequest, Trial, open_pack};
 use crate::delegation::CommandId;
-use crate::entry::{ActorRecord, ChangeSet, Op, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};
+use crate::entry::{ChangeSet, Op, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};
 use crate::error::{Error, Result};
 use crate::state::State;
 
@@ -40,9 +40,21 @@ impl Basis {
     }
 }
 
+/// The revisions of trial runs.
+#[derive(Clone, Copy)]
+pub struct Trials<'a> {
+    core: &'a Core,
+}
+
 impl Core {
+    pub fn trials(&self) -> Trials<'_> {
+        Trials { core: self }
+    }
+}
+
+impl Trials<'_> {
     /// Builds and stores what a commit would make, on the newest `main`. `None` if that changes nothing.
-    pub async fn store_trial(&self, actor: &Actor, request: CommitRequest) -> Result<Option<Trial>> {
+    pub async fn store(self, actor: &Actor, request: CommitRequest) -> Result<Option<Trial>> {
         let basis = self.trial_basis(actor).await?;
         let build = move || {
             let (builder, name) = basis.builder()?;
@@ -54,8 +66,8 @@ impl Core {
     }
 
     /// The same for a push to `main`, or why that would be refused.
-    pub async fn store_pushed_trial(
-        &self,
+    pub async fn store_pushed(
+        self,
         actor: &Actor,
         request: PushRequest,
     ) -> Result<std::result::Result<Trial, PushOutcome>> {
@@ -71,12 +83,12 @@ impl Core {
             other => other,
         };
         if let (Some(upload), Err(_) | Ok(Err(_))) = (uploaded, &stored) {
-            self.writer(actor).abort_upload(upload).await;
+            self.core.writer(actor).abort_upload(upload).await;
         }
         stored
     }
 
-    async fn pack_of(&self, actor: &Actor, request: &PushRequest) -> Result<PushPack> {
+    async fn pack_of(self, actor: &Actor, request: &PushRequest) -> Result<PushPack> {
         let Some(path) = request.quarantine.as_ref().and_then(|quarantine| quarantine.pack_file()) else {
             return Ok(PushPack::None);
         };
@@ -84,34 +96,36 @@ impl Core {
         let opened = blocking(move || open_pack(&path)).await.map_err(Error::internal)?;
         match opened.map_err(Error::internal)? {
             (_, Some(bytes)) => Ok(PushPack::Inline(bytes)),
-            (file, None) => Ok(PushPack::Upload(self.writer(actor).upload(tokio::fs::File::from_std(file)).await?)),
+            (file, None) => {
+                Ok(PushPack::Upload(self.core.writer(actor).upload(tokio::fs::File::from_std(file)).await?))
+            }
         }
     }
 
-    async fn trial_basis(&self, actor: &Actor) -> Result<Basis> {
-        self.ensure_writable()?;
-        self.catch_up().await?;
+    async fn trial_basis(self, actor: &Actor) -> Result<Basis> {
+        self.core.ensure_writable()?;
+        self.core.catch_up().await?;
         self.remove_lost_trials().await;
-        let state = Arc::clone(&self.inner.proposer.state);
+        let state = Arc::clone(&self.core.inner.proposer.state);
         let random = state.environment().random().map_err(Error::internal)?;
-        let name = format!("{NAMESPACE}{}-{}", self.clock_ms(), hex::encode(random));
+        let name = format!("{NAMESPACE}{}-{}", self.core.clock_ms(), hex::encode(random));
         Ok(Basis {
             state,
-            gate: self.inner.options.limits.gate,
-            time_ms: self.inner.proposer.wall_ms(),
+            gate: self.core.inner.options.limits.gate,
+            time_ms: self.core.inner.proposer.wall_ms(),
             actor: actor.clone(),
             name: RefName::try_from(name).map_err(Error::internal)?,
         })
     }
 
-    async fn keep(&self, actor: &Actor, trial: &mut Trial) -> Result<()> {
+    async fn keep(self, actor: &Actor, trial: &mut Trial) -> Result<()> {
         for (repo, pack) in std::mem::take(&mut trial.batch.large) {
-            let upload = self.writer(actor).upload(pack).await?;
+            let upload = self.core.writer(actor).upload(pack).await?;
             trial.batch.insert_pack(Op::Pack { repo, source: PackSource::Upload(upload) });
         }
         let (ops, attachments) = (std::mem::take(&mut trial.batch.ops), std::mem::take(&mut trial.batch.attachments));
         // The command that follows is recorded with its author; this is no change of the configuration.
-        let outcomes = self.writer(&Actor::Server).propose(ops, attachments).await?;
+        let outcomes = self.core.writer(&Actor::Server).propose(ops, attachments).await?;
         let failed = outcomes.into_iter().find(|outcome| !matches!(outcome, Outcome::Done | Outcome::Changed(_)));
         match failed {
             None => Ok(()),
@@ -121,41 +135,41 @@ impl Core {
     }
 
     /// Sends the command that has nodes check stored revisions, and removes these when all nodes have answered.
-    pub async fn run_trial(&self, actor: &Actor, trial: Trial, order: Order) -> Result<CommandId> {
-        let sent = self.send_command(actor, order).await;
-        let (core, id) = (self.clone(), sent.as_ref().ok().copied());
+    pub async fn run(self, actor: &Actor, trial: Trial, order: Order) -> Result<CommandId> {
+        let sent = self.core.commands().send(actor, order).await;
+        let (core, id) = (self.core.clone(), sent.as_ref().ok().copied());
         tokio::spawn(async move {
             let ended = async {
                 if let Some(id) = id {
-                    core.command_done(id).await;
+                    core.commands().done(id).await;
                 }
                 let heads = trial.heads.iter().map(|(repo, head)| (repo.clone(), head.commit));
-                core.remove_trial(heads, &trial.name).await;
+                core.trials().remove_trial(heads, &trial.name).await;
             };
             core.inner.stopping.run_until_cancelled(ended).await;
         });
         sent
     }
 
-    async fn remove_trial(&self, revisions: impl Iterator<Item = (RepoName, Oid)> + Send, name: &RefName) {
+    async fn remove_trial(self, revisions: impl Iterator<Item = (RepoName, Oid)> + Send, name: &RefName) {
         let removed = |(repo, old)| {
             let refs = vec![RefUpdate { name: name.clone(), old, new: Oid::NULL }];
             RepoUpdate { repo, refs, revision: None }
         };
         let updates: Vec<RepoUpdate> = revisions.map(removed).collect();
         let set = ChangeSet { updates, unchanged: BTreeMap::new(), idempotency: None };
-        if let Err(error) = self.writer(&Actor::Server).propose_one(Op::Change(set)).await {
+        if let Err(error) = self.core.writer(&Actor::Server).propose_one(Op::Change(set)).await {
             tracing::info!("the revisions of a trial run are removed later: {error}");
         }
     }
 
-    async fn remove_lost_trials(&self) {
-        let now_ms = self.clock_ms();
+    async fn remove_lost_trials(self) {
+        let now_ms = self.core.clock_ms();
         let is_lost = |name: &RefName| {
             let made_ms = name.as_str().strip_prefix(NAMESPACE).and_then(|rest| rest.split('-').next()?.parse().ok());
             made_ms.is_some_and(|made_ms: u64| made_ms.saturating_add(LOST_AFTER_MS) < now_ms)
         };
-        let view = self.view();
+        let view = self.core.view();
         for (repo, state) in view.repos.iter() {
             for (name, tip) in state.refs.iter().filter(|(name, _)| is_lost(name)) {
                 self.remove_trial(std::iter::once((repo.clone(), *tip)), name).await;

@@ -85,7 +85,7 @@ impl Core {
     /// The other servers that do not know a version, or do not answer.
     async fn older_servers(&self, view: &View, next: u32) -> Vec<String> {
         let members = view.member_ids();
-        let answers = self.fetch_hashes(&HashesRequest::default(), &self.other_members()).await;
+        let answers = self.self_check().fetch_hashes(&HashesRequest::default(), &self.other_members()).await;
         let mut older = Vec::new();
         for (id, node) in members.into_iter().filter(|(id, _)| *id != self.inner.raft_id) {
             match answers.get(&id) {
@@ -102,8 +102,8 @@ impl Core {
     /// The agents and daemons whose last report came from a build that does not know a version. Blocks.
     fn older_programs(&self, ignored: &[String], next: u32) -> Result<Vec<String>> {
         let mut older = Vec::new();
-        for node in self.nodes().iter().filter(|node| !ignored.iter().any(|name| name == node.name.as_str())) {
-            for report in self.reports(&node.name)? {
+        for node in self.nodes().all().iter().filter(|node| !ignored.iter().any(|name| name == node.name.as_str())) {
+            for report in self.reports().of_node(&node.name)? {
                 let reported = serde_json::from_slice::<ReportedVersion>(&report.json);
                 let reported = reported.map(|reported| reported.version).unwrap_or_default();
                 let known = version::known_by(&reported);

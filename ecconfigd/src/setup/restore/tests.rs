@@ -45,17 +45,22 @@ async fn reopened(data: &Path) -> Core {
 async fn backup_names_lost_parts_of_audit_log() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let core = started(old.path()).await;
-    core.record((0..3 * PART_ENTRIES).map(|number| Actor::Server.event("test", number.to_string())).collect())
+    core.audit()
+        .record((0..3 * PART_ENTRIES).map(|number| Actor::Server.event("test", number.to_string())).collect())
         .await
         .unwrap();
     // Proposes a tick, which moves the older entries to files.
-    core.compare_replicas(true).await.unwrap();
+    core.self_check().compare_replicas(true).await.unwrap();
     core.checkpoint().await.unwrap();
     std::fs::remove_file(audit_part_path(old.path(), 1)).unwrap();
     let lost = vec![EntryRange { first: 1, last: PART_ENTRIES }];
-    assert_eq!(core.lost_audit_entries().await.unwrap(), lost);
-    assert!(core.audit_lines(1, 1).await.is_err());
-    assert_eq!(core.audit_position(PART_ENTRIES).await.unwrap().unwrap().number, PART_ENTRIES, "the rest can be read");
+    assert_eq!(core.audit().lost_entries().await.unwrap(), lost);
+    assert!(core.audit().lines(1, 1).await.is_err());
+    assert_eq!(
+        core.audit().position(PART_ENTRIES).await.unwrap().unwrap().number,
+        PART_ENTRIES,
+        "the rest can be read"
+    );
 
     let (key, public) = new_key();
     let mut key_file = tempfile::NamedTempFile::new().unwrap();
@@ -87,8 +92,8 @@ async fn backup_names_lost_parts_of_audit_log() {
     let report = restore::restore(options, Cursor::new(file)).await.unwrap();
     assert!(notes.iter().all(|note| report.notes.iter().any(|shown| shown.contains(note))), "{:?}", report.notes);
     let core = reopened(&new.path().join("data")).await;
-    assert_eq!(core.lost_audit_entries().await.unwrap(), lost);
-    assert_eq!(core.audit_lines(PART_ENTRIES + 1, PART_ENTRIES + 1).await.unwrap().len(), 1);
+    assert_eq!(core.audit().lost_entries().await.unwrap(), lost);
+    assert_eq!(core.audit().lines(PART_ENTRIES + 1, PART_ENTRIES + 1).await.unwrap().len(), 1);
     assert!(missing_entries(&lost).unwrap().starts_with(&format!("entries 1 to {PART_ENTRIES} ")));
     core.shutdown().await;
 }

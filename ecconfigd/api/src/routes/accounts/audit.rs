@@ -10,9 +10,8 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use cluster::api::{AuditEntry, Problem, missing_entries};
 use cluster::audit::Chain;
-use ecconfigd_replica::entry::ActorRecord;
 use futures::StreamExt as _;
-use http::{Extensions, HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -96,10 +95,10 @@ async fn list(
 ) -> Result<JsonBody<Vec<AuditEntry>>, ApiError> {
     authorize(&caller, Action::ReadAudit)?;
     let limit = query.limit.unwrap_or(LIST_DEFAULT).clamp(1, LIST_MAX) as usize;
-    let newest = app.core.audit_end()?.number;
+    let newest = app.core.audit().end()?.number;
     let mut last = query.before.map_or(newest, |before| newest.min(before.saturating_sub(1)));
     let end = last.saturating_sub(SEARCHED_MAX);
-    let lost = app.core.lost_audit_entries().await?;
+    let lost = app.core.audit().lost_entries().await?;
     let mut found = Vec::new();
     while last > end && found.len() < limit {
         // `eccfg doctor` and `eccfg audit verify` report the gap.
@@ -109,7 +108,7 @@ async fn list(
         }
         let behind_gap = lost.iter().map(|gap| gap.last + 1).filter(|first| *first <= last).max();
         let first = last.saturating_sub(PAGE - 1).max(behind_gap.unwrap_or(1));
-        let lines = app.core.audit_lines(first, last).await?;
+        let lines = app.core.audit().lines(first, last).await?;
         let entries = lines.iter().rev().filter_map(|line| serde_json::from_str::<AuditEntry>(line).ok());
         found.extend(entries.filter(|entry| query.matches(entry)).take(limit - found.len()));
         last = first - 1;
@@ -138,13 +137,13 @@ async fn export(
     Query(query): Query<ExportQuery>,
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::ReadAudit)?;
-    let end = app.core.audit_end()?;
-    let mut lost = app.core.lost_audit_entries().await?;
+    let end = app.core.audit().end()?;
+    let mut lost = app.core.audit().lost_entries().await?;
     lost.retain(|gap| gap.last > query.after);
     if let (Some(missing), Some(gap)) = (missing_entries(&lost), lost.last()) {
         return Err(ApiError::not_found(missing).hint(format!("--after {} begins behind them", gap.last)));
     }
-    let begin = app.core.audit_position(query.after).await?;
+    let begin = app.core.audit().position(query.after).await?;
     let begin = begin.ok_or_else(|| ApiError::not_found(format!("the audit log has no entry {}", query.after)))?;
     let first = Bytes::from(begin.beginning() + "\n");
     let pages =
@@ -166,7 +165,7 @@ async fn next_page(
         return Ok(Some((Bytes::from(end.ending() + "\n"), None)));
     }
     let last = end.number.min(after + PAGE);
-    let lines = app.core.audit_lines(after + 1, last).await?;
+    let lines = app.core.audit().lines(after + 1, last).await?;
     let text: String = lines.into_iter().map(|line| line + "\n").collect();
     Ok(Some((text.into(), Some(last))))
 }

@@ -45,8 +45,8 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 ))]
 async fn list_users(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<UserInfo>>, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
-    let users = app.core.users()?.into_iter().map(|user| {
-        let account = app.core.account(&user.name)?;
+    let users = app.core.accounts().users()?.into_iter().map(|user| {
+        let account = app.core.accounts().account(&user.name)?;
         Ok(info(user, account))
     });
     users.collect::<Result<_, ApiError>>().map(JsonBody)
@@ -71,7 +71,7 @@ async fn create_user(
     let (Some(_), Some(password)) = (request.role, request.password.clone()) else {
         return Err(invalid("a new account needs a role and a password"));
     };
-    if app.core.user(&name)?.is_some() {
+    if app.core.accounts().user(&name)?.is_some() {
         return Err(ApiError::new(Code::Exists, format!("user exists already: {name}")));
     }
     let new = UserRecord {
@@ -85,7 +85,7 @@ async fn create_user(
     };
     let (mut user, account) = changed(&app, new, AccountRecord::default(), request)?;
     user.password_hash = app.accounts.hash_password(Secret::new(password)).await?;
-    app.core.put_account(&caller.actor(), user.clone(), account.clone(), true).await?;
+    app.core.accounts().put_account(&caller.actor(), user.clone(), account.clone(), true).await?;
     tracing::info!(by = caller.name(), user = name, "an account was created");
     Ok((StatusCode::CREATED, JsonBody(info(user, account))))
 }
@@ -107,17 +107,17 @@ async fn change_user(
     let user = find_user(&app, &name)?;
     let password = request.password.clone();
     let is_only_password = UserRequest { password: None, ..request.clone() } == UserRequest::default();
-    let (user, account) = changed(&app, user, app.core.account(&name)?, request)?;
+    let (user, account) = changed(&app, user, app.core.accounts().account(&name)?, request)?;
     // Before anything is changed: it may be too short.
     let hash = match password {
         Some(password) => Some(app.accounts.hash_password(Secret::new(password)).await?),
         None => None,
     };
     if !is_only_password {
-        app.core.put_account(&caller.actor(), user.clone(), account.clone(), false).await?;
+        app.core.accounts().put_account(&caller.actor(), user.clone(), account.clone(), false).await?;
     }
     if let Some(hash) = hash {
-        app.core.set_password(&caller.actor(), &name, hash).await?;
+        app.core.accounts().set_password(&caller.actor(), &name, hash).await?;
     }
     tracing::info!(by = caller.name(), user = name, "an account was changed");
     Ok(JsonBody(info(user, account)))
@@ -137,7 +137,7 @@ async fn remove_user(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
-    app.core.delete_user(&caller.actor(), &name).await?;
+    app.core.accounts().delete_user(&caller.actor(), &name).await?;
     tracing::info!(by = caller.name(), user = name, "an account was removed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -158,7 +158,7 @@ async fn reset_password(
     authorize(&caller, Action::ResetPassword)?;
     find_user(&app, &name)?;
     let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
-    app.core.set_password(&caller.actor(), &name, hash).await?;
+    app.core.accounts().set_password(&caller.actor(), &name, hash).await?;
     tracing::info!(by = caller.name(), user = name, "a password was reset");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -171,11 +171,11 @@ async fn reset_password(
 async fn list_groups(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<GroupInfo>>, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
     let mut members: Vec<(String, Vec<String>)> = Vec::new();
-    for user in app.core.users()? {
-        let groups = app.core.account(&user.name)?.groups;
+    for user in app.core.accounts().users()? {
+        let groups = app.core.accounts().account(&user.name)?.groups;
         members.push((user.name, groups));
     }
-    let groups = app.core.account_groups()?.into_iter().map(|(name, record)| {
+    let groups = app.core.accounts().groups()?.into_iter().map(|(name, record)| {
         let is_member = |(_, groups): &&(String, Vec<String>)| groups.contains(&name);
         let members = members.iter().filter(is_member).map(|(user, _)| user.clone()).collect();
         GroupInfo { grant: grant(record), members, name }
@@ -204,7 +204,7 @@ async fn put_group(
     }
     let record = GrantRecord { role: stored_role(role), limits: Limits { paths, read, control } };
     check_grant(&record)?;
-    app.core.put_account_group(&caller.actor(), &name, record).await?;
+    app.core.accounts().put_group(&caller.actor(), &name, record).await?;
     tracing::info!(by = caller.name(), group = name, "a group was changed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -222,7 +222,7 @@ async fn remove_group(
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::AllAccounts)?;
-    app.core.delete_account_group(&caller.actor(), &name).await?;
+    app.core.accounts().delete_group(&caller.actor(), &name).await?;
     tracing::info!(by = caller.name(), group = name, "a group was removed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -232,7 +232,7 @@ fn invalid(message: impl Into<String>) -> ApiError {
 }
 
 fn find_user(app: &App, name: &str) -> Result<UserRecord, ApiError> {
-    app.core.user(name)?.ok_or_else(|| ApiError::not_found(format!("no such user: {name}")))
+    app.core.accounts().user(name)?.ok_or_else(|| ApiError::not_found(format!("no such user: {name}")))
 }
 
 /// A login name is part of mail addresses, URLs and idempotency keys. A colon would end it in HTTP Basic.
@@ -293,7 +293,7 @@ fn changed(
         if groups.len() > MAX_GROUPS {
             return Err(invalid(format!("an account can be in {MAX_GROUPS} groups")));
         }
-        let known = app.core.account_groups()?;
+        let known = app.core.accounts().groups()?;
         if let Some(unknown) = groups.iter().find(|group| !known.iter().any(|(name, _)| name == *group)) {
             return Err(invalid(format!("there is no group {unknown}")).hint("`eccfg group add` creates one"));
         }

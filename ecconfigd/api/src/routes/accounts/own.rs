@@ -56,7 +56,7 @@ async fn whoami(caller: Caller) -> JsonBody<Whoami> {
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<TokenInfo>>, ApiError> {
     let user = account_name(&caller)?;
     let all = authorize(&caller, Action::AllAccounts).is_ok();
-    let tokens = app.core.tokens(if all { None } else { Some(user) })?;
+    let tokens = app.core.accounts().tokens(if all { None } else { Some(user) })?;
     tokens.into_iter().map(|token| token_info(&app, token)).collect::<Result<_, _>>().map(JsonBody)
 }
 
@@ -78,7 +78,7 @@ async fn create(
         return Err(invalid("a token's name must have 1 to 200 printable characters"));
     }
     // Not atomic with the creation below, so concurrent requests may exceed the limit by a few.
-    if app.core.tokens(Some(user))?.len() >= TOKENS_MAX {
+    if app.core.accounts().tokens(Some(user))?.len() >= TOKENS_MAX {
         return Err(ApiError::new(Code::TooMany, format!("{user} has {TOKENS_MAX} tokens")).hint("revoke some"));
     }
     let limit = limit(&request)?;
@@ -97,8 +97,8 @@ async fn create(
     };
     let expires = rfc3339(record.expires_time_ms);
     match limit {
-        None => app.core.put_token(&caller.actor(), record).await?,
-        Some(limit) => app.core.put_limited_token(&caller.actor(), record, limit).await?,
+        None => app.core.accounts().put_token(&caller.actor(), record).await?,
+        Some(limit) => app.core.accounts().put_limited_token(&caller.actor(), record, limit).await?,
     }
     tracing::info!(by = caller.name(), id = fresh.id, "an API token was created");
     let body = TokenCreated { id: fresh.id, name: name.to_owned(), token: fresh.text.expose().to_owned(), expires };
@@ -116,11 +116,11 @@ async fn create(
 async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     let user = account_name(&caller)?;
     let unknown = || ApiError::not_found(format!("no such token: {id}"));
-    let record = app.core.token(&id)?.ok_or_else(unknown)?;
+    let record = app.core.accounts().token(&id)?.ok_or_else(unknown)?;
     if record.user != user && authorize(&caller, Action::AllAccounts).is_err() {
         return Err(unknown());
     }
-    app.core.delete_token(&caller.actor(), &id).await?;
+    app.core.accounts().delete_token(&caller.actor(), &id).await?;
     tracing::info!(by = caller.name(), %id, "an API token was revoked");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -145,7 +145,7 @@ async fn password(
         ));
     }
     let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
-    app.core.set_password(&caller.actor(), user, hash).await?;
+    app.core.accounts().set_password(&caller.actor(), user, hash).await?;
     tracing::info!(user, "a password was changed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -171,7 +171,7 @@ fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
 
 fn token_info(app: &App, record: TokenRecord) -> Result<TokenInfo, ApiError> {
     Ok(TokenInfo {
-        limit: app.core.token_limit(&record.id)?.map(grant),
+        limit: app.core.accounts().token_limit(&record.id)?.map(grant),
         id: record.id,
         name: record.name,
         user: record.user,

@@ -114,7 +114,7 @@ async fn list(
     Query(query): Query<ListQuery>,
 ) -> Result<JsonBody<Vec<CommandInfo>>, ApiError> {
     authorize(&caller, Action::Command(AccountRole::Reader))?;
-    let mut commands = app.core.commands().await?;
+    let mut commands = app.core.commands().all().await?;
     // Quotes and spaces may differ.
     let words = |line: &str| delegation::split(line).ok();
     let wanted = query.command.as_deref().map(words);
@@ -135,7 +135,7 @@ async fn list(
 ))]
 async fn flush(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::Command(AccountRole::Committer))?;
-    app.core.flush_commands().await;
+    app.core.commands().flush().await;
     tracing::info!(by = caller.name(), "the answers to commands were flushed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -161,7 +161,7 @@ async fn read(
     Path(id): Path<CommandId>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let info = app.core.command(id).await?;
+    let info = app.core.commands().get(id).await?;
     may_see(&caller, &info)?;
     let permit = app.permits.watchers.acquire().await?;
     if !accepts(&headers, EVENT_STREAM) {
@@ -188,8 +188,8 @@ async fn cancel(
     caller: Caller,
     Path(id): Path<CommandId>,
 ) -> Result<StatusCode, ApiError> {
-    may_see(&caller, &app.core.command(id).await?)?;
-    app.core.cancel_command(id, caller.name()).await?;
+    may_see(&caller, &app.core.commands().get(id).await?)?;
+    app.core.commands().cancel(id, caller.name()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -208,7 +208,7 @@ async fn answer(
 ) -> Result<JsonBody<AnswerReceipt>, ApiError> {
     authorize(&caller, Action::Report(&node))?;
     answer.command.parse::<CommandId>().map_err(|error| ApiError::new(Code::Invalid, error.to_string()))?;
-    Ok(JsonBody(app.core.command_answer(&node, answer).await?))
+    Ok(JsonBody(app.core.commands().answer(&node, answer).await?))
 }
 
 /// Lists the commands that nodes accept, by program. Without a program are those that all programs of a node
@@ -258,7 +258,7 @@ impl App {
     pub(crate) async fn send_command(&self, caller: &Caller, request: CommandRequest) -> Result<CommandId, ApiError> {
         let command = delegation::parse(&request.command).map_err(invalid)?;
         authorize(caller, Action::Command(command.declaration.role))?;
-        self.core.ensure_connected()?;
+        self.core.quorum().ensure_connected()?;
         let timeout = match &request.timeout {
             None => TIMEOUT,
             Some(text) => {
@@ -277,7 +277,7 @@ impl App {
         if changes || !line.starts_with(OF_PAGE) {
             tracing::info!(by = user, command = line, nodes = nodes.len(), "a command is sent");
         }
-        Ok(self.core.send_command(&caller.actor(), Order { command, line, user, role, nodes, timeout }).await?)
+        Ok(self.core.commands().send(&caller.actor(), Order { command, line, user, role, nodes, timeout }).await?)
     }
 
     /// The nodes that a request selects. Their answers show their configuration, so the caller has to be
@@ -287,11 +287,11 @@ impl App {
         caller: &Caller,
         request: &CommandRequest,
     ) -> Result<Vec<NodeName>, ApiError> {
-        let all = self.core.nodes();
+        let all = self.core.nodes().all();
         let labelled = match &request.label {
             None => None,
             Some(label) => {
-                let named = self.named_nodes(self.core.head(&RepoName::global())?).await?;
+                let named = self.named_nodes(self.core.repos().head(&RepoName::global())?).await?;
                 let nodes = named.nodes.into_values().filter(|node| node.labels.contains(label));
                 Some(nodes.map(|node| node.name).collect::<BTreeSet<String>>())
             }
@@ -324,10 +324,10 @@ impl App {
     pub(crate) async fn command_answers(&self, id: CommandId, wait: Duration) -> Result<CommandInfo, ApiError> {
         let deadline = Instant::now() + wait;
         let (mut answers, mut after) = (BTreeMap::new(), 0);
-        if self.core.command(id).await?.state != CommandState::Forgotten {
+        if self.core.commands().get(id).await?.state != CommandState::Forgotten {
             loop {
                 let left = deadline.saturating_duration_since(Instant::now());
-                let batch = self.core.command_events(id, after, left).await?;
+                let batch = self.core.commands().events(id, after, left).await?;
                 // Many nodes that follow a log may always have sent another event.
                 let (is_last, is_over) = (batch.is_done, batch.is_all && Instant::now() >= deadline);
                 after = batch.next;
@@ -337,7 +337,7 @@ impl App {
                 }
             }
         }
-        Ok(CommandInfo { answers, ..self.core.command(id).await? })
+        Ok(CommandInfo { answers, ..self.core.commands().get(id).await? })
     }
 }
 
@@ -347,7 +347,7 @@ fn answer_events(app: Arc<App>, id: CommandId, after: usize) -> impl Stream<Item
         let mut after = after?;
         loop {
             // The client reconnects to a server that knows more.
-            let batch = app.core.command_events(id, after, EVENTS_WAIT).await.ok()?;
+            let batch = app.core.commands().events(id, after, EVENTS_WAIT).await.ok()?;
             let mut text = String::new();
             // Not counted from `after`, which the client may have made up.
             let first = batch.next - batch.events.len() + 1;
@@ -357,7 +357,7 @@ fn answer_events(app: Arc<App>, id: CommandId, after: usize) -> impl Stream<Item
             }
             after = batch.next;
             if batch.is_done {
-                let json = serde_json::to_string(&app.core.command(id).await.ok()?).ok()?;
+                let json = serde_json::to_string(&app.core.commands().get(id).await.ok()?).ok()?;
                 let _ = write!(text, "event: end\ndata: {json}\n\n");
                 return Some((text.into(), (app, None)));
             }

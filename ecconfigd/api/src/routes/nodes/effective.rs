@@ -58,7 +58,7 @@ async fn effective(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Follow(&node))?;
     app.authorize_read(&caller, &subcluster, min.min_revision).await?;
-    let registered = app.core.node(&node).ok();
+    let registered = app.core.nodes().get(&node).ok();
     if let Some(record) = &registered
         && record.subcluster != subcluster
     {
@@ -160,7 +160,7 @@ impl App {
 
 /// The same, to be called on a blocking thread.
 pub(crate) fn named_nodes(core: &Core, head: Head) -> Result<Cluster, ApiError> {
-    let files = TreeFiles::of_commit(core.store(&RepoName::global())?.reader()?, head.commit)?;
+    let files = TreeFiles::of_commit(core.repos().store(&RepoName::global())?.reader()?, head.commit)?;
     let files = Mounted { subcluster: MemoryFiles::default(), global: &files as &dyn Files };
     cluster::documents::conf::read_cluster(&files).map_err(document_error)
 }

@@ -151,11 +151,11 @@ async fn report(
     Json(mut report): Json<NodeReport>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::Report(&node))?;
-    app.core.node(&node)?;
+    app.core.nodes().get(&node)?;
     sanitize(&mut report)?;
     report.time = Some(rfc3339(now_ms()));
     let json = serde_json::to_vec(&report).map_err(|error| ApiError::internal(&error))?;
-    app.core.report(ReportRecord { node, program: report.program, json }).await?;
+    app.core.reports().store(ReportRecord { node, program: report.program, json }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -176,7 +176,7 @@ async fn retry(
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::RetryTarget(&node))?;
-    match app.core.retry_target(&node).await? {
+    match app.core.agents().retry_target(&node).await? {
         Retried::Asked => Ok(StatusCode::NO_CONTENT),
         Retried::Unsupported => {
             Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is of a version that cannot be asked"))
@@ -232,7 +232,7 @@ async fn remove(
     Path(node): Path<NodeName>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::ManageNodes)?;
-    app.core.remove_node(&caller.actor(), &node).await?;
+    app.core.members().remove_node(&caller.actor(), &node).await?;
     app.entries.remove(&app.core, &caller.actor(), &node).await;
     tracing::info!(by = caller.name(), %node, "a node was removed");
     Ok(StatusCode::NO_CONTENT)
@@ -276,7 +276,7 @@ fn keep_end(text: &mut String) {
 impl App {
     async fn set_voter(&self, caller: &Caller, node: &NodeName, voter: bool) -> Result<StatusCode, ApiError> {
         authorize(caller, Action::ManageNodes)?;
-        self.core.set_voter(&caller.actor(), node, voter).await?;
+        self.core.members().set_voter(&caller.actor(), node, voter).await?;
         tracing::info!(by = caller.name(), %node, voter, "a member's vote was changed");
         Ok(StatusCode::NO_CONTENT)
     }
@@ -286,17 +286,17 @@ impl App {
         authorize(&caller, Action::ReadCluster)?;
         let global = RepoName::global();
         self.wait_min_revision(&global, min).await?;
-        let (contacts, needs) = tokio::join!(self.core.contacts(), self.required_daemons());
-        let (group, head) = (self.core.group(), self.core.head(&global)?);
+        let (contacts, needs) = tokio::join!(self.core.agents().contacts(), self.required_daemons());
+        let (group, head) = (self.core.group(), self.core.repos().head(&global)?);
         Ok(NodesView { core: self.core.clone(), caller, group, head, contacts, needs, now: OffsetDateTime::now_utc() })
     }
 
     /// The address of a node, from the replicated state or else from `cluster.toml`.
     pub(crate) async fn node_address(&self, node: &NodeName) -> Option<String> {
-        if let Some(address) = self.core.node(node).ok().and_then(|record| record.address.clone()) {
+        if let Some(address) = self.core.nodes().get(node).ok().and_then(|record| record.address.clone()) {
             return Some(address);
         }
-        let head = self.core.head(&RepoName::global()).ok()?;
+        let head = self.core.repos().head(&RepoName::global()).ok()?;
         let named = self.named_nodes(head).await.ok()?;
         Some(named.nodes.get(node.as_str())?.address.as_ref()?.to_string())
     }
@@ -319,7 +319,7 @@ impl NodesView {
     /// All nodes, by name.
     fn all(&self) -> Result<Vec<NodeInfo>, ApiError> {
         let mut infos = BTreeMap::new();
-        for record in self.core.nodes() {
+        for record in self.core.nodes().all() {
             infos.insert(record.name.to_string(), self.registered(&record)?);
         }
         for node in self.named().nodes.into_values() {
@@ -330,7 +330,7 @@ impl NodesView {
     }
 
     fn node(&self, name: &NodeName) -> Result<NodeInfo, ApiError> {
-        let registered = self.core.node(name).ok().map(|record| self.registered(&record)).transpose()?;
+        let registered = self.core.nodes().get(name).ok().map(|record| self.registered(&record)).transpose()?;
         let named = self.named().nodes.into_values().find(|node| node.name == name.as_str());
         let mut info = registered
             .or_else(|| named.as_ref().map(unregistered))
@@ -374,8 +374,8 @@ impl NodesView {
 
     /// Adds the node's target and what became of it.
     fn add_reports(&self, record: &NodeRecord, info: &mut NodeInfo) -> Result<(), ApiError> {
-        info.reports = parse_reports(&self.core.reports(&record.name)?);
-        info.target = self.core.target(&record.name).ok().map(|event| event.api());
+        info.reports = parse_reports(&self.core.reports().of_node(&record.name)?);
+        info.target = self.core.watches().target(&record.name).ok().map(|event| event.api());
         let agent = Agent::new(&record.name, &info.reports, &self.contacts, self.now);
         let (health, reason) = agent.health(info.target.as_ref());
         (info.health, info.reason) = (Some(health), reason);

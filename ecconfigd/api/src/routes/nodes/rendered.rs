@@ -108,7 +108,7 @@ async fn file(
 impl App {
     /// The directories of the layers that the node's services install, as its agent reports them.
     fn installed_directories(&self, node: &NodeName) -> Result<Vec<String>, ApiError> {
-        let reports = parse_reports(&self.core.reports(node)?);
+        let reports = parse_reports(&self.core.reports().of_node(node)?);
         Ok(reports.iter().filter(|report| report.program == AGENT).flat_map(|report| report.installs()).collect())
     }
 
@@ -120,7 +120,7 @@ impl App {
         min: &MinRevision,
     ) -> Result<(RepoName, NodeRepos), ApiError> {
         authorize(caller, Action::Follow(node))?;
-        let subcluster = self.core.node(node)?.subcluster.clone();
+        let subcluster = self.core.nodes().get(node)?.subcluster.clone();
         // A template may quote any file.
         authorize(caller, Action::Read(&subcluster))?;
         authorize(caller, Action::Read(&RepoName::global()))?;

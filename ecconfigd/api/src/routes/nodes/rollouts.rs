@@ -18,7 +18,7 @@ use cluster::api::{
 };
 use cluster::documents::schema::rollout_policy;
 use ecconfigd_replica::applied::{AGENT, Agent, Contacts, parse_reports};
-use ecconfigd_replica::entry::{ActorRecord, NodeName, NodeRecord, RepoName, ReportRecord};
+use ecconfigd_replica::entry::{NodeName, NodeRecord, RepoName, ReportRecord};
 use futures::Stream;
 use http::{HeaderMap, StatusCode};
 use time::OffsetDateTime;
@@ -66,9 +66,9 @@ async fn rollout(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Read(&repo))?;
-    app.core.ensure_connected()?;
+    app.core.quorum().ensure_connected()?;
     let permit = app.permits.watchers.acquire().await?;
-    app.core.repo_or_catch_up(&repo).await?;
+    app.core.repos().get_or_catch_up(&repo).await?;
     let revision = app.revision_number(&repo, &revision).await?;
     let mut progress = Progress::new(app.clone(), caller.clone(), repo, revision).await?;
     // Also before a stream, which could not say that the caller may not read the reports.
@@ -83,11 +83,11 @@ impl App {
     /// The number of a revision, which the client may have from another server.
     async fn revision_number(&self, repo: &RepoName, spec: &RevisionSpec) -> Result<u64, ApiError> {
         if let RevisionSpec::Number(number) = spec
-            && self.core.head(repo)?.revision < *number
+            && self.core.repos().head(repo)?.revision < *number
         {
             self.core.catch_up().await?;
         }
-        self.core.resolve(repo, spec).await?.revision.ok_or_else(|| {
+        self.core.repos().resolve(repo, spec).await?.revision.ok_or_else(|| {
             ApiError::new(
                 Code::NotFound,
                 format!("{spec} was never the head of {repo}, so no node has it as its target"),
@@ -111,14 +111,14 @@ struct Progress {
 
 impl Progress {
     async fn new(app: Arc<App>, caller: Caller, repo: RepoName, revision: u64) -> Result<Self, ApiError> {
-        let contacts = app.core.contacts().await;
+        let contacts = app.core.agents().contacts().await;
         let applied = app.core.applied_batches();
         Ok(Self { app, caller, repo, revision, contacts, contacts_read: Instant::now(), applied })
     }
 
     async fn read(&mut self) -> Result<Rollout, ApiError> {
         if self.contacts_read.elapsed() >= CONTACTS_INTERVAL {
-            (self.contacts, self.contacts_read) = (self.app.core.contacts().await, Instant::now());
+            (self.contacts, self.contacts_read) = (self.app.core.agents().contacts().await, Instant::now());
         }
         // Before the reports are read, so that one that is applied meanwhile is read the next time.
         self.applied.borrow_and_update();
@@ -128,7 +128,7 @@ impl Progress {
             let mut rollout = nodes_of(&app, &caller, &repo, revision, &contacts)?;
             rollout.may_confirm = rollout.confirm_within.is_some()
                 && authorize(&caller, Action::Commit(&repo)).is_ok()
-                && app.core.may_confirm(&caller.actor(), &repo, revision);
+                && app.core.rollouts().may_confirm(&caller.actor(), &repo, revision);
             Ok(rollout)
         };
         self.app.blocking(read).await
@@ -141,7 +141,7 @@ impl Progress {
             let begun = Instant::now();
             // Without an entry, a node may have fallen silent.
             let _ = tokio::time::timeout(CONTACTS_INTERVAL, self.applied.changed()).await;
-            self.app.core.ensure_connected().ok()?;
+            self.app.core.quorum().ensure_connected().ok()?;
             tokio::time::sleep_until(begun + EVENT_INTERVAL).await;
             let now = self.read().await.ok()?;
             if differs(known, &now) {
@@ -183,15 +183,15 @@ fn nodes_of(
     contacts: &Contacts,
 ) -> Result<Rollout, ApiError> {
     let concerned = |record: &NodeRecord| repo.is_global() || record.subcluster == *repo;
-    let stages = app.core.rollout_stages(repo, revision)?;
+    let stages = app.core.rollouts().stages(repo, revision)?;
     let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
     // The others say which program an unnamed watch may be of.
     let counts = |record: &ReportRecord| record.program == AGENT || contacts.unnamed.contains_key(&record.node);
-    for record in app.core.all_reports()?.into_iter().filter(counts) {
+    for record in app.core.reports().all()?.into_iter().filter(counts) {
         reports.entry(record.node.clone()).or_default().extend(parse_reports(&[record]));
     }
     let mut nodes = BTreeMap::new();
-    for record in app.core.nodes().iter().filter(|record| concerned(record)) {
+    for record in app.core.nodes().all().iter().filter(|record| concerned(record)) {
         // An answer without some of the nodes would look like success.
         authorize(caller, Action::ReadReports(&record.name))?;
         let reports = reports.remove(&record.name).unwrap_or_default();
@@ -199,7 +199,7 @@ fn nodes_of(
         if !agent.exists() {
             continue;
         }
-        let target = app.core.target(&record.name).ok().map(|event| event.api());
+        let target = app.core.watches().target(&record.name).ok().map(|event| event.api());
         let mut node = agent.rollout(repo.as_str(), revision, target.as_ref());
         if let Some(stage) = stages.get(&record.subcluster).filter(|stage| stage.state != RolloutStage::Done) {
             let ring = stage.rings.iter().find(|ring| ring.nodes.iter().any(|name| *name == *record.name.as_str()));
@@ -225,7 +225,7 @@ fn nodes_of(
     let running = nodes.values().any(|node| node.state.is_pending()) || stages.values().any(is_beginning);
     let state = if running { RolloutState::Running } else { RolloutState::Done };
     let subclusters = stages.into_values().collect();
-    let confirm_within = app.core.confirm_within(repo, revision);
+    let confirm_within = app.core.rollouts().confirm_within(repo, revision);
     Ok(Rollout { repo: repo.to_string(), revision, state, nodes, subclusters, confirm_within, may_confirm: false })
 }
 
@@ -259,8 +259,8 @@ async fn change_rollout(
         RolloutAction::Promote => Action::Control(&repo, policy),
     };
     authorize(&caller, right)?;
-    app.core.repo_or_catch_up(&repo).await?;
-    if app.core.command_rollout(&caller.actor(), &repo, request.action, caller.name()).await? {
+    app.core.repos().get_or_catch_up(&repo).await?;
+    if app.core.rollouts().command(&caller.actor(), &repo, request.action, caller.name()).await? {
         return Ok(StatusCode::NO_CONTENT);
     }
     let message = match request.action {
@@ -286,8 +286,8 @@ async fn confirm(
     Json(request): Json<ConfirmRequest>,
 ) -> Result<JsonBody<ConfirmResponse>, ApiError> {
     authorize(&caller, Action::Commit(&repo))?;
-    app.core.repo_or_catch_up(&repo).await?;
-    let Some(confirmed) = app.core.confirm(&caller.actor(), &repo, request.revision).await? else {
+    app.core.repos().get_or_catch_up(&repo).await?;
+    let Some(confirmed) = app.core.rollouts().confirm(&caller.actor(), &repo, request.revision).await? else {
         let which = request.revision.map_or_else(String::new, |revision| format!("revision {revision} of "));
         let message = format!("{which}{repo} does not wait for a confirmation");
         return Err(ApiError::new(Code::NotPossible, message).hint("it was confirmed, or reverted: see `eccfg log`"));

@@ -20,7 +20,7 @@ use cluster::error::Chain;
 use cluster::identity::{self, JoinToken};
 use cluster::version;
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::entry::{ActorRecord, NodeName, NodeTokenRecord, RepoName, rfc3339};
+use ecconfigd_replica::entry::{NodeName, NodeTokenRecord, RepoName, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
@@ -73,14 +73,14 @@ async fn node_token(
     if subcluster.is_global() {
         return Err(invalid("global is no subcluster: a node belongs to one of the others".into()));
     }
-    app.core.repo_or_catch_up(&subcluster).await?;
+    app.core.repos().get_or_catch_up(&subcluster).await?;
     let ttl = ttl(request.ttl.as_deref(), NODE_TOKEN_TTL, NODE_TOKEN_TTL_MAX)?;
     let (token, mut record) = new_token(&app, &caller, &subcluster, ttl);
     if let Some(node) = &request.node {
         cluster::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
         record.secret_sha256 = token.secret().sha256_for(node);
     }
-    app.core.put_node_token(&caller.actor(), record).await?;
+    app.core.nodes().put_token(&caller.actor(), record).await?;
     tracing::info!(by = caller.name(), id = token.id(), %subcluster, "a node token was created");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),
@@ -116,9 +116,9 @@ async fn replace(
     Path(node): Path<NodeName>,
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::ManageNodes)?;
-    let subcluster = app.core.node(&node)?.subcluster.clone();
+    let subcluster = app.core.nodes().get(&node)?.subcluster.clone();
     let (token, record) = new_token(&app, &caller, &subcluster, NODE_TOKEN_TTL);
-    app.core.allow_replace(&caller.actor(), &node, record).await?;
+    app.core.members().allow_replace(&caller.actor(), &node, record).await?;
     tracing::info!(by = caller.name(), id = token.id(), %node, "a node may be replaced");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),

@@ -129,7 +129,7 @@ async fn commit(
     let key = idempotency_key(headers)?;
     let request = commit::CommitRequest { idempotency_key: key, ..commit_request(app, caller, message, repos).await? };
     Ok(match delivery.confirm {
-        Some(within) => app.core.commit_until_confirmed(&caller.actor(), request, within.get()).await?,
+        Some(within) => app.core.rollouts().commit_until_confirmed(&caller.actor(), request, within.get()).await?,
         None => app.core.commit(&caller.actor(), request).await?,
     })
 }

@@ -26,7 +26,7 @@ pub(crate) struct Committers<'a> {
 
 impl<'a> Committers<'a> {
     pub(crate) fn new(app: &'a App, repo: &'a RepoName, reader: &'a Reader) -> Result<Self, ApiError> {
-        let head = app.core.head(repo)?.revision;
+        let head = app.core.repos().head(repo)?.revision;
         Ok(Self { app, repo, reader, head, pushes: HashMap::new() })
     }
 
@@ -35,7 +35,7 @@ impl<'a> Committers<'a> {
         let known = revision.or_else(|| self.pushes.get(&commit.id).copied());
         let revision = if known.is_some() { known } else { self.search(commit)? };
         let Some(revision) = revision else { return Ok(None) };
-        Ok(Some(self.app.core.revision_record(self.repo, revision)?.author))
+        Ok(Some(self.app.core.repos().revision_record(self.repo, revision)?.author))
     }
 }
 
@@ -64,7 +64,7 @@ impl Committers<'_> {
         let (mut older, mut found) = (0, self.head);
         while older + 1 < found {
             let middle = older + (found - older) / 2;
-            match self.app.core.revision_record(self.repo, middle) {
+            match self.app.core.repos().revision_record(self.repo, middle) {
                 Ok(record) if record.time_ms >= time_ms => found = middle,
                 Ok(_) | Err(Error::NotFound { .. }) => older = middle,
                 Err(error) => return Err(error.into()),
@@ -75,7 +75,7 @@ impl Committers<'_> {
 
     /// `None` for revision 0, and for the first revisions of a repository, which may be missing from its records.
     fn commit_of(&self, revision: u64) -> Result<Option<Oid>, ApiError> {
-        match self.app.core.revision_record(self.repo, revision) {
+        match self.app.core.repos().revision_record(self.repo, revision) {
             Ok(record) => Ok(Some(record.commit)),
             Err(Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(ApiError::from(error)),

@@ -46,7 +46,7 @@ async fn dry_run(
     Json(request): Json<CommitRequest>,
 ) -> Result<JsonBody<DryRun>, ApiError> {
     authorize(&caller, Action::Commit(&repo))?;
-    app.core.repo(&repo)?;
+    app.core.repos().get(&repo)?;
     // What a node gets is merged from files that the caller may not read.
     let reads_layers = caller.reads_all(&repo) && caller.reads_all(&RepoName::global());
     let node = query.node.filter(|_| reads_layers);

@@ -108,10 +108,10 @@ impl View {
 
     /// What this server has applied.
     fn local(app: &App, repo: &RepoName) -> Result<Self, ApiError> {
-        let record = app.core.repo(repo)?;
+        let record = app.core.repos().get(repo)?;
         Ok(Self {
-            store: app.core.store(repo)?,
-            refs: app.core.refs(repo)?,
+            store: app.core.repos().store(repo)?,
+            refs: app.core.repos().refs(repo)?,
             revision: record.head.revision,
             head: record.head_ref.clone(),
         })
@@ -267,7 +267,7 @@ async fn upload(
     let small = incoming.read_ahead().await.map_err(body_error)?;
     // The main branch only moves forward, so no other server has to be asked whether its head may be sent.
     let wants_head = |body: &Bytes| {
-        app.core.repo(&repo).is_ok_and(|record| upload_pack::fetches_only(version, body, record.head.commit))
+        app.core.repos().get(&repo).is_ok_and(|record| upload_pack::fetches_only(version, body, record.head.commit))
     };
     let view = match small.as_ref().is_some_and(wants_head) {
         true => View::local(&app, &repo)?,
@@ -353,7 +353,7 @@ async fn receive(
     let is_whole = incoming.reader.read_ahead(READ_AHEAD_BYTES).await.map_err(body_error)?.is_some();
     let permits = if is_whole { &app.permits.small_pushes } else { &app.permits.pushes };
     let permit = permits.acquire().await?;
-    let (store, core) = (app.core.store(&repo)?, app.core.clone());
+    let (store, core) = (app.core.repos().store(&repo)?, app.core.clone());
     // The permit moves to the blocking thread: a client that disconnects must not free it for another pack
     // while its own is still being read.
     let reading = blocking(move || {

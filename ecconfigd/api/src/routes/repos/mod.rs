@@ -55,7 +55,7 @@ pub(crate) struct MinRevision {
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn list(State(app): State<Arc<App>>, caller: Caller) -> JsonBody<Vec<RepoInfo>> {
-    let repos = app.core.repos();
+    let repos = app.core.repos().all();
     let readable = repos.into_iter().filter(|(name, _)| authorize(&caller, Action::ReadSome(name)).is_ok());
     let infos = readable.map(|(name, record)| RepoInfo {
         name: name.to_string(),
@@ -88,9 +88,9 @@ async fn create(
     let author = caller.author(app.cluster());
     let key = idempotency_key(&headers)?.map(|key| RequestKey::new(&key, &["create", name.as_str()]));
     let head = if request.empty {
-        app.core.create_empty(&caller.actor(), &name).await?
+        app.core.subclusters().create_empty(&caller.actor(), &name).await?
     } else {
-        app.core.create_repo(&caller.actor(), &name, &author, first_files::subcluster(), key).await?
+        app.core.subclusters().create(&caller.actor(), &name, &author, first_files::subcluster(), key).await?
     };
     let info =
         RepoInfo { name: name.to_string(), revision: head.revision, commit: head.commit.to_string(), frozen: false };
@@ -113,7 +113,7 @@ async fn head(
     Query(min): Query<MinRevision>,
 ) -> Result<Response, ApiError> {
     app.authorize_read(&caller, &repo, min.min_revision).await?;
-    let head = app.core.head(&repo)?;
+    let head = app.core.repos().head(&repo)?;
     Ok(with_revision(head, JsonBody(Head::from(head))))
 }
 
@@ -131,7 +131,7 @@ async fn refs(
     Query(min): Query<MinRevision>,
 ) -> Result<Response, ApiError> {
     app.authorize_read(&caller, &repo, min.min_revision).await?;
-    let head = app.core.head(&repo)?;
+    let head = app.core.repos().head(&repo)?;
     let refs = app.visible_refs(&caller, &repo).await?;
     let infos = refs.iter().map(|(name, id)| RefInfo { name: name.to_string(), id: id.to_string() });
     Ok(with_revision(head, JsonBody(infos.collect::<Vec<_>>())))

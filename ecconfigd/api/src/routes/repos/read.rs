@@ -44,14 +44,14 @@ impl App {
         min: Option<u64>,
     ) -> Result<(), ApiError> {
         authorize(caller, Action::ReadSome(repo))?;
-        self.core.repo(repo)?;
+        self.core.repos().get(repo)?;
         self.wait_min_revision(repo, min).await
     }
 
     /// Waits until this server has applied `min_revision`.
     pub(crate) async fn wait_min_revision(&self, repo: &RepoName, min: Option<u64>) -> Result<(), ApiError> {
         let Some(min) = min else { return Ok(()) };
-        let waited = self.core.wait_revision(repo, min, self.min_revision_wait()).await;
+        let waited = self.core.repos().wait_revision(repo, min, self.min_revision_wait()).await;
         waited.map_err(|error| match error {
             ecconfigd_replica::error::Error::Unavailable(_) => {
                 ApiError::new(Code::NotYet, format!("{repo} has not reached revision {min} on this server"))
@@ -74,7 +74,7 @@ impl App {
         self.authorize_read(caller, repo, query.min_revision).await?;
         match &query.revision {
             Some(spec) => self.resolve_spec(caller, repo, spec).await,
-            None => Ok(committed(repo, self.core.head(repo)?)?.into()),
+            None => Ok(committed(repo, self.core.repos().head(repo)?)?.into()),
         }
     }
 
@@ -85,7 +85,7 @@ impl App {
         repo: &RepoName,
         spec: &RevisionSpec,
     ) -> Result<Resolved, ApiError> {
-        let resolved = self.core.resolve(repo, spec).await?;
+        let resolved = self.core.repos().resolve(repo, spec).await?;
         self.check_visible(caller, repo, &resolved).await?;
         Ok(resolved)
     }
@@ -96,13 +96,13 @@ impl App {
         repo: &RepoName,
         work: impl FnOnce(&Reader) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let store = self.core.store(repo)?;
+        let store = self.core.repos().store(repo)?;
         self.blocking(move || work(&store.reader()?)).await
     }
 
     /// The revision number of a commit, if `main` was ever moved to it.
     pub(crate) fn revision_number_of(&self, repo: &RepoName, commit: Oid) -> Option<u64> {
-        self.core.revision_of(repo, commit).ok().flatten()
+        self.core.repos().revision_of(repo, commit).ok().flatten()
     }
 }
 

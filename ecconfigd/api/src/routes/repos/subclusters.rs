@@ -55,7 +55,7 @@ async fn thaw(State(app): State<Arc<App>>, caller: Caller, Path(repo): Path<Repo
 
 async fn set_frozen(app: &App, caller: &Caller, repo: &RepoName, frozen: bool) -> Result<Response, ApiError> {
     authorize(caller, Action::ManageRepo(repo))?;
-    let head = app.core.set_frozen(&caller.actor(), repo, frozen).await?;
+    let head = app.core.subclusters().set_frozen(&caller.actor(), repo, frozen).await?;
     Ok(info(repo, head, frozen, StatusCode::OK))
 }
 
@@ -91,9 +91,9 @@ async fn copy(
     let key = idempotency_key(&headers)?.map(|key| RequestKey::new(&key, &[what, from.as_str(), to.as_str()]));
     let author = caller.author(app.cluster());
     let head = if request.with_history {
-        app.core.copy_with_history(&caller.actor(), &from, &to, &author, key).await?
+        app.core.subclusters().copy_with_history(&caller.actor(), &from, &to, &author, key).await?
     } else {
-        app.core.copy_tip(&caller.actor(), &from, &to, &author, key).await?
+        app.core.subclusters().copy_tip(&caller.actor(), &from, &to, &author, key).await?
     };
     Ok(info(&to, head, false, StatusCode::CREATED))
 }
@@ -110,7 +110,7 @@ async fn delete(
     Path(repo): Path<RepoName>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::ManageRepo(&repo))?;
-    app.core.delete_repo(&caller.actor(), &repo).await?;
+    app.core.subclusters().delete(&caller.actor(), &repo).await?;
     tracing::info!(by = caller.name(), %repo, "a subcluster was deleted");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -135,7 +135,7 @@ async fn pin(
     Json(request): Json<PinRequest>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::PinLeader)?;
-    app.core.pin_leader(&caller.actor(), &node(&request)?).await?;
+    app.core.members().pin_leader(&caller.actor(), &node(&request)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -152,7 +152,7 @@ async fn unpin(
     Json(request): Json<PinRequest>,
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::PinLeader)?;
-    app.core.unpin_leader(&caller.actor(), &node(&request)?).await?;
+    app.core.members().unpin_leader(&caller.actor(), &node(&request)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -83,12 +83,12 @@ async fn try_change(
     let names = repos.keys().cloned().collect();
     let change = commit_request(&app, &caller, MESSAGE.into(), repos).await?;
     let nodes = app.nodes_to_ask(&caller, &names, request.nodes, request.label).await?;
-    let Some(trial) = app.core.store_trial(&caller.actor(), change).await? else {
+    let Some(trial) = app.core.trials().store(&caller.actor(), change).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
     let id = app.send_trial(&caller, trial, nodes, timeout).await?;
     let location = [(header::LOCATION, format!("/api/v1/commands/{id}"))];
-    Ok((StatusCode::CREATED, location, JsonBody(app.core.command(id).await?)).into_response())
+    Ok((StatusCode::CREATED, location, JsonBody(app.core.commands().get(id).await?)).into_response())
 }
 
 impl App {
@@ -102,11 +102,11 @@ impl App {
         label: Option<String>,
     ) -> Result<Vec<NodeName>, ApiError> {
         authorize(caller, Action::Command(AccountRole::Reader))?;
-        self.core.ensure_connected()?;
+        self.core.quorum().ensure_connected()?;
         if nodes.is_empty() {
-            let contacts = self.core.contacts().await;
+            let contacts = self.core.agents().contacts().await;
             let core = self.core.clone();
-            let records = self.blocking(move || Ok(core.all_reports()?)).await?;
+            let records = self.blocking(move || Ok(core.reports().all()?)).await?;
             let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
             for record in records {
                 reports.entry(record.node.clone()).or_default().extend(parse_reports(&[record]));
@@ -117,7 +117,7 @@ impl App {
                 repos.iter().any(|repo| repo.is_global() || repo == subcluster)
                     && Agent::new(name, reports, &contacts, now).exists()
             };
-            let all = self.core.nodes();
+            let all = self.core.nodes().all();
             let asked = all.iter().filter(|record| is_asked(&record.name, &record.subcluster));
             nodes = asked.map(|record| record.name.to_string()).collect();
             if nodes.is_empty() {
@@ -144,7 +144,7 @@ impl App {
         // The right to commit these paths is what it needs, and the Committer has checked that.
         let (user, role) = (caller.name().to_owned(), command.declaration.role);
         let order = Order { command, line, user, role, nodes, timeout };
-        Ok(self.core.run_trial(&caller.actor(), trial, order).await?)
+        Ok(self.core.trials().run(&caller.actor(), trial, order).await?)
     }
 
     /// Begins the trial run of a push. An error is the outcome for git.
@@ -154,14 +154,14 @@ impl App {
         push: &mut Push,
         request: PushRequest,
     ) -> Result<CommandId, Outcome> {
-        let main = self.core.repo(&request.repo).map_err(|error| refusal(push, error))?.head_ref.clone();
+        let main = self.core.repos().get(&request.repo).map_err(|error| refusal(push, error))?.head_ref.clone();
         if !matches!(request.commands.as_slice(), [command] if command.name == main) {
             return Err(Outcome::all_refused(push, format!("only a push of {} alone can be tried", main.short())));
         }
         let repos = BTreeSet::from([request.repo.clone()]);
         let nodes = self.nodes_to_ask(caller, &repos, Vec::new(), None).await;
         let nodes = nodes.map_err(|error| refusal(push, error))?;
-        match self.core.store_pushed_trial(&caller.actor(), request).await {
+        match self.core.trials().store_pushed(&caller.actor(), request).await {
             Ok(Ok(trial)) => {
                 let sent = self.send_trial(caller, trial, nodes, TIMEOUT).await;
                 sent.map_err(|error| refusal(push, error))

@@ -122,7 +122,7 @@ impl Visible {
     async fn changed_paths(&self, app: &App, revision: u64, commit: Oid) -> Result<Vec<String>, ApiError> {
         let before = match revision {
             0 | 1 => None,
-            _ => Some(app.core.revision(&self.repo, revision - 1).await?.commit),
+            _ => Some(app.core.repos().revision(&self.repo, revision - 1).await?.commit),
         };
         let work = move |reader: &Reader| {
             let before = before.map(|commit| reader.tree_of(commit)).transpose()?;
@@ -197,11 +197,11 @@ pub(crate) fn visible_values(caller: &Caller, subcluster: &RepoName, document: E
 impl App {
     /// The references that a caller sees.
     pub(crate) async fn visible_refs(&self, caller: &Caller, repo: &RepoName) -> Result<Arc<RefMap>, ApiError> {
-        let refs = self.core.refs(repo)?;
+        let refs = self.core.repos().refs(repo)?;
         if caller.reads_all(repo) {
             return Ok(refs);
         }
-        let (main, visible) = (self.core.repo(repo)?.head_ref.clone(), Visible::new(caller, repo));
+        let (main, visible) = (self.core.repos().get(repo)?.head_ref.clone(), Visible::new(caller, repo));
         let work = move |reader: &Reader| Ok(visible_refs(&refs, &main, reader, &|path| visible.has(path))?);
         self.with_reader(repo, work).await.map(Arc::new)
     }
@@ -216,7 +216,7 @@ impl App {
         if resolved.revision.is_some() || caller.reads_all(repo) {
             return Ok(());
         }
-        let (commit, head) = (resolved.commit, self.core.head(repo)?.commit);
+        let (commit, head) = (resolved.commit, self.core.repos().head(repo)?.commit);
         let is_on_main = self.with_reader(repo, move |reader| Ok(reader.is_ancestor(commit, head)?)).await?;
         if is_on_main {
             Ok(())

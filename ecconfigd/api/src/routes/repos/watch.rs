@@ -128,18 +128,18 @@ async fn watch(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::ReadSome(&repo))?;
     let query = WatchQuery::parse(uri.query())?;
-    app.core.ensure_connected()?;
+    app.core.quorum().ensure_connected()?;
     // Acquired before anything that waits, so that the limit also covers clients that wait for a revision.
     let permit = app.permits.watchers.acquire().await?;
-    app.core.repo_or_catch_up(&repo).await?;
+    app.core.repos().get_or_catch_up(&repo).await?;
     app.wait_min_revision(&repo, query.min_revision).await?;
     let mut after = last_event_id(&headers)?.or(query.after);
     if let (Some(known), Some(epoch)) = (after, epoch(&headers)?) {
         // The client may know revisions of a history that was lost.
-        after = Some(app.core.common_revision(&repo, known, epoch));
+        after = Some(app.core.repos().common_revision(&repo, known, epoch));
     }
     if let Some(after) = after {
-        app.core.ensure_revision(&repo, after).await.map_err(|error| match error {
+        app.core.repos().ensure_revision(&repo, after).await.map_err(|error| match error {
             error @ ecconfigd_replica::error::Error::NotFound { .. } => ApiError::from(error).hint(
                 "the revision is from another cluster, or from before a restore; start after a revision of this one",
             ),
@@ -148,7 +148,7 @@ async fn watch(
     }
     let limited = VisibleEvents::new(&caller, &repo, &query.path)?;
     let wanted: &[String] = if limited.is_some() { &[] } else { &query.path };
-    let mut watch = app.core.watch(&repo, after, wanted)?;
+    let mut watch = app.core.watches().repo(&repo, after, wanted)?;
     if accepts(&headers, EVENT_STREAM) {
         let position = watch.position();
         let Some(limited) = limited else {
@@ -239,11 +239,11 @@ async fn target(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Follow(&node))?;
     let after = last_event_id(&headers)?.or(query.after);
-    let mut now = app.core.target_at_least(&node, after).await?;
+    let mut now = app.core.watches().target_at_least(&node, after).await?;
     let wants_stream = accepts(&headers, EVENT_STREAM);
     if caller.is_node(&node) && query.program.as_deref() == Some(AGENT) {
         // It polls while it has no stream.
-        app.core.agent_heard(&node);
+        app.core.agents().heard(&node);
     }
     let known = after.is_some_and(|after| after == now.record.serial);
     let reached = query.min_revision.is_none_or(|min| min <= now.record.serial);
@@ -252,7 +252,7 @@ async fn target(
     }
     // Only now may it have to wait: the client has the present target, wants a newer one than this server
     // has, or wants a stream.
-    app.core.ensure_connected()?;
+    app.core.quorum().ensure_connected()?;
     let permit = app.permits.watchers.acquire().await?;
     if let Some(min) = query.min_revision.filter(|_| !reached) {
         now = app.target_at_least(&node, min).await?;
@@ -261,11 +261,11 @@ async fn target(
         }
     }
     if wants_stream {
-        let targets = app.core.watch_target(&node, after.unwrap_or(0))?;
+        let targets = app.core.watches().watch_target(&node, after.unwrap_or(0))?;
         // Programs of the first release do not name themselves.
         let agent = caller.is_node(&node) && query.program.as_deref().is_none_or(|program| program == AGENT);
         let poll = query.poll.map(|seconds| Duration::from_secs(seconds.min(MAX_POLL_S)));
-        let agent = agent.then(|| app.core.agent_watches(&node, query.program.is_some(), poll));
+        let agent = agent.then(|| app.core.agents().open_watch(&node, query.program.is_some(), poll));
         let answers = agent.as_ref().map(|agent| FollowAnswers(agent.stream()));
         let mut response = event_stream(app, caller, now.record.serial, target_events(targets, agent), permit);
         if let Some(answers) = answers {
@@ -273,7 +273,7 @@ async fn target(
         }
         return Ok(response);
     }
-    let mut targets = app.core.watch_target(&node, now.record.serial)?;
+    let mut targets = app.core.watches().watch_target(&node, now.record.serial)?;
     let (wait, serial) = (wait(&app, &headers), now.record.serial);
     Ok(Deferred::response(async move {
         let _permit = permit;
@@ -318,7 +318,7 @@ fn target_events(targets: TargetWatch, agent: Option<OpenWatch>) -> impl Stream<
 impl App {
     /// Waits until this server has a target with at least this serial.
     async fn target_at_least(&self, node: &NodeName, serial: u64) -> Result<Arc<TargetEvent>, ApiError> {
-        let mut targets = self.core.watch_target(node, 0)?;
+        let mut targets = self.core.watches().watch_target(node, 0)?;
         let reached = async {
             while let Some(target) = targets.next().await {
                 if target.record.serial >= serial {
@@ -442,7 +442,7 @@ impl<S: Stream<Item = Bytes>> Watcher<S> {
     /// Revalidates the caller. Called before every event, so users are looked up only when an account has
     /// changed; nodes are in memory anyway.
     fn revalidate(&mut self) -> bool {
-        let version = self.app.core.accounts_version();
+        let version = self.app.core.accounts().version();
         let unchanged = std::mem::replace(&mut self.accounts, version) == version;
         (unchanged && matches!(self.caller.principal, Principal::User { .. }))
             || self.app.accounts.revalidate(&self.caller)
@@ -451,7 +451,7 @@ impl<S: Stream<Item = Bytes>> Watcher<S> {
 
 /// Changes with the replicated state. Refused on a server that would not learn of changes.
 pub fn changes(app: &App) -> Result<tokio::sync::watch::Receiver<u64>, ApiError> {
-    app.core.ensure_connected()?;
+    app.core.quorum().ensure_connected()?;
     Ok(app.core.applied_batches())
 }
 

@@ -31,7 +31,7 @@ struct Client {
 
 impl Client {
     fn new(core: &Core) -> Client {
-        let draft = Draft::new(&core.store(&name("default")).unwrap()).unwrap();
+        let draft = Draft::new(&core.repos().store(&name("default")).unwrap()).unwrap();
         Client { core: core.clone(), draft }
     }
 
@@ -55,7 +55,7 @@ impl Client {
 
     async fn push(&self, atomic: bool, commands: &[(&str, Oid, Oid)]) -> PushOutcome {
         let tips: Vec<Oid> = commands.iter().map(|(_, _, new)| *new).filter(|new| !new.is_null()).collect();
-        let store = self.core.store(&name("default")).unwrap();
+        let store = self.core.repos().store(&name("default")).unwrap();
         let pack = self.draft.pack_of(&tips).unwrap();
         let quarantine = pack.map(|pack| {
             let mut quarantine = store.quarantine().unwrap();
@@ -81,19 +81,19 @@ fn results(outcome: &PushOutcome) -> Vec<Option<&str>> {
 async fn a_push_of_several_commits_is_one_revision() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let mut client = Client::new(&core);
     let one = client.commit(start, "default/x.txt", b"x\n".to_vec());
     let two = client.commit(one, "default/y.txt", b"y\n".to_vec());
     let outcome = client.push(false, &[(MAIN, start, two)]).await;
     assert_eq!(results(&outcome), [None]);
     assert_eq!(outcome.head.map(|head| (head.revision, head.commit)), Some((2, two)));
-    let record = core.revision(&name("default"), 2).await.unwrap();
+    let record = core.repos().revision(&name("default"), 2).await.unwrap();
     assert_eq!(record.paths, ["default/x.txt", "default/y.txt"]);
     assert_eq!(record.message, "Write default/y.txt\n");
     assert_eq!(record.author, "Ad Min <admin@test>", "who pushed, not who wrote");
     assert_eq!(text_at(&core, two, "default/x.txt").as_deref(), Some("x\n"));
-    assert_eq!(core.revision_of(&name("default"), one).unwrap(), None, "a commit that main never stood at");
+    assert_eq!(core.repos().revision_of(&name("default"), one).unwrap(), None, "a commit that main never stood at");
     core.shutdown().await;
 }
 
@@ -101,7 +101,7 @@ async fn a_push_of_several_commits_is_one_revision() {
 async fn main_only_moves_forward() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let mut client = Client::new(&core);
     let orphan = client.commit(Oid::NULL, "default/x.txt", b"x\n".to_vec());
     let outcome = client.push(false, &[(MAIN, start, orphan)]).await;
@@ -113,7 +113,7 @@ async fn main_only_moves_forward() {
     core.commit(&Actor::Server, request(1, vec![put_change("default/other", "o")])).await.unwrap();
     let outcome = client.push(false, &[(MAIN, start, behind)]).await;
     assert!(results(&outcome)[0].unwrap().starts_with("fetch first"), "{outcome:?}");
-    assert_eq!(core.head(&name("default")).unwrap().revision, 2);
+    assert_eq!(core.repos().head(&name("default")).unwrap().revision, 2);
     core.shutdown().await;
 }
 
@@ -121,7 +121,7 @@ async fn main_only_moves_forward() {
 async fn branches_and_tags_are_free() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let mut client = Client::new(&core);
     let one = client.commit(start, "default/x.txt", b"x\n".to_vec());
     let orphan = client.commit(Oid::NULL, "other", b"y\n".to_vec());
@@ -141,10 +141,10 @@ async fn branches_and_tags_are_free() {
         .await;
     let conflict = Some("its name conflicts with refs/heads/main");
     assert_eq!(results(&outcome), [None, None, conflict, Some("only branches, tags and notes are accepted")]);
-    let refs = core.refs(&name("default")).unwrap();
+    let refs = core.repos().refs(&name("default")).unwrap();
     let names: Vec<String> = refs.keys().map(ToString::to_string).collect();
     assert_eq!(names, ["refs/heads/main", "refs/heads/topic"]);
-    assert_eq!(core.head(&name("default")).unwrap().revision, 1, "no revision without main");
+    assert_eq!(core.repos().head(&name("default")).unwrap().revision, 1, "no revision without main");
     let both = [("refs/heads/a", Oid::NULL, one), ("refs/heads/a/b", Oid::NULL, one)];
     assert_eq!(results(&client.push(false, &both).await), [None, Some("its name conflicts with refs/heads/a")]);
     core.shutdown().await;
@@ -179,16 +179,16 @@ async fn commits_name_only_blobs_of_referenced_files() {
 async fn atomic_pushes_are_all_or_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let mut client = Client::new(&core);
     let one = client.commit(start, "default/x.txt", b"x\n".to_vec());
     let commands = [(MAIN, start, one), ("refs/heads/topic", start, one)];
     let outcome = client.push(true, &commands).await;
     assert_eq!(results(&outcome), [Some("atomic push failed"), Some("fetch first: it does not exist")]);
-    assert_eq!(core.head(&name("default")).unwrap().revision, 1);
+    assert_eq!(core.repos().head(&name("default")).unwrap().revision, 1);
     let outcome = client.push(false, &commands).await;
     assert_eq!(results(&outcome), [None, Some("fetch first: it does not exist")]);
-    assert_eq!(core.head(&name("default")).unwrap().revision, 2);
+    assert_eq!(core.repos().head(&name("default")).unwrap().revision, 2);
     core.shutdown().await;
 }
 
@@ -197,7 +197,7 @@ async fn atomic_pushes_are_all_or_nothing() {
 async fn incomplete_branches_beside_main_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let mut client = Client::new(&core);
     let one = client.commit(start, "default/x.txt", b"x\n".to_vec());
     let author = Signature { name: "Dev".into(), email: "dev@x".into(), time_s: 5, offset_min: 60 };
@@ -213,7 +213,7 @@ async fn incomplete_branches_beside_main_are_refused() {
 async fn only_the_newest_tree_of_main_is_judged() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let mut client = Client::new(&core);
     let broken = client.commit(start, "default/logd.toml", b"[log.x]\ninptu = \"y\"\n".to_vec());
     let outcome = client.push(false, &[(MAIN, start, broken), ("refs/heads/wip", Oid::NULL, broken)]).await;
@@ -240,7 +240,7 @@ async fn only_the_newest_tree_of_main_is_judged() {
 async fn a_large_push_is_uploaded_in_chunks() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let before = core.group().applied;
     let mut client = Client::new(&core);
     let data = noise(9 << 20);
@@ -256,7 +256,7 @@ async fn a_large_push_is_uploaded_in_chunks() {
     let left: Vec<_> = std::fs::read_dir(dir.path().join("uploads")).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");
     let core = crate::core::tests::reopened(dir.path()).await;
-    let reader = core.store(&name("default")).unwrap().reader().unwrap();
+    let reader = core.repos().store(&name("default")).unwrap().reader().unwrap();
     let file = reader.read(one, &RepoPath::new("default/noise").unwrap(), 16 << 20).unwrap().unwrap();
     assert_eq!(file.data, data);
     core.shutdown().await;
@@ -267,7 +267,7 @@ async fn a_refused_large_push_is_not_uploaded() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
     let before = core.group().applied;
-    let start = core.head(&name("default")).unwrap().commit;
+    let start = core.repos().head(&name("default")).unwrap().commit;
     let mut client = Client::new(&core);
     let orphan = client.commit(Oid::NULL, "default/noise", noise(5 << 20));
     let outcome = client.push(false, &[(MAIN, start, orphan)]).await;

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use crate::actor::Actor;
 use cluster::api::StepReport;
 use repos::TreeChange;
 use tokio::sync::oneshot;
 
-use crate::commit::queue::can_build_inline;
+use crate::actor::Actor;
+use crate::commit::queue::{Queued, can_build_inline};
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Decision, Job};
 use crate::core::Core;
 use crate::core::tests::{name, put, reopened, request, started};
@@ -19,11 +19,11 @@ async fn install(core: &Core, directories: &[&str]) {
     let steps: Vec<StepReport> = StepReport::installs(directories.iter().copied()).into_iter().collect();
     let report = serde_json::json!({ "program": "agent", "serial": 1, "state": "healthy", "steps": steps });
     let json = serde_json::to_vec(&report).unwrap();
-    core.report(ReportRecord { node: "n1".parse().unwrap(), program: "agent".into(), json }).await.unwrap();
+    core.reports().store(ReportRecord { node: "n1".parse().unwrap(), program: "agent".into(), json }).await.unwrap();
 }
 
 fn base(core: &Core) -> u64 {
-    core.head(&name("default")).unwrap().revision
+    core.repos().head(&name("default")).unwrap().revision
 }
 
 async fn commit(core: &Core, changes: Vec<TreeChange>) -> Result<CommitAnswer, Error> {

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::{Checkup, CheckupEvent};
 use cluster::error::Chain;
 use cluster::sync::blocking;
 use tokio::sync::{SemaphorePermit, mpsc};
 
-use super::{Core, HashesRequest};
+use super::{HashesRequest, SelfCheck};
+use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::core::disk;
 use crate::entry::Op;
@@ -57,15 +57,15 @@ enum ExamineError {
 #[error("another examination is running on it")]
 struct ExaminationRunning;
 
-impl Core {
+impl<'a> SelfCheck<'a> {
     /// Examines every member, including this one, and sends the findings. Ends early when the receiver is
     /// dropped.
-    pub async fn examine_all(&self, deep: bool, findings: Findings) {
-        let own = self.inner.options.node.to_string();
+    pub async fn examine_all(self, deep: bool, findings: Findings) {
+        let own = self.core.inner.options.node.to_string();
         let mut tasks = tokio::task::JoinSet::new();
-        let (core, to) = (self.clone(), findings.clone());
+        let (core, to) = (self.core.clone(), findings.clone());
         tasks.spawn(async move {
-            let _permit = match core.examination_permit(deep) {
+            let _permit = match core.self_check().examination_permit(deep) {
                 Ok(permit) => permit,
                 Err(error) => return drop(to.send((own, CheckupEvent::Failed { why: error.to_string() })).await),
             };
@@ -79,16 +79,16 @@ impl Core {
             };
             tokio::select! {
                 biased;
-                () = async { tokio::join!(core.examine(deep, events), forward); } => {}
+                () = async { tokio::join!(core.self_check().examine(deep, events), forward); } => {}
                 () = to.closed() => {}
             }
         });
-        for target in self.other_members() {
-            let (core, to) = (self.clone(), findings.clone());
+        for target in self.core.other_members() {
+            let (core, to) = (self.core.clone(), findings.clone());
             tasks.spawn(async move {
                 let node = target.node.clone();
                 tokio::select! {
-                    done = core.examine_peer(&target, deep, &to) => if let Err(error) = done {
+                    done = core.self_check().examine_peer(&target, deep, &to) => if let Err(error) = done {
                         let why = Chain(&error).to_string();
                         drop(to.send((node, CheckupEvent::Failed { why })).await);
                     },
@@ -100,20 +100,20 @@ impl Core {
     }
 
     /// A deep examination needs the node's only permit; a shallow one needs none.
-    fn examination_permit(&self, deep: bool) -> Result<Option<SemaphorePermit<'_>>, ExaminationRunning> {
+    fn examination_permit(self, deep: bool) -> Result<Option<SemaphorePermit<'a>>, ExaminationRunning> {
         if !deep {
             return Ok(None);
         }
-        self.health().examination.try_acquire().map(Some).map_err(|_| ExaminationRunning)
+        self.health.examination.try_acquire().map(Some).map_err(|_| ExaminationRunning)
     }
 
     async fn examine_peer(
-        &self,
+        self,
         target: &crate::peer::Target,
         deep: bool,
         findings: &Findings,
     ) -> Result<(), ExamineError> {
-        let client = self.inner.client.as_ref().ok_or(ExamineError::NoIdentity)?;
+        let client = self.core.inner.client.as_ref().ok_or(ExamineError::NoIdentity)?;
         let head = serde_json::to_vec(&ExamineRequest { deep })?;
         let mut stream = client.open(target, Method::EXAMINE, head.into()).await?;
         while let Some(piece) = stream.next_with_timeout(EVENT_TIMEOUT).await? {
@@ -126,7 +126,7 @@ impl Core {
     }
 
     /// Answers [`Method::EXAMINE`].
-    pub(in crate::core) async fn serve_examination(&self, head: Bytes, stream: &mut BulkStream) -> Result<(), Refusal> {
+    pub(in crate::core) async fn serve_examination(self, head: Bytes, stream: &mut BulkStream) -> Result<(), Refusal> {
         let request: ExamineRequest = serde_json::from_slice(&head).map_err(Refusal::bad)?;
         let permit = self.examination_permit(request.deep);
         let _permit = permit.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
@@ -146,7 +146,7 @@ impl Core {
     }
 
     /// Examines this node.
-    async fn examine(&self, deep: bool, events: mpsc::Sender<CheckupEvent>) {
+    async fn examine(self, deep: bool, events: mpsc::Sender<CheckupEvent>) {
         if events.send(CheckupEvent::Checkup(self.checkup().await)).await.is_err() || !deep {
             return;
         }
@@ -168,19 +168,19 @@ impl Core {
         drop(events.send(event).await);
     }
 
-    async fn checkup(&self) -> Checkup {
-        let limits = &self.inner.options.limits;
-        let data = self.inner.options.data.clone();
+    async fn checkup(self) -> Checkup {
+        let limits = &self.core.inner.options.limits;
+        let data = self.core.inner.options.data.clone();
         let free = blocking(move || disk::free_bytes(&data)).await;
-        let group = self.group();
+        let group = self.core.group();
         Checkup {
             version: env!("CARGO_PKG_VERSION").into(),
-            wall_ms: self.inner.proposer.wall_ms(),
+            wall_ms: self.core.inner.proposer.wall_ms(),
             leader: group.leader,
             applied: group.applied,
-            not_ready: self.readiness().problem(),
-            out: self.out_of_service(),
-            disputed: self.health().disputed(),
+            not_ready: self.core.readiness().problem(),
+            out: self.core.out_of_service(),
+            disputed: self.health.disputed(),
             free_bytes: free.ok().and_then(std::result::Result::ok),
             reserve_bytes: disk::reserve_bytes(limits),
         }
@@ -188,19 +188,19 @@ impl Core {
 
     /// Checks that all members have the same state: by the running hash and, with `tables`, by a hash of
     /// every row as it is stored.
-    pub async fn compare_replicas(&self, tables: bool) -> Result<()> {
+    pub async fn compare_replicas(self, tables: bool) -> Result<()> {
         self.replicas_agree().await?;
         if !tables {
             return Ok(());
         }
         // A tick makes every replica hash its table at the same index.
-        let before = self.inner.proposer.state.newest_digest();
-        self.writer(&Actor::Server).propose_one(Op::Tick).await?;
+        let before = self.core.inner.proposer.state.newest_digest();
+        self.core.writer(&Actor::Server).propose_one(Op::Tick).await?;
         let deadline = tokio::time::Instant::now() + DIGESTS_TIMEOUT;
-        let others = self.other_members();
+        let others = self.core.other_members();
         let mut index = None;
         loop {
-            index = index.or(self.inner.proposer.state.newest_digest().filter(|newest| Some(*newest) != before));
+            index = index.or(self.core.inner.proposer.state.newest_digest().filter(|newest| Some(*newest) != before));
             if let Some(index) = index {
                 let request = HashesRequest { hashes: Vec::new(), digests: vec![index] };
                 let own = self.own_hashes(&request).digests.remove(&index);
@@ -232,6 +232,7 @@ impl Core {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::core::Core;
     use crate::core::tests::started;
 
     async fn examine(core: &Core, deep: bool) -> Vec<CheckupEvent> {
@@ -243,7 +244,7 @@ mod tests {
             }
             events
         };
-        tokio::join!(core.examine_all(deep, findings), read).1
+        tokio::join!(core.self_check().examine_all(deep, findings), read).1
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -252,7 +253,7 @@ mod tests {
         let core = started(dir.path()).await;
         let checkup = |events: &[CheckupEvent]| events.iter().any(|event| matches!(event, CheckupEvent::Checkup(_)));
         let failed = |events: &[CheckupEvent]| events.iter().any(|event| matches!(event, CheckupEvent::Failed { .. }));
-        let permit = core.examination_permit(true).unwrap();
+        let permit = core.self_check().examination_permit(true).unwrap();
         let (shallow, deep) = (examine(&core, false).await, examine(&core, true).await);
         assert!(checkup(&shallow) && !failed(&shallow), "{shallow:?}");
         assert!(failed(&deep) && deep.len() == 1, "{deep:?}");

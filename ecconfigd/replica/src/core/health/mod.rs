@@ -25,12 +25,11 @@ use cluster::error::Chain;
 use cluster::files::FileError;
 use cluster::sync::{blocking, locked};
 use futures::future::join_all;
-use openraft::async_runtime::watch::WatchReceiver as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use self::verdict::{Verdict, judge};
-use super::{Core, leadership, peers};
+use super::{Core, leadership};
 use crate::error::{Error, Result};
 use crate::peer::{Method, Refusal, Target};
 use crate::state::{Hash, State};
@@ -44,7 +43,7 @@ const HASHES_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// … up to this.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// How long [`Core::replicas_agree`] waits until all replicas have applied the compared entry, and how often
+/// How long [`SelfCheck::replicas_agree`] waits until all replicas have applied the compared entry, and how often
 /// it asks.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(5);
 const AGREE_INTERVAL: Duration = Duration::from_millis(200);
@@ -307,22 +306,26 @@ impl Health {
     }
 }
 
+/// Compares this server's data with those of the others, and takes it out of service if they are wrong.
+#[derive(Clone, Copy)]
+pub struct SelfCheck<'a> {
+    core: &'a Core,
+    health: &'a Health,
+}
+
 impl Core {
-    /// Why this node serves nothing, if so: it is being repaired, or it is no longer a member.
-    pub fn out_of_service(&self) -> Option<String> {
-        self.health().outage().map(|outage| outage.message()).or_else(|| self.removed())
+    pub fn self_check(&self) -> SelfCheck<'_> {
+        SelfCheck { core: self, health: &self.inner.health }
     }
+}
 
-    pub(super) fn health(&self) -> &Health {
-        &self.inner.health
-    }
-
+impl SelfCheck<'_> {
     /// Takes this node out of service, unless it is already for this reason or a graver one: repairing the
     /// state includes the objects.
-    pub(super) async fn leave_service(&self, component: Component, why: String) {
+    pub(super) async fn leave_service(self, component: Component, why: String) {
         let outage = Outage { component, why };
-        let transition = self.health().transition.lock().await;
-        let before = self.health().outage();
+        let transition = self.health.transition.lock().await;
+        let before = self.health.outage();
         if before.as_ref().is_some_and(|before| before.component == component || before.component == Component::State) {
             return;
         }
@@ -331,9 +334,9 @@ impl Core {
         let marker = Marker { version: 1, outage: outage.clone() };
         let json = serde_json::to_vec_pretty(&marker).expect("strings and numbers are JSON");
         self.update_marker(move |path| cluster::files::write_atomic(path, &json, 0o600)).await;
-        self.health().outage.send_replace(Some(outage));
+        self.health.outage.send_replace(Some(outage));
         drop(transition);
-        self.inner.proposer.state.hub().disconnect_watchers();
+        self.core.inner.proposer.state.hub().disconnect_watchers();
         self.yield_leadership().await;
     }
 
@@ -341,20 +344,20 @@ impl Core {
     ///
     /// A node that lacks objects still stands for election: after a power loss all members may lack the
     /// newest ones, and only under a leader does the log go on that restores them.
-    async fn yield_leadership(&self) {
-        let Some(outage) = self.health().outage() else { return };
+    async fn yield_leadership(self) {
+        let Some(outage) = self.health.outage() else { return };
         if outage.component == Component::State {
-            self.inner.proposer.raft.runtime_config().elect(false);
+            self.core.inner.proposer.raft.runtime_config().elect(false);
         }
-        let in_service = |id| !self.health().is_out(id);
-        leadership::transfer_away(&self.inner.proposer, &outage.why, in_service).await;
+        let in_service = |id| !self.health.is_out(id);
+        leadership::transfer_away(&self.core.inner.proposer, &outage.why, in_service).await;
     }
 
     /// Writes or removes the marker. A failure is logged: the outage takes effect all the same, until a
     /// restart.
-    async fn update_marker(&self, work: impl FnOnce(&Path) -> std::result::Result<(), FileError> + Send + 'static) {
-        let path = self.health().data.join(MARKER);
-        match self.inner.proposer.state.environment().blocking(move || work(&path)).await {
+    async fn update_marker(self, work: impl FnOnce(&Path) -> std::result::Result<(), FileError> + Send + 'static) {
+        let path = self.health.data.join(MARKER);
+        match self.core.inner.proposer.state.environment().blocking(move || work(&path)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!("{MARKER} could not be updated: {}", Chain(&error)),
             Err(error) => tracing::error!("{MARKER} could not be updated: {error}"),
@@ -362,41 +365,34 @@ impl Core {
     }
 
     /// Returns this node to service.
-    pub(super) async fn return_to_service(&self) {
-        let _transition = self.health().transition.lock().await;
+    pub(super) async fn return_to_service(self) {
+        let _transition = self.health.transition.lock().await;
         self.update_marker(cluster::files::remove).await;
-        self.health().outage.send_replace(None);
-        self.health().healed.fetch_add(1, Ordering::Relaxed);
-        self.inner.proposer.raft.runtime_config().elect(self.read_only().is_none());
+        self.health.outage.send_replace(None);
+        self.health.healed.fetch_add(1, Ordering::Relaxed);
+        self.core.inner.proposer.raft.runtime_config().elect(self.core.read_only().is_none());
         tracing::info!("this node's data is repaired: it is in service again");
     }
 
-    pub(super) fn other_members(&self) -> Vec<Target> {
-        let own = self.inner.raft_id;
-        let members = self.inner.proposer.raft.metrics().borrow_watched().membership_config.clone();
-        let others = members.membership().nodes().filter(|(id, _)| **id != own);
-        others.map(|(id, node)| peers::target(*id, node)).collect()
-    }
-
     /// Answers [`Method::HASHES`].
-    pub(super) fn serve_hashes(&self, body: &[u8]) -> std::result::Result<Bytes, Refusal> {
+    pub(super) fn serve_hashes(self, body: &[u8]) -> std::result::Result<Bytes, Refusal> {
         let request: HashesRequest = serde_json::from_slice(body).map_err(Refusal::bad)?;
         serde_json::to_vec(&self.own_hashes(&request)).map(Bytes::from).map_err(Refusal::failed)
     }
 
-    fn own_hashes(&self, request: &HashesRequest) -> HashesResponse {
-        let out_of_service = self.health().outage().map(|outage| outage.why);
-        let response = HashesResponse::new(&self.inner.proposer.state, request, out_of_service);
-        HashesResponse { lost_quorum: self.lost_quorum(), ..response }
+    fn own_hashes(self, request: &HashesRequest) -> HashesResponse {
+        let out_of_service = self.health.outage().map(|outage| outage.why);
+        let response = HashesResponse::new(&self.core.inner.proposer.state, request, out_of_service);
+        HashesResponse { lost_quorum: self.core.quorum().lost_quorum(), ..response }
     }
 
     /// Asks members for their hashes, concurrently. Those that time out are missing in the result.
     pub(super) async fn fetch_hashes(
-        &self,
+        self,
         request: &HashesRequest,
         targets: &[Target],
     ) -> BTreeMap<u64, HashesResponse> {
-        let Some(client) = &self.inner.client else { return BTreeMap::new() };
+        let Some(client) = &self.core.inner.client else { return BTreeMap::new() };
         let body = Bytes::from(serde_json::to_vec(request).expect("numbers are JSON"));
         let calls = targets.iter().map(|target| {
             let body = body.clone();
@@ -410,8 +406,8 @@ impl Core {
 
     /// One round of comparison. `previous` has the indexes of the last round, which slower members may have
     /// reached since, and gets this round's.
-    async fn compare(&self, previous: &mut HashesRequest) {
-        let state = &self.inner.proposer.state;
+    async fn compare(self, previous: &mut HashesRequest) {
+        let state = &self.core.inner.proposer.state;
         let (view, digest) = (state.view(), state.newest_digest());
         let mut request = std::mem::take(previous);
         request.hashes.push(view.applied_index());
@@ -420,33 +416,33 @@ impl Core {
             indexes.dedup();
         }
         let own = self.own_hashes(&request);
-        let others = self.fetch_hashes(&request, &self.other_members()).await;
-        *locked(&self.health().others) = others.clone();
+        let others = self.fetch_hashes(&request, &self.core.other_members()).await;
+        *locked(&self.health.others) = others.clone();
         *previous = HashesRequest { hashes: vec![view.applied_index()], digests: digest.into_iter().collect() };
         // A node that is out of service because of its state has nothing to learn from comparing it.
-        if self.health().is_out_for(Component::State) {
+        if self.health.is_out_for(Component::State) {
             return;
         }
         let voters: Vec<u64> = state.view().membership.voter_ids().collect();
-        match compare_hashes(self.inner.raft_id, &voters, &own, &others) {
+        match compare_hashes(self.core.inner.raft_id, &voters, &own, &others) {
             Comparison::Diverged(why) => self.leave_service(Component::State, why).await,
-            Comparison::Disputed(why) => self.health().record_dispute(Some(why)),
-            Comparison::Consistent => self.health().record_dispute(None),
+            Comparison::Disputed(why) => self.health.record_dispute(Some(why)),
+            Comparison::Consistent => self.health.record_dispute(None),
         }
     }
 
     /// Checks that the reachable members have the same state as this node, and that these include a majority
     /// of the voters.
-    pub(super) async fn replicas_agree(&self) -> Result<()> {
-        let view = self.inner.proposer.state.view();
+    pub(super) async fn replicas_agree(self) -> Result<()> {
+        let view = self.core.inner.proposer.state.view();
         let request = HashesRequest { hashes: vec![view.applied_index()], digests: Vec::new() };
         let (index, own) = (view.applied_index(), hex::encode(view.hash));
         let voters: Vec<u64> = view.membership.voter_ids().collect();
-        let others = self.other_members();
+        let others = self.core.other_members();
         let deadline = tokio::time::Instant::now() + AGREE_TIMEOUT;
         loop {
             let responses = self.fetch_hashes(&request, &others).await;
-            let (mut equal, mut pending) = (usize::from(voters.contains(&self.inner.raft_id)), Vec::new());
+            let (mut equal, mut pending) = (usize::from(voters.contains(&self.core.inner.raft_id)), Vec::new());
             for target in &others {
                 let node = &target.node;
                 let response = responses.get(&target.raft_id);
@@ -475,8 +471,8 @@ impl Core {
         }
     }
 
-    async fn compute_digest_if_due(&self) {
-        let state = self.inner.proposer.state.clone();
+    async fn compute_digest_if_due(self) {
+        let state = self.core.inner.proposer.state.clone();
         let done = blocking(move || state.compute_digest()).await;
         match done {
             Ok(Ok(_)) | Err(_) => {}
@@ -500,10 +496,10 @@ pub(super) async fn run(core: Core) {
     while core.inner.stopping.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {
         let members = u32::try_from(core.other_members().len()).unwrap_or(u32::MAX);
         wait = COMPARE_INTERVAL.max(Duration::from_secs(1) * members / MAX_REQUESTS_PER_S);
-        core.compute_digest_if_due().await;
-        core.compare(&mut previous).await;
+        core.self_check().compute_digest_if_due().await;
+        core.self_check().compare(&mut previous).await;
         // Repeated in every round: another member may have returned to service meanwhile.
-        core.yield_leadership().await;
+        core.self_check().yield_leadership().await;
         if !core.health().is_out_for(Component::State) {
             backoff = MIN_BACKOFF;
             continue;
@@ -512,7 +508,7 @@ pub(super) async fn run(core: Core) {
             Ok(()) => {
                 // The wrong state may have named wrong objects, so they are verified, too.
                 match objects::repair(&core).await {
-                    Ok(()) => core.return_to_service().await,
+                    Ok(()) => core.self_check().return_to_service().await,
                     Err(error) => tracing::error!("objects are missing: {}", Chain(&error)),
                 }
             }

@@ -12,7 +12,7 @@ use cluster::error::Chain;
 use cluster::sync::{blocking, locked};
 use repos::{Oid, Problem, ProblemKind, VerifyProgress};
 
-use super::{Component, Core, MAX_BACKOFF, MIN_BACKOFF};
+use super::{Component, Core, MAX_BACKOFF, MIN_BACKOFF, SelfCheck};
 use crate::core::catchup::{self, CatchUpError};
 use crate::core::rate::RateLimit;
 use crate::entry::RepoName;
@@ -93,15 +93,15 @@ fn describe(repo: &RepoName, problem: &Problem) -> String {
     format!("{repo}: object {} {what}", problem.id)
 }
 
-impl Core {
+impl SelfCheck<'_> {
     /// Reads the database, every pack, and every object that refs reach, and takes the node out of service if
     /// it finds damage. `progress` gets the totals so far and interrupts the scrub by returning false.
     pub(in crate::core) async fn scrub(
-        &self,
+        self,
         mut progress: impl FnMut(&RepoName, VerifyProgress) -> bool + Send + 'static,
     ) -> Result<ScrubReport, ObjectsError> {
-        let (state, stopping) = (self.inner.proposer.state.clone(), self.inner.stopping.clone());
-        let mut rate = RateLimit::new(self.inner.options.limits.scrub_bytes_per_s.get());
+        let (state, stopping) = (self.core.inner.proposer.state.clone(), self.core.inner.stopping.clone());
+        let mut rate = RateLimit::new(self.core.inner.options.limits.scrub_bytes_per_s.get());
         let work = blocking(move || {
             let (began, mut report) = (Instant::now(), ScrubReport::default());
             match state.check_database() {
@@ -142,12 +142,12 @@ impl Core {
             Ok(report)
         });
         let report = work.await??;
-        *locked(&self.health().last_scrub) = Some(report.clone());
+        *locked(&self.health.last_scrub) = Some(report.clone());
         if let Some(why) = &report.state {
             self.leave_service(Component::State, why.clone()).await;
         } else if let Some(first) = report.problems.first() {
             self.leave_service(Component::Objects, format!("its objects are damaged: {first}")).await;
-            self.health().request_scrub();
+            self.health.request_scrub();
         }
         Ok(report)
     }
@@ -179,7 +179,7 @@ pub(in crate::core) async fn run(core: Core) {
                 continue;
             }
             scrubbed = tokio::time::Instant::now();
-            match core.scrub(|_, _| true).await {
+            match core.self_check().scrub(|_, _| true).await {
                 Ok(report) => tracing::debug!(?report, "scrubbed all objects"),
                 Err(error) => tracing::warn!("not all objects could be read: {}", Chain(&error)),
             }
@@ -193,7 +193,7 @@ pub(in crate::core) async fn run(core: Core) {
                     // Reads from before the repair are accounted for.
                     has_new_damaged_reads(&core, &mut damaged_reads);
                     state.suspect_repos().iter().for_each(|repo| state.clear_suspect(repo));
-                    core.return_to_service().await;
+                    core.self_check().return_to_service().await;
                     backoff = MIN_BACKOFF;
                 }
                 Err(error) => {

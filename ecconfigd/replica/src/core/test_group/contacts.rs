@@ -9,7 +9,7 @@ use crate::core::Retried;
 async fn wait_known(core: &Core, what: &str, is: impl Fn(&Contacts) -> bool) {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
-        let contacts = core.contacts().await;
+        let contacts = core.agents().contacts().await;
         if is(&contacts) {
             return;
         }
@@ -20,7 +20,7 @@ async fn wait_known(core: &Core, what: &str, is: impl Fn(&Contacts) -> bool) {
 async fn wait_retried(core: &Core, node: &crate::entry::NodeName, expected: Retried) {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
-        let retried = core.retry_target(node).await.unwrap();
+        let retried = core.agents().retry_target(node).await.unwrap();
         if retried == expected {
             return;
         }
@@ -34,14 +34,14 @@ async fn every_server_reaches_an_agent_of_another() {
     let (first, second) = (group.members[0].core(), group.members[1].core());
     let node = "n3".parse().unwrap();
     wait_retried(second, &node, Retried::NotConnected).await;
-    assert!(!second.contacts().await.ago.contains_key(&node));
+    assert!(!second.agents().contacts().await.ago.contains_key(&node));
 
-    let old = first.agent_watches(&node, false, None);
+    let old = first.agents().open_watch(&node, false, None);
     wait_retried(second, &node, Retried::Unsupported).await;
     wait_known(second, "an unnamed program", |contacts| contacts.unnamed.get(&node) == Some(&1)).await;
     drop(old);
-    assert_eq!(second.contacts().await.unnamed[&node], 1, "it may be changing its server");
-    let watch = first.agent_watches(&node, true, None);
+    assert_eq!(second.agents().contacts().await.unnamed[&node], 1, "it may be changing its server");
+    let watch = first.agents().open_watch(&node, true, None);
     wait_retried(second, &node, Retried::Asked).await;
     tokio::time::timeout(TIMEOUT, watch.retry_requested()).await.expect("the agent is asked");
     wait_known(second, "the agent", |contacts| contacts.ago.contains_key(&node)).await;
@@ -51,7 +51,7 @@ async fn every_server_reaches_an_agent_of_another() {
     wait_retried(second, &node, Retried::NotConnected).await;
     let mut group = group;
     group.members[0].kill().await;
-    let contacts = group.members[1].core().contacts().await;
+    let contacts = group.members[1].core().agents().contacts().await;
     assert!(contacts.ago.contains_key(&node), "{contacts:?}");
     group.stop().await;
 }

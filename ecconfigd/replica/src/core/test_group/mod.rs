@@ -210,7 +210,7 @@ impl Group {
             created_by: "admin".into(),
             expires_clock_ms: u64::MAX,
         };
-        leader.put_node_token(&Actor::Server, record).await.unwrap();
+        leader.nodes().put_token(&Actor::Server, record).await.unwrap();
         let record = NodeRecord {
             name: node.parse().unwrap(),
             subcluster: name("default"),
@@ -222,7 +222,8 @@ impl Group {
         };
         let key_sha256 = random_key_hash(node);
         let joined = leader
-            .join_member(&Actor::Server, JoinMember { record, voter, key_sha256, token: token.id() })
+            .members()
+            .join(&Actor::Server, JoinMember { record, voter, key_sha256, token: token.id() })
             .await
             .unwrap();
         member.raft_id = joined.raft_id;
@@ -236,7 +237,7 @@ impl Group {
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
             let core = self.leader().await.core();
-            let base = core.head(&name("default")).unwrap().revision;
+            let base = core.repos().head(&name("default")).unwrap().revision;
             let mut wanted = request(base, vec![put(path, text)]);
             wanted.idempotency_key = Some(key.clone());
             match core.commit(&Actor::Server, wanted).await {

@@ -18,7 +18,7 @@ async fn deleted_branch_is_pruned_while_a_member_is_away() {
     group.member_mut("n2").limits.prune_interval = Duration::MAX;
 
     let (repo, core) = (name("default"), group.member("n1").core().clone());
-    let has = |core: &Core, commit| core.store(&repo).unwrap().reader().unwrap().contains(commit);
+    let has = |core: &Core, commit| core.repos().store(&repo).unwrap().reader().unwrap().contains(commit);
     let topic = push_branch(&core).await;
     assert!(has(&core, topic));
     let commands = vec![PushCommand { name: RefName::try_from(BRANCH).unwrap(), old: topic, new: Oid::NULL }];
@@ -37,7 +37,7 @@ async fn deleted_branch_is_pruned_while_a_member_is_away() {
     group.converge().await;
     assert!(has(group.member("n2").core(), topic));
     for member in &group.members {
-        let head = member.core().head(&repo).unwrap().commit;
+        let head = member.core().repos().head(&repo).unwrap().commit;
         assert_eq!(text_at(member.core(), head, "default/n"), Some(commits.to_string()), "{}", member.name);
     }
     group.stop().await;

@@ -49,8 +49,8 @@ fn healed(group: &Group, node: &str, times: u64) -> bool {
 
 /// Checks that all objects that refs reach can be read.
 fn is_complete(core: &Core) {
-    let tips: Vec<_> = core.refs(&name("default")).unwrap().values().copied().collect();
-    assert_eq!(core.store(&name("default")).unwrap().verify(&tips).unwrap(), []);
+    let tips: Vec<_> = core.repos().refs(&name("default")).unwrap().values().copied().collect();
+    assert_eq!(core.repos().store(&name("default")).unwrap().verify(&tips).unwrap(), []);
 }
 
 fn tables_are_equal(group: &Group) {
@@ -102,7 +102,7 @@ async fn damaged_files_are_detected_and_replaced() {
     // Damage while the node runs: a scrub detects it.
     group.member(&node).core().checkpoint().await.unwrap();
     flip(&packs(group.member(&node).data())[0]);
-    let found = group.member(&node).core().scrub(|_, _| true).await.unwrap();
+    let found = group.member(&node).core().self_check().scrub(|_, _| true).await.unwrap();
     assert!(!found.problems.is_empty());
     group.wait("the pack is replaced", |group| healed(group, &node, 1)).await;
     is_complete(group.member(&node).core());
@@ -117,9 +117,9 @@ async fn damaged_files_are_detected_and_replaced() {
     assert!(group.member(&node).core().out_of_service().is_some());
     group.wait("packs and database are replaced", |group| healed(group, &node, 1)).await;
     let core = group.member(&node).core();
-    core.wait_revision(&name("default"), revision, TIMEOUT).await.unwrap();
+    core.repos().wait_revision(&name("default"), revision, TIMEOUT).await.unwrap();
     is_complete(core);
-    assert_eq!(text_at(core, core.head(&name("default")).unwrap().commit, "default/meanwhile").unwrap(), "1");
+    assert_eq!(text_at(core, core.repos().head(&name("default")).unwrap().commit, "default/meanwhile").unwrap(), "1");
     assert!(quarantined(group.member(&node)).iter().any(|name| name.ends_with("-state")));
     group.converge().await;
     tables_are_equal(&group);
@@ -173,7 +173,7 @@ async fn a_single_node_with_damage_stays_out_of_service() {
     let core = Core::open(options()).await.unwrap();
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     core.health().request_scrub();
-    let found = core.scrub(|_, _| true).await.unwrap();
+    let found = core.self_check().scrub(|_, _| true).await.unwrap();
     assert!(!found.problems.is_empty());
     let why = core.out_of_service().unwrap();
     assert!(why.contains("this node is out of service: its objects are damaged"), "{why}");

@@ -19,7 +19,7 @@ async fn a_killed_leader_is_replaced_and_catches_up() {
     let revision = group.commit("default/a", "1").await;
     group.converge().await;
     for member in &group.members {
-        let head = member.core().head(&name("default")).unwrap();
+        let head = member.core().repos().head(&name("default")).unwrap();
         assert!(head.revision >= revision);
         assert_eq!(text_at(member.core(), head.commit, "default/a").unwrap(), "1");
     }
@@ -31,7 +31,7 @@ async fn a_killed_leader_is_replaced_and_catches_up() {
     // It restarts, and is ready only once it has the missed entries.
     group.member_mut(&dead).start().await;
     group.member(&dead).core().wait_ready(TIMEOUT).await.unwrap();
-    group.member(&dead).core().wait_revision(&name("default"), revision, TIMEOUT).await.unwrap();
+    group.member(&dead).core().repos().wait_revision(&name("default"), revision, TIMEOUT).await.unwrap();
     group.converge().await;
     deposed_leader_forwards_no_copy_of_a_report(&group).await;
     group.stop().await;
@@ -44,10 +44,10 @@ async fn deposed_leader_forwards_no_copy_of_a_report(group: &Group) {
     let report = |json: &str| ReportRecord { node: node.clone(), program: "logd".into(), json: json.into() };
     let leader = group.leader().await.name.clone();
     let deposed = group.member(&group.others(&leader)[0]).core();
-    deposed.report(report("target 4")).await.unwrap();
-    let late = deposed.collect_reports(vec![report("target 3")], true).await;
+    deposed.reports().store(report("target 4")).await.unwrap();
+    let late = deposed.reports().collect(vec![report("target 3")], true).await;
     assert!(late.is_err() || deposed.is_leader(), "{late:?}");
-    let stored = deposed.reports(&node).unwrap();
+    let stored = deposed.reports().of_node(&node).unwrap();
     assert!(stored.contains(&report("target 4")) || deposed.is_leader(), "{stored:?}");
 }
 
@@ -69,15 +69,15 @@ async fn members_join_vote_and_leave() {
     let core = group.leader().await.core().clone();
     let role = |core: &Core, node: &str| core.group().members.iter().find(|m| m.node == node).map(|m| m.voter);
     assert_eq!(role(&core, "n2"), Some(false));
-    core.set_voter(&Actor::Server, &"n2".parse().unwrap(), true).await.unwrap();
+    core.members().set_voter(&Actor::Server, &"n2".parse().unwrap(), true).await.unwrap();
     group.wait("n2 votes", |_| role(&core, "n2") == Some(true)).await;
-    core.set_voter(&Actor::Server, &"n2".parse().unwrap(), false).await.unwrap();
+    core.members().set_voter(&Actor::Server, &"n2".parse().unwrap(), false).await.unwrap();
     group.wait("n2 does not vote", |_| role(&core, "n2") == Some(false)).await;
-    assert!(core.set_voter(&Actor::Server, &"n1".parse().unwrap(), false).await.is_err(), "the last voter");
-    assert!(core.remove_node(&Actor::Server, &"n1".parse().unwrap()).await.is_err(), "the last voter");
+    assert!(core.members().set_voter(&Actor::Server, &"n1".parse().unwrap(), false).await.is_err(), "the last voter");
+    assert!(core.members().remove_node(&Actor::Server, &"n1".parse().unwrap()).await.is_err(), "the last voter");
     // Idempotent.
-    core.set_voter(&Actor::Server, &"n2".parse().unwrap(), false).await.unwrap();
-    core.remove_node(&Actor::Server, &"n2".parse().unwrap()).await.unwrap();
+    core.members().set_voter(&Actor::Server, &"n2".parse().unwrap(), false).await.unwrap();
+    core.members().remove_node(&Actor::Server, &"n2".parse().unwrap()).await.unwrap();
     group.wait("n2 is gone", |_| role(&core, "n2").is_none()).await;
     // A new machine of the same name is a new member.
     let before = group.member("n2").raft_id;
@@ -145,11 +145,11 @@ async fn the_ca_key_follows_the_vote() {
     group.join("n2", false).await;
     let core = group.leader().await.core().clone();
     let n2 = "n2".parse().unwrap();
-    core.set_voter(&Actor::Server, &n2, true).await.unwrap();
+    core.members().set_voter(&Actor::Server, &n2, true).await.unwrap();
     group.wait("the voter holds the key", |group| group.member("n2").holds_ca_key()).await;
     let key = |node: &str| std::fs::read(Ca::key_file(group.member(node).data())).unwrap();
     assert_eq!(key("n1"), key("n2"));
-    core.set_voter(&Actor::Server, &n2, false).await.unwrap();
+    core.members().set_voter(&Actor::Server, &n2, false).await.unwrap();
     group.wait("the learner does not", |group| !group.member("n2").holds_ca_key()).await;
     assert!(group.member("n1").holds_ca_key());
     group.stop().await;
@@ -168,18 +168,18 @@ async fn a_full_disk_makes_one_node_read_only() {
     let is_read_only = |group: &Group| matches!(group.member(&full).core().readiness(), Readiness::ReadOnly(_));
     group.wait("it is read-only", is_read_only).await;
     let core = group.member(&full).core().clone();
-    let refused = core.set_voter(&Actor::Server, &"n1".parse().unwrap(), true).await.unwrap_err();
+    let refused = core.members().set_voter(&Actor::Server, &"n1".parse().unwrap(), true).await.unwrap_err();
     assert!(refused.to_string().contains("disk is full"), "{refused}");
     let after = group.commit("default/b", "2").await;
     assert!(after > before);
-    assert_eq!(text_at(&core, core.head(&name("default")).unwrap().commit, "default/a").unwrap(), "1");
-    assert!(core.head(&name("default")).unwrap().revision < after, "it writes nothing");
+    assert_eq!(text_at(&core, core.repos().head(&name("default")).unwrap().commit, "default/a").unwrap(), "1");
+    assert!(core.repos().head(&name("default")).unwrap().revision < after, "it writes nothing");
     // There is free space again.
     drop(core);
     group.member_mut(&full).stop().await;
     group.member_mut(&full).limits.min_free_bytes = None;
     group.member_mut(&full).start().await;
-    group.member(&full).core().wait_revision(&name("default"), after, TIMEOUT).await.unwrap();
+    group.member(&full).core().repos().wait_revision(&name("default"), after, TIMEOUT).await.unwrap();
     group.stop().await;
 }
 
@@ -209,16 +209,20 @@ async fn a_node_whose_disk_is_full_takes_no_snapshot() {
     let core = group.member("n2").core().clone();
     group.wait("it is read-only", |_| core.read_only().is_some()).await;
     // The leader offers the snapshot several times a second.
-    let packs = || core.store(&name("default")).unwrap().packs().unwrap().len();
+    let packs = || core.repos().store(&name("default")).unwrap().packs().unwrap().len();
     let before = packs();
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!((core.head(&name("default")).unwrap().revision, packs()), (had, before), "it installed the snapshot");
+    assert_eq!(
+        (core.repos().head(&name("default")).unwrap().revision, packs()),
+        (had, before),
+        "it installed the snapshot"
+    );
     core.adjust(&CoreLimits { min_free_bytes: Some(0.into()), ..CoreLimits::default() });
     group.wait("it accepts writes again", |_| core.read_only().is_none()).await;
     // A refused snapshot is offered again with the next entry.
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     let mut more = (0..).map(|number| format!("more {number}"));
-    while core.head(&name("default")).unwrap().revision < revision {
+    while core.repos().head(&name("default")).unwrap().revision < revision {
         assert!(tokio::time::Instant::now() < deadline, "it does not catch up");
         group.commit("default/n", &more.next().unwrap()).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -233,18 +237,18 @@ async fn a_node_whose_disk_is_full_takes_no_snapshot() {
 async fn nothing_is_thawed_while_replicas_differ() {
     let group = Group::start(2).await;
     let repo = name("default");
-    group.leader().await.core().set_frozen(&Actor::Server, &repo, true).await.unwrap();
+    group.leader().await.core().subclusters().set_frozen(&Actor::Server, &repo, true).await.unwrap();
     group.converge().await;
     let other = group.member("n2").core().inner.proposer.state.clone();
     other.corrupt_hash();
     for member in &group.members {
-        let error = member.core().set_frozen(&Actor::Server, &repo, false).await.unwrap_err().to_string();
+        let error = member.core().subclusters().set_frozen(&Actor::Server, &repo, false).await.unwrap_err().to_string();
         assert!(error.contains("differs from this node's"), "{}: {error}", member.name);
-        assert!(member.core().repo(&repo).unwrap().frozen && member.core().out_of_service().is_none());
+        assert!(member.core().repos().get(&repo).unwrap().frozen && member.core().out_of_service().is_none());
     }
     // Once more, and it is as it was.
     other.corrupt_hash();
-    group.member("n2").core().set_frozen(&Actor::Server, &repo, false).await.unwrap();
+    group.member("n2").core().subclusters().set_frozen(&Actor::Server, &repo, false).await.unwrap();
     group.commit("default/a", "1").await;
     group.stop().await;
 }
@@ -267,7 +271,7 @@ async fn a_lagging_member_gets_all_missed_entries() {
     }
     let revision = group.commit("default/a", "1").await;
     group.member_mut(&away).start().await;
-    group.member(&away).core().wait_revision(&name("default"), revision, TIMEOUT).await.unwrap();
+    group.member(&away).core().repos().wait_revision(&name("default"), revision, TIMEOUT).await.unwrap();
     group.converge().await;
     group.stop().await;
 }
@@ -318,7 +322,7 @@ async fn a_new_leader_completes_joint_consensus_first() {
             let core = group.leader().await.core().clone();
             if change_requested {
                 let wanted = core.view().members[&"n4".parse().unwrap()].voter;
-                let done = core.set_voter(&Actor::Server, &"n4".parse().unwrap(), !wanted).await;
+                let done = core.members().set_voter(&Actor::Server, &"n4".parse().unwrap(), !wanted).await;
                 assert!(!matches!(done, Err(crate::error::Error::NotPossible(_))), "{done:?}");
             }
             group
@@ -380,24 +384,24 @@ async fn an_isolated_member_disconnects_its_watchers() {
     let leader = group.leader().await.name.clone();
     let isolated = group.others(&leader).remove(0);
     let node = "n1".parse().unwrap();
-    let serial = group.member(&isolated).core().target(&node).unwrap().record.serial;
-    let mut watch = group.member(&isolated).core().watch(&name("default"), None, &[]).unwrap();
+    let serial = group.member(&isolated).core().watches().target(&node).unwrap().record.serial;
+    let mut watch = group.member(&isolated).core().watches().repo(&name("default"), None, &[]).unwrap();
     let core = isolate(&mut group, &isolated).await;
-    assert!(core.ensure_connected().is_ok(), "the isolation is not confirmed yet");
+    assert!(core.quorum().ensure_connected().is_ok(), "the isolation is not confirmed yet");
     // A client has seen a newer target than this node. The node cannot know whether it exists, and must not
     // return an older one.
-    let error = core.target_at_least(&node, Some(serial + 1)).await.unwrap_err();
+    let error = core.watches().target_at_least(&node, Some(serial + 1)).await.unwrap_err();
     assert!(matches!(error, crate::error::Error::NotDone(_)), "{error}");
-    assert_eq!(core.target_at_least(&node, Some(serial)).await.unwrap().record.serial, serial);
+    assert_eq!(core.watches().target_at_least(&node, Some(serial)).await.unwrap().record.serial, serial);
     let ended = tokio::time::timeout(TIMEOUT, watch.next()).await;
     assert!(matches!(ended, Ok(None)), "the watcher is not disconnected: {ended:?}");
     // An open watch would keep the database open if this member is killed later.
     drop(watch);
-    assert!(core.ensure_connected().is_err());
+    assert!(core.quorum().ensure_connected().is_err());
     start_all(&mut group).await;
-    group.wait("it accepts watchers again", |_| core.ensure_connected().is_ok()).await;
+    group.wait("it accepts watchers again", |_| core.quorum().ensure_connected().is_ok()).await;
     // In contact again, it knows that there is no newer target: the client saw another cluster's.
-    assert_eq!(core.target_at_least(&node, Some(serial + 1)).await.unwrap().record.serial, serial);
+    assert_eq!(core.watches().target_at_least(&node, Some(serial + 1)).await.unwrap().record.serial, serial);
     drop(core);
     // An isolated leader.
     let leader = group.leader().await.name.clone();
@@ -420,7 +424,7 @@ async fn a_removed_member_reports_it_and_serves_nothing() {
     let is_removed = |core: &Core, node: &str| !core.group().members.iter().any(|member| member.node == node);
     // Removed while it is down: it learns that only from the members that it calls.
     group.member_mut(&others[0]).kill().await;
-    core.remove_node(&Actor::Server, &others[0].parse().unwrap()).await.unwrap();
+    core.members().remove_node(&Actor::Server, &others[0].parse().unwrap()).await.unwrap();
     group.wait("it is removed from the group", |_| is_removed(&core, &others[0])).await;
     let term = core.group().term;
     group.member_mut(&others[0]).start().await;
@@ -430,15 +434,15 @@ async fn a_removed_member_reports_it_and_serves_nothing() {
     group.wait("it reports its removal", |group| reports(group, &others[0])).await;
     let removed = group.member(&others[0]).core().clone();
     assert!(matches!(removed.readiness(), Readiness::OutOfService(_)), "{:?}", removed.readiness());
-    assert!(removed.set_voter(&Actor::Server, &others[1].parse().unwrap(), true).await.is_err());
+    assert!(removed.members().set_voter(&Actor::Server, &others[1].parse().unwrap(), true).await.is_err());
     drop(removed);
     assert_eq!(core.group().term, term, "the removed member started an election");
     // Removed while it runs.
-    core.remove_node(&Actor::Server, &others[1].parse().unwrap()).await.unwrap();
+    core.members().remove_node(&Actor::Server, &others[1].parse().unwrap()).await.unwrap();
     group.wait("it is removed from the group", |_| is_removed(&core, &others[1])).await;
     group.wait("it reports its removal", |group| reports(group, &others[1])).await;
     assert_eq!(core.out_of_service(), None);
-    let head = core.head(&name("default")).unwrap();
+    let head = core.repos().head(&name("default")).unwrap();
     let request = request(head.revision, vec![put("default/b", "2")]);
     core.commit(&Actor::Server, request).await.unwrap();
     drop(core);
@@ -456,7 +460,7 @@ async fn a_removal_that_costs_the_quorum_waits() {
     let id = group.member(alive).raft_id;
     group.member_mut(dead).kill().await;
     let core = group.member(&leader).core().clone();
-    core.remove_node(&Actor::Server, &alive.parse().unwrap()).await.unwrap();
+    core.members().remove_node(&Actor::Server, &alive.parse().unwrap()).await.unwrap();
     let before = core.view().applied_index();
     for number in 0..20 {
         group.commit("default/a", &number.to_string()).await;
@@ -489,11 +493,17 @@ async fn retries_under_a_key_create_and_copy_once() {
     // The same requests through every member, one of which leads.
     for member in &group.members {
         let core = member.core();
-        let created = core.create_repo(&Actor::Server, &east, &admin, Vec::new(), key("create")).await.unwrap();
-        let copied =
-            core.copy_with_history(&Actor::Server, &name("default"), &west, &admin, key("history")).await.unwrap();
-        let new = core.copy_tip(&Actor::Server, &name("default"), &south, &admin, key("new")).await.unwrap();
-        let over = core.copy_tip(&Actor::Server, &name("default"), &east, &admin, key("over")).await.unwrap();
+        let created =
+            core.subclusters().create(&Actor::Server, &east, &admin, Vec::new(), key("create")).await.unwrap();
+        let copied = core
+            .subclusters()
+            .copy_with_history(&Actor::Server, &name("default"), &west, &admin, key("history"))
+            .await
+            .unwrap();
+        let new =
+            core.subclusters().copy_tip(&Actor::Server, &name("default"), &south, &admin, key("new")).await.unwrap();
+        let over =
+            core.subclusters().copy_tip(&Actor::Server, &name("default"), &east, &admin, key("over")).await.unwrap();
         heads.push([created, copied, new, over]);
         // The repository moves on meanwhile; a retry still gets the first answer.
         group.commit("default/moved", &member.name).await;
@@ -505,14 +515,21 @@ async fn retries_under_a_key_create_and_copy_once() {
     let same = [key("same"), key("the same"), None];
     let mut done = Vec::new();
     for key in same {
-        done.push(core.copy_with_history(&Actor::Server, &name("default"), &name("north"), &admin, key).await.is_ok());
+        done.push(
+            core.subclusters()
+                .copy_with_history(&Actor::Server, &name("default"), &name("north"), &admin, key)
+                .await
+                .is_ok(),
+        );
     }
     assert_eq!(done, [true, false, false]);
     for key in [key("again"), None] {
         let core = group.leader().await.core();
         let exists = |done: crate::error::Result<_>| matches!(done, Err(crate::error::Error::Exists { .. }));
-        assert!(exists(core.create_repo(&Actor::Server, &east, &admin, Vec::new(), key.clone()).await));
-        assert!(exists(core.copy_with_history(&Actor::Server, &name("default"), &west, &admin, key).await));
+        assert!(exists(core.subclusters().create(&Actor::Server, &east, &admin, Vec::new(), key.clone()).await));
+        assert!(exists(
+            core.subclusters().copy_with_history(&Actor::Server, &name("default"), &west, &admin, key).await
+        ));
     }
     group.stop().await;
 }
@@ -533,7 +550,7 @@ async fn a_leader_without_quorum_can_be_stopped() {
             let mut number = 0;
             while !ends.is_cancelled() {
                 number += 1;
-                let base = core.head(&name("default")).unwrap().revision;
+                let base = core.repos().head(&name("default")).unwrap().revision;
                 let commit = core.commit(&Actor::Server, request(base, vec![put("default/a", &number.to_string())]));
                 let _ = tokio::time::timeout(Duration::from_millis(100), commit).await;
             }

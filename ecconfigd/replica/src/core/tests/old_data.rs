@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::actor::Actor;
 use bytes::Bytes;
 
 use super::*;
@@ -125,7 +126,7 @@ async fn a_version_1_directory_opens_completely() {
     let heads: Vec<String> = view.repos.iter().map(|(name, repo)| format!("{name} {:?}", repo.record.head)).collect();
     assert_eq!(heads, lines.collect::<Vec<_>>());
 
-    let head = core.head(&name("default")).unwrap();
+    let head = core.repos().head(&name("default")).unwrap();
     for (path, text) in [("default/b.txt", "b\n"), ("default/both.txt", "of both\n"), ("default/c.txt", "c\n")] {
         assert_eq!(text_at(&core, head.commit, path).as_deref(), Some(text), "{path}");
     }
@@ -137,8 +138,8 @@ async fn a_version_1_directory_opens_completely() {
     assert!(view.repos[&name("copy")].record.frozen);
     assert_eq!(state.user("admin").unwrap().unwrap().role, Role::Admin);
     assert_eq!(state.token("t1").unwrap().unwrap().secret_sha256, [7; 32]);
-    assert!(core.rights("admin", None).unwrap().unwrap().is_admin());
-    assert!(core.rights("admin", Some("t1")).unwrap().unwrap().is_admin(), "its token has all rights, too");
+    assert!(core.accounts().rights("admin", None).unwrap().unwrap().is_admin());
+    assert!(core.accounts().rights("admin", Some("t1")).unwrap().unwrap().is_admin(), "its token has all rights, too");
     assert_eq!(state.node_token("nt1").unwrap().unwrap().created_by, "admin");
     assert!(state.snapshot_is_valid().unwrap() && state.current_snapshot().unwrap().is_some());
     let mut uploaded = Vec::new();

@@ -1,0 +1,59 @@
+//! What a part of the core can do with the replicated state: read it, and propose operations.
+
+use std::sync::Arc;
+
+use cluster::version::Feature;
+
+use super::forward::Writer;
+use super::{Core, check_done};
+use crate::actor::Actor;
+use crate::commit::Propose as _;
+use crate::entry::Op;
+use crate::error::{Error, Result};
+use crate::state::{State, View};
+
+/// A part that has only this reaches no other part, no peer and no task.
+#[derive(Clone, Copy)]
+pub(super) struct Replicated<'a>(&'a Core);
+
+impl Core {
+    pub(super) fn replicated(&self) -> Replicated<'_> {
+        Replicated(self)
+    }
+}
+
+impl<'a> Replicated<'a> {
+    pub(super) fn state(self) -> &'a State {
+        &self.0.inner.proposer.state
+    }
+
+    pub(super) fn view(self) -> Arc<View> {
+        self.0.view()
+    }
+
+    pub(super) fn clock_ms(self) -> u64 {
+        self.0.clock_ms()
+    }
+
+    pub(super) fn supports(self, feature: Feature) -> bool {
+        self.0.supports(feature)
+    }
+
+    /// Refuses what servers of a former release would not understand.
+    pub(super) fn require(self, feature: Feature) -> Result<()> {
+        if self.supports(feature) {
+            return Ok(());
+        }
+        let obstacle = self.0.version().obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
+        Err(Error::NotPossible(format!("this needs cluster version {}{obstacle}", feature.version())))
+    }
+
+    pub(super) fn writer(self, actor: &'a Actor) -> Writer<'a> {
+        self.0.writer(actor)
+    }
+
+    /// Proposes an operation that is only ever done, not found, existing or refused.
+    pub(super) async fn propose_simple(self, actor: &Actor, op: Op, kind: &'static str, name: &str) -> Result<()> {
+        check_done(self.0.writer(actor).propose_one(op).await?, kind, name)
+    }
+}
