@@ -57,7 +57,7 @@ pub(crate) fn notify_stopping() {
 
 /// Reports what the program does, in a few words for `systemctl status`.
 pub fn set_status(text: &str) {
-    let text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(STATUS_LIMIT).collect();
+    let text: String = crate::text::printable_with(text, ' ').chars().take(STATUS_LIMIT).collect();
     send(&format!("STATUS={text}"), Wait::No);
 }
 

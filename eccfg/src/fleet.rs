@@ -56,7 +56,7 @@ pub fn summary(node: &NodeInfo) -> Option<String> {
 
 /// The first line of a text, without control characters: it may be the output of a command.
 pub fn one_line(text: &str) -> String {
-    text.trim().lines().next().unwrap_or_default().chars().filter(|c| !c.is_control()).collect()
+    cluster::text::printable(text.trim().lines().next().unwrap_or_default())
 }
 
 #[cfg(test)]

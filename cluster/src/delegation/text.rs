@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::columns::columns;
+use crate::text::printable_keeping;
 
 /// The longest line that a small object becomes.
 const LINE_CHARS: usize = 110;
@@ -17,13 +18,13 @@ pub fn lines(value: &Value) -> Vec<String> {
         Value::Object(entries) if entries.is_empty() => vec!["none".to_owned()],
         Value::Array(items) => table(items).unwrap_or_else(|| items.iter().flat_map(lines).collect()),
         Value::Object(entries) => on_one_line(entries).map_or_else(|| by_key(entries), |line| vec![line]),
-        other => cell(other).lines().map(printable).collect(),
+        other => cell(other).lines().map(safe_line).collect(),
     }
 }
 
 /// The text of a program may have anything in it.
-fn printable(line: &str) -> String {
-    line.chars().filter(|c| !c.is_control() || *c == '\t').collect()
+fn safe_line(line: &str) -> String {
+    printable_keeping(line, &['\t'])
 }
 
 fn cell(value: &Value) -> String {
@@ -59,13 +60,13 @@ fn on_one_line(entries: &Map<String, Value>) -> Option<String> {
         return None;
     }
     let line = entries.iter().map(|(key, value)| format!("{key} {}", plain(value))).collect::<Vec<_>>().join(", ");
-    (line.chars().count() <= LINE_CHARS).then(|| printable(&line))
+    (line.chars().count() <= LINE_CHARS).then(|| safe_line(&line))
 }
 
 fn by_key(entries: &Map<String, Value>) -> Vec<String> {
     let of_key = |(key, value): (&String, &Value)| {
         if is_plain(value) {
-            return vec![printable(&format!("{key}: {}", plain(value)))];
+            return vec![safe_line(&format!("{key}: {}", plain(value)))];
         }
         let below = lines(value);
         match below.as_slice() {
@@ -95,7 +96,7 @@ fn table(items: &[Value]) -> Option<Vec<String>> {
     let cells = |row: &&Map<String, Value>| {
         names
             .iter()
-            .map(|name| row.get(*name).map_or_else(|| "-".to_owned(), |value| printable(&plain(value))))
+            .map(|name| row.get(*name).map_or_else(|| "-".to_owned(), |value| safe_line(&plain(value))))
             .collect()
     };
     Some(columns(&std::iter::once(heading).chain(rows.iter().map(cells)).collect::<Vec<Vec<String>>>()))

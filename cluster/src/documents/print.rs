@@ -121,7 +121,7 @@ impl Printer {
 
 /// A line break in a file's name must not end the comment.
 fn comment(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
+    crate::text::printable_with(text, '?')
 }
 
 /// True for values with their own header: tables, and arrays that have only tables.

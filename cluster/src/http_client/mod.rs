@@ -11,7 +11,6 @@
 //!   again.
 //! * No secret is in the output of `Debug` or `Display`, or in a URL.
 
-mod backoff;
 mod body;
 mod call;
 mod error;
@@ -29,7 +28,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
-pub use backoff::Backoff;
+#[doc(hidden)]
+pub use crate::backoff::Backoff;
 pub use body::{Reply, UploadWriter, upload_pipe};
 pub use call::{Call, Payload};
 pub use error::{ApiError, Attempt, ClientError};
@@ -39,6 +39,7 @@ pub use sse::{EventStream, Incoming, SseEvent, SseParser};
 
 use crate::api::{Problem, X_REQUEST_ID};
 use crate::identity::{Fingerprint, ReloadingIdentity};
+use crate::text::printable_with;
 use crate::tls::{self, PinnedCa};
 
 /// The time to connect to a server before the next one is tried.
@@ -401,7 +402,7 @@ async fn api_error(server: ServerUrl, response: reqwest::Response) -> ApiError {
     let body = Reply::new(server.clone(), response).bytes(PROBLEM_LIMIT_BYTES).await.unwrap_or_default();
     let mut problem: Problem = serde_json::from_slice(&body).unwrap_or_else(|_| Problem {
         title: status.canonical_reason().unwrap_or("HTTP error").into(),
-        detail: printable(&body),
+        detail: excerpt(&body),
         ..Problem::default()
     });
     problem.status = status.as_u16();
@@ -410,9 +411,9 @@ async fn api_error(server: ServerUrl, response: reqwest::Response) -> ApiError {
 }
 
 /// The beginning of a response that is not a problem document, such as a proxy's page or plain text.
-fn printable(body: &[u8]) -> String {
+fn excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(&body[..body.len().min(300)]);
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect::<String>().trim().to_owned()
+    printable_with(&text, ' ').trim().to_owned()
 }
 
 /// Percent-encodes a path segment or query value, except for letters, digits and `-._~`.

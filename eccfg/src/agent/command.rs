@@ -15,10 +15,9 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use cluster::api::StepReport;
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
+use cluster::os::process_group::ProcessGroup;
 use tokio::net::unix::pipe;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 use super::stop::Stop;
 
@@ -83,7 +82,7 @@ impl Step {
             output: String::new(),
         };
         match self.spawn() {
-            Ok((child, output)) => self.supervise(child, output, remaining, stop, &mut report).await,
+            Ok((group, output)) => self.supervise(group, output, remaining, stop, &mut report).await,
             Err(cause) => report.output = format!("cannot start {}: {cause}{}", self.name(), self.hint(&cause)),
         }
         report.duration_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -106,13 +105,13 @@ impl Step {
         self.argv.first().map(|program| program.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
-    fn spawn(&self) -> io::Result<(Child, pipe::Receiver)> {
+    fn spawn(&self) -> io::Result<(ProcessGroup, pipe::Receiver)> {
         let Some((program, arguments)) = self.argv.split_first() else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
         };
         let (reader, writer) = io::pipe()?;
         let mut command = Command::new(program);
-        command.args(arguments).current_dir(&self.cwd).stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+        command.args(arguments).current_dir(&self.cwd).stdin(Stdio::null());
         command.stdout(writer.try_clone()?).stderr(writer);
         if let Some(arg0) = &self.arg0 {
             command.arg0(arg0);
@@ -123,16 +122,14 @@ impl Step {
         }
         // Tests kill the agent, not its commands.
         command.env_remove("ECCFG_FAULT");
-        // Tools for containers wait until a container has reported there that it is ready.
-        command.env_remove("NOTIFY_SOCKET");
         command.envs(self.env.iter().map(|(key, value)| (key, value)));
-        let child = command.spawn()?;
-        Ok((child, pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?))
+        let group = ProcessGroup::spawn(&mut command)?;
+        Ok((group, pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?))
     }
 
     async fn supervise(
         &self,
-        mut child: Child,
+        mut group: ProcessGroup,
         output: pipe::Receiver,
         remaining: Duration,
         stop: &Stop,
@@ -140,7 +137,7 @@ impl Step {
     ) {
         let mut tail = Tail::default();
         let ended = tokio::select! {
-            exited = read_until_exit(&mut child, &output, &mut tail) => Ok(exited),
+            exited = read_until_exit(&mut group, &output, &mut tail) => Ok(exited),
             () = tokio::time::sleep(remaining) => Err(format!("ended after its timeout of {:?}", self.timeout)),
             () = stop.expired() => Err("ended, because the agent stops".to_owned()),
         };
@@ -155,7 +152,7 @@ impl Step {
             }
             Ok(Err(cause)) => tail.note(&format!("cannot wait for it: {cause}")),
             Err(why) => {
-                kill_group(&mut child).await;
+                group.terminate(TERM_GRACE).await;
                 tail.drain(&output);
                 tail.note(&why);
             }
@@ -165,26 +162,17 @@ impl Step {
 }
 
 /// Reads the command's output until the command exits.
-async fn read_until_exit(child: &mut Child, output: &pipe::Receiver, tail: &mut Tail) -> io::Result<ExitStatus> {
+async fn read_until_exit(group: &mut ProcessGroup, output: &pipe::Receiver, tail: &mut Tail) -> io::Result<ExitStatus> {
     let mut open = true;
     loop {
         tokio::select! {
-            status = child.wait() => return status,
+            status = group.wait() => return status,
             ready = output.readable(), if open => {
                 ready?;
                 open = tail.read(output);
             }
         }
     }
-}
-
-async fn kill_group(child: &mut Child) {
-    let Some(group) = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw) else { return };
-    let _ = killpg(group, Signal::SIGTERM);
-    let _ = tokio::time::timeout(TERM_GRACE, child.wait()).await;
-    // Also when the leader has exited: processes that it started may still run.
-    let _ = killpg(group, Signal::SIGKILL);
-    let _ = child.wait().await;
 }
 
 /// The last [`OUTPUT_LIMIT_BYTES`] of the output.

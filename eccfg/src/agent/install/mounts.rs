@@ -3,14 +3,15 @@
 use std::io;
 use std::path::Path;
 
+use cluster::os::mounts::{self, Mount};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 
-pub(super) const TABLE: &str = "/proc/self/mountinfo";
+pub(super) use cluster::os::mounts::TABLE;
 
 /// The mount points at a directory or below it, outermost first.
 pub(super) fn at_or_below(directory: &str) -> io::Result<Vec<String>> {
-    let mut found = parse(&std::fs::read_to_string(TABLE)?, directory);
+    let mut found = paths_within(mounts::read()?, directory);
     found.sort();
     found.dedup();
     Ok(found)
@@ -19,7 +20,7 @@ pub(super) fn at_or_below(directory: &str) -> io::Result<Vec<String>> {
 /// Makes everything read-only that this process can reach, except for a mount.
 pub(super) fn make_read_only(except: Option<&Path>) -> io::Result<()> {
     let (none, except) = (None::<&str>, except.map(Path::canonicalize).transpose()?);
-    for (path, kept) in flags(&std::fs::read_to_string(TABLE)?) {
+    for (path, kept) in flags(mounts::read()?) {
         if except.as_deref() == Some(Path::new(&path)) {
             continue;
         }
@@ -34,19 +35,14 @@ pub(super) fn make_read_only(except: Option<&Path>) -> io::Result<()> {
 }
 
 /// The mount points with the flags that a remount would otherwise remove.
-fn flags(table: &str) -> Vec<(String, MsFlags)> {
-    let of_name = |name: &str| match name {
+fn flags(table: Vec<Mount>) -> Vec<(String, MsFlags)> {
+    let of_name = |name: &String| match name.as_str() {
         "nosuid" => MsFlags::MS_NOSUID,
         "nodev" => MsFlags::MS_NODEV,
         "noexec" => MsFlags::MS_NOEXEC,
         _ => MsFlags::empty(),
     };
-    let parse = |line: &str| {
-        let mut fields = line.split(' ').skip(4);
-        let (path, options) = (unescaped(fields.next()?), fields.next()?);
-        Some((path, options.split(',').map(of_name).collect()))
-    };
-    table.lines().filter_map(parse).collect()
+    table.into_iter().map(|mount| (mount.path, mount.options.iter().map(of_name).collect())).collect()
 }
 
 /// The paths below a directory at which programs listen.
@@ -57,20 +53,10 @@ pub(super) fn sockets_below(directory: &str) -> io::Result<Vec<String>> {
     Ok(paths.filter(|path| path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))).collect())
 }
 
-fn parse(table: &str, directory: &str) -> Vec<String> {
+fn paths_within(table: Vec<Mount>, directory: &str) -> Vec<String> {
     let is_within =
         |mount: &String| mount.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    // The fifth field; see proc_pid_mountinfo(5).
-    table.lines().filter_map(|line| line.split(' ').nth(4)).map(unescaped).filter(is_within).collect()
-}
-
-/// The kernel writes spaces, tabs, newlines and backslashes as three octal digits.
-fn unescaped(field: &str) -> String {
-    let mut text = field.to_owned();
-    for (escape, character) in [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")] {
-        text = text.replace(escape, character);
-    }
-    text
+    table.into_iter().map(|mount| mount.path).filter(is_within).collect()
 }
 
 #[cfg(test)]
@@ -81,8 +67,8 @@ mod tests {
     fn mounts_below_a_directory_are_found() {
         let table = "22 1 0:21 / /proc rw - proc proc rw\n30 1 8:1 / /etc/a\\040b rw - ext4 /dev/sda1 rw\n\
                      31 1 8:1 /x /etc/hosts rw shared:1 - ext4 /dev/sda1 rw\n32 1 8:1 / /etcetera rw - ext4 x rw\n";
-        assert_eq!(parse(table, "/etc"), ["/etc/a b", "/etc/hosts"]);
-        assert_eq!(parse(table, "/etc/hosts"), ["/etc/hosts"]);
+        assert_eq!(paths_within(mounts::parse(table), "/etc"), ["/etc/a b", "/etc/hosts"]);
+        assert_eq!(paths_within(mounts::parse(table), "/etc/hosts"), ["/etc/hosts"]);
     }
 
     #[test]
@@ -90,6 +76,6 @@ mod tests {
         let table = "22 1 0:21 / /proc rw,nosuid,nodev,noexec,relatime - proc proc rw\n\
                      30 1 8:1 / /a\\040b ro,noatime - ext4 /dev/sda1 rw\n";
         let proc = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        assert_eq!(flags(table), [("/proc".to_owned(), proc), ("/a b".to_owned(), MsFlags::empty())]);
+        assert_eq!(flags(mounts::parse(table)), [("/proc".to_owned(), proc), ("/a b".to_owned(), MsFlags::empty())]);
     }
 }

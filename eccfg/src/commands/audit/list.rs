@@ -2,6 +2,7 @@
 
 use cluster::api::{AuditEntry, AuditResult};
 use cluster::columns::columns;
+use cluster::text::printable_with;
 
 use crate::client::AuditQuery;
 use crate::commands::{Access, Context};
@@ -48,20 +49,19 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 fn row(entry: &AuditEntry) -> Vec<String> {
-    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { printable(text) };
+    // A client chooses some of these texts, and must not control the terminal.
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { printable_with(text, ' ') };
     let revisions: Vec<String> = entry.revisions.values().map(|revision| format!(" r{revision}")).collect();
-    let detail = if entry.detail.is_empty() { String::new() } else { format!(": {}", printable(&entry.detail)) };
+    let detail =
+        if entry.detail.is_empty() { String::new() } else { format!(": {}", printable_with(&entry.detail, ' ')) };
     let count = if entry.count > 1 { format!(" ({} times)", entry.count) } else { String::new() };
     vec![
         entry.time.clone(),
         or_dash(&entry.user),
         or_dash(&entry.from),
-        format!("{} {}{}", printable(&entry.action), printable(&entry.on), revisions.concat()).trim_end().to_owned(),
+        format!("{} {}{}", printable_with(&entry.action, ' '), printable_with(&entry.on, ' '), revisions.concat())
+            .trim_end()
+            .to_owned(),
         format!("{}{detail}{count}", entry.result.as_str()),
     ]
-}
-
-/// A client chooses some of these texts, and must not control the terminal.
-fn printable(text: &str) -> String {
-    text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
