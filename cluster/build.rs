@@ -1,11 +1,11 @@
-//! Lists the files in `src/recipes` for `recipes::BUILT_IN`, so that a new recipe is a new file and nothing
+//! Lists the files in `src/documents/recipes` for `recipes::BUILT_IN`, so that a new recipe is a new file and nothing
 //! else.
 
 use std::error::Error;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-const DIRECTORY: &str = "src/recipes";
+const DIRECTORY: &str = "src/documents/recipes";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={DIRECTORY}");

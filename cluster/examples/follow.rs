@@ -14,9 +14,10 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use clap::Parser;
-use cluster::control::{Failure, Router, Server, ServerOptions};
+use cluster::control::{Router, Server, ServerOptions};
 use cluster::documents::EffectiveFile;
-use cluster::shutdown::{Drained, Shutdown};
+use cluster::error::Failure;
+use cluster::os::shutdown::{Drained, Shutdown};
 use cluster::subscription::{Daemon, DaemonOptions, Snapshot, Wanted};
 use cluster::telemetry::{self, Metrics, TelemetryOptions};
 use prometheus_client::metrics::counter::Counter;

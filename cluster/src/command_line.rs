@@ -13,6 +13,8 @@ use clap::error::ErrorKind;
 use crate::control::ControlError;
 use crate::error::Chain;
 use crate::telemetry;
+#[doc(hidden)]
+pub use crate::text::shell_word;
 
 /// The exit status of a command that failed.
 pub const FAILED: u8 = 1;
@@ -21,16 +23,6 @@ pub const USAGE: u8 = 2;
 /// The exit status of a conflict: another process holds the resource, or another user made a conflicting
 /// change.
 pub const CONFLICT: u8 = 3;
-
-/// Quotes a word for a shell, so that users can copy printed commands.
-pub fn shell_word(text: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+,:@%".contains(c);
-    if !text.is_empty() && text.chars().all(plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
 
 /// Where an interactive program keeps the lines that were typed: below the user's state directory, which this
 /// creates.
@@ -211,7 +203,7 @@ mod tests {
 
     #[test]
     fn control_failure_keeps_message_and_sets_status() {
-        let error = |code| crate::control::Failure::new("no").hint("try").code(code);
+        let error = |code| crate::error::Failure::new("no").hint("try").code(code);
         let failure = Failure::from(ControlError::Refused(error("")));
         assert_eq!(failure, Failure::new("no").hint("try"));
         assert_eq!(Failure::from(ControlError::Refused(error("query"))), Failure::new("no").hint("try").usage());

@@ -1,7 +1,42 @@
-//! Formats errors with their causes on one line.
+//! Errors as others get them: with their causes on one line, and as the answer to a command.
 
 use std::error::Error;
 use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The error of a command, as the client gets it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    pub message: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+    /// A stable identifier for programs; empty if there is none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub code: String,
+}
+
+impl Failure {
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), ..Self::default() }
+    }
+
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
+
+    pub fn code(mut self, code: impl Into<String>) -> Self {
+        self.code = code.into();
+        self
+    }
+
+    /// A failure with the message of an error and its causes.
+    pub fn of(error: &dyn Error) -> Self {
+        Self::new(Chain(error).to_string())
+    }
+}
 
 /// Formats an error followed by its causes, separated by `: `. A cause whose message the text already ends
 /// with is omitted.

@@ -35,7 +35,7 @@ pub enum Feature {
     LogInputKeys,
     /// In `logd.toml`: `%{m}` in `logfile`, and sinks to object stores and OpenTelemetry.
     LogOutputs,
-    /// The [epochs](crate::epoch) of a cluster that was restored from a backup.
+    /// The [epochs](crate::api::epoch) of a cluster that was restored from a backup.
     Epochs,
     /// Backups on a schedule, of which the servers make one at a time.
     BackupSchedule,

@@ -5,6 +5,7 @@ mod common;
 mod content;
 mod control;
 mod follow_example;
+mod former_paths;
 mod gate;
 mod hostile;
 mod http_client;

@@ -7,15 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::api::{
-    AuditEntry, AuditResult, BackupRequest, ClusterInfo, CommandInfo, CommandRequest, CommitDetail, ConfirmRequest,
-    ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo, GroupRequest, Head, LogEntry,
-    MemberState, MultiCommitRequest, MultiCommitResponse, NodeInfo, NodeReport, NodeTokenRequest, NodeTokenResponse,
-    PasswordRequest, PinRequest, RepoInfo, RevisionSpec, Rollout, RolloutAction, RolloutRequest, Target, TokenCreated,
-    TokenInfo, TokenRequest, TreeEntry, TrialRequest, UserInfo, UserRequest,
+    AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest, CommitDetail,
+    ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo, GroupRequest, Head,
+    LogEntry, MemberState, MultiCommitRequest, MultiCommitResponse, NodeInfo, NodeReport, NodeTokenRequest,
+    NodeTokenResponse, PasswordRequest, PinRequest, RepoInfo, RevisionSpec, Rollout, RolloutAction, RolloutRequest,
+    Target, TokenCreated, TokenInfo, TokenRequest, TreeEntry, TrialRequest, UserInfo, UserRequest,
 };
-use cluster::http_client::{
-    ApiClient, Call, ClientError, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path,
-};
+use cluster::client::{ApiClient, Call, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path};
 use cluster::units::HumanDuration;
 
 /// A commit may carry megabytes, and may have to wait for the election of a leader.

@@ -8,7 +8,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster::http_client::{ApiClient, ClientError, Credentials, ServerUrl};
+use cluster::api::{ClientError, ServerUrl};
+use cluster::client::{ApiClient, Credentials};
 use cluster::identity::{Fingerprint, Identity, Peer, ReloadingIdentity};
 use repos::worktree::WorkingCopy;
 use zeroize::Zeroizing;
@@ -210,5 +211,5 @@ fn wrong_cluster(environment: &Environment) -> CommandError {
 }
 
 fn read_ca(file: &Path) -> Result<String, CommandError> {
-    cluster::files::read_text(file).map_err(|source| CommandError::io("read the CA certificate", file, source))
+    cluster::os::files::read_text(file).map_err(|source| CommandError::io("read the CA certificate", file, source))
 }

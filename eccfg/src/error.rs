@@ -8,10 +8,9 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use cluster::api::Problem;
+use cluster::api::{ApiError, ClientError, Problem};
 use cluster::documents::{Findings, LocalError};
 use cluster::error::Chain;
-use cluster::http_client::{ApiError, ClientError};
 use repos::worktree::WorktreeError;
 
 use crate::output::{OutputError, Style, Ui};

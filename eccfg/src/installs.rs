@@ -9,8 +9,8 @@ use std::time::Duration;
 use cluster::api::NodeInfo;
 use cluster::documents::conf::read_cluster;
 use cluster::documents::{ConfError, FileKind, Files, FilesError, Finding, Findings};
-use cluster::gate::RegisteredNode;
-use cluster::templates::{LayerFile, Renderer, rendered_name};
+use cluster::plan::gate::RegisteredNode;
+use cluster::plan::templates::{LayerFile, Renderer, rendered_name};
 use repos::worktree::WorkingCopy;
 
 use crate::commands::{Access, Context};

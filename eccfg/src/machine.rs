@@ -9,12 +9,12 @@ use std::fs::File;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
+use cluster::api::ServerUrl;
 use cluster::documents::load_local;
 use cluster::documents::schema::boot::Boot;
-use cluster::files;
-use cluster::http_client::ServerUrl;
 use cluster::identity::Fingerprint;
-use cluster::node_files::{BOOT, ECCFG};
+use cluster::os::files;
+use cluster::os::node_files::{BOOT, ECCFG};
 
 use crate::environment::Environment;
 use crate::error::CommandError;

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use cluster::http_client::{Payload, upload_pipe};
+use cluster::client::{Payload, upload_pipe};
 use repos::protocol::push::{PushReport, read_report, write_commands};
 use repos::protocol::receive_pack::RefCommand;
 

@@ -9,9 +9,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use cluster::api::{ClientError, ServerUrl};
 use cluster::documents::schema::eccfg::Eccfg;
 use cluster::documents::{LocalError, load_local};
-use cluster::http_client::{ClientError, ServerUrl};
 
 use crate::cli::CommonOptions;
 use crate::environment::Environment;
@@ -295,7 +295,7 @@ fn combine(sources: Vec<Source>) -> Result<Settings, SettingsError> {
 }
 
 fn read(path: &Path) -> Result<String, SettingsError> {
-    cluster::files::read_text(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })
+    cluster::os::files::read_text(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })
 }
 
 /// The first line of a file that contains a secret.

@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use cluster::api::Head;
+use cluster::api::{ClientError as ClientHttpError, Head};
 use cluster::error::Chain;
-use cluster::http_client::ClientError as ClientHttpError;
 use cluster::sync::blocking;
 use repos::protocol::client::{ClientError, FetchRequest, Fetched, fetch_request, read_fetch_response};
 use repos::worktree::{

@@ -6,7 +6,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use super::AccountRole;
-use crate::control::Failure;
+use crate::error::Failure;
+
+/// The largest part or result of an answer. More than the state of 30,000 virtual addresses; larger answers
+/// have to be streamed in parts.
+pub const ANSWER_LIMIT_BYTES: usize = 16 << 20;
 
 /// A command for the programs of nodes. It goes to every node that all of `nodes`, `subcluster` and `label`
 /// select, as far as they are given.

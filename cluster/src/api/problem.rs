@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::control::Failure;
+use crate::error::Failure;
 
 /// An error as an RFC 9457 problem document. `code` is stable; `title` and `detail` are for people.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

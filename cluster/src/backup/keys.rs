@@ -7,7 +7,7 @@ use age::secrecy::{ExposeSecret as _, SecretString};
 use age::x25519::{Identity, Recipient};
 use zeroize::Zeroizing;
 
-use crate::files::{self, FileError};
+use crate::os::files::{self, FileError};
 
 /// The work for trying a passphrase: 2^16 rounds take 64 MiB and about 0.2 seconds.
 const WORK_FACTOR: u8 = 16;

@@ -8,7 +8,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncWriteExt as _, BufReade
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
-use super::{ANSWER_LIMIT_BYTES, ControlError, Failure, Line, Parts, Request, socket_path};
+use super::{ANSWER_LIMIT_BYTES, ControlError, Line, Parts, Request, socket_path};
+use crate::error::Failure;
 
 /// Executes one command of a program on this machine.
 pub async fn call(program: &str, command: &str, args: impl Serialize) -> Result<Value, ControlError> {

@@ -11,6 +11,8 @@
 //! if the owner is alive, binding fails with its name.
 
 mod client;
+pub(crate) mod declaration;
+pub mod programs;
 mod router;
 mod server;
 
@@ -20,9 +22,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use client::{Client, call, call_streaming};
+pub use declaration::{Argument, Declaration, Kind, Position, covers};
 pub use router::{Parts, Router};
 pub use server::{Server, ServerOptions};
 
+#[doc(hidden)]
+pub use crate::error::Failure;
 use crate::lock::LockError;
 
 /// The environment variable that overrides the directory of the sockets.
@@ -53,39 +58,6 @@ pub struct Request {
     pub command: String,
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub args: Value,
-}
-
-/// The error of a command, as the client gets it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct Failure {
-    pub message: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hint: Option<String>,
-    /// A stable identifier for programs; empty if there is none.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub code: String,
-}
-
-impl Failure {
-    pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), ..Self::default() }
-    }
-
-    pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.hint = Some(hint.into());
-        self
-    }
-
-    pub fn code(mut self, code: impl Into<String>) -> Self {
-        self.code = code.into();
-        self
-    }
-
-    /// A failure with the message of an error and its causes.
-    pub fn of(error: &dyn std::error::Error) -> Self {
-        Self::new(crate::error::Chain(error).to_string())
-    }
 }
 
 /// A line of an answer.

@@ -9,8 +9,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{Failure, Request};
-use crate::delegation::{Declaration, programs};
+use super::Request;
+use crate::control::{Declaration, programs};
+use crate::error::Failure;
 
 type Handler = Arc<dyn Fn(Value, Parts) -> BoxFuture<'static, Result<Value, Failure>> + Send + Sync>;
 

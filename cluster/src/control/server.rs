@@ -17,9 +17,10 @@ use tokio_util::task::TaskTracker;
 
 use super::client::{TooLong, read_line};
 use super::router::{Parts, Router};
-use super::{ANSWER_LIMIT_BYTES, ControlError, Failure, Line, REQUEST_LIMIT_BYTES, Request, socket_path};
-use crate::files;
+use super::{ANSWER_LIMIT_BYTES, ControlError, Line, REQUEST_LIMIT_BYTES, Request, socket_path};
+use crate::error::Failure;
 use crate::lock::{DirLock, LockError, Owner};
+use crate::os::files;
 
 /// Concurrent connections: enough for a handful of users and scripts. Further ones get the error "busy".
 const MAX_CONNECTIONS: usize = 64;

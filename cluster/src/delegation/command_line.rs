@@ -2,11 +2,12 @@
 
 use serde_json::{Map, Value};
 
-use super::programs::{self, PROGRAMS};
-use super::{Argument, ArgumentError, Declaration, Kind, Position};
-use crate::command_line::shell_word;
-use crate::control::Failure;
+use crate::control::declaration::ArgumentError;
+use crate::control::programs::{self, PROGRAMS};
+use crate::control::{Argument, Declaration, Kind, Position};
 use crate::documents::hint::nearest;
+use crate::error::Failure;
+use crate::text::shell_word;
 
 /// What scripts for the original's console begin with, or `duravip` takes, and its form here. The first one
 /// counts.

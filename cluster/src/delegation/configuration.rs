@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use serde_json::{Map, Value, json};
 
-use super::programs;
-use crate::control::{Failure, Router};
+use crate::control::{Router, programs};
 use crate::documents::{Effective, EffectiveFile, NodeConf};
+use crate::error::Failure;
 
 /// The arguments of `config show` and `config locate`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Deserialize)]

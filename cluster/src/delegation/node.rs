@@ -22,12 +22,12 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::programs::{self, PROGRAMS};
 use super::uplink::{Uplink, UplinkError};
-use super::{ANSWER_LIMIT_BYTES, Declaration, covers};
-use crate::api::{AccountRole, CommandAnswer};
-use crate::control::{Client, ControlError, Failure, Parts, Request, Router, run_dir};
-use crate::http_client::Backoff;
+use crate::api::{ANSWER_LIMIT_BYTES, AccountRole, CommandAnswer};
+use crate::backoff::Backoff;
+use crate::control::programs::{self, PROGRAMS};
+use crate::control::{Client, ControlError, Declaration, Parts, Request, Router, covers, run_dir};
+use crate::error::Failure;
 use crate::sync::locked;
 
 /// Commands that run concurrently, most of which wait for a program. Further ones wait for half of their

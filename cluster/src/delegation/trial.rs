@@ -82,7 +82,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::control::Failure;
+    use crate::error::Failure;
 
     #[test]
     fn revisions_survive_their_text() {

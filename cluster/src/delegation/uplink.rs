@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::api::{AnswerReceipt, CommandAnswer};
-use crate::control::Failure;
-use crate::http_client::{ApiClient, Call, ClientError, escape};
+use crate::api::{AnswerReceipt, ClientError, CommandAnswer};
+use crate::client::{ApiClient, Call, escape};
+use crate::error::Failure;
 
 /// A message is sent to the next server after this time without a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);

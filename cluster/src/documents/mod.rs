@@ -30,6 +30,7 @@ pub mod local;
 pub mod location;
 pub mod parse;
 pub mod print;
+pub mod recipes;
 pub mod schema;
 pub mod search_path;
 pub(crate) mod text;

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::schema::names;
+use crate::names;
 
 /// Overrides a node's search path: colon-separated directories, most specific first, with `{NODENAME}` for
 /// the node's name.

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 use super::peer::{cluster_id_of, cluster_name_of, uri_of, uri_of_cluster};
 use super::{Fingerprint, IdentityError, NodeRole, check_node_name, check_subcluster_name, pem};
-use crate::files;
+use crate::os::files;
 
 /// The default validity of a node's certificate.
 pub const DEFAULT_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);

@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use super::ca::ia5;
 use super::peer::uri_of_cluster;
 use super::{Ca, IdentityError, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
-use crate::files;
+use crate::os::files;
 
 /// Members issue their own certificate, so an expiry date would protect nothing, and dates would only lock out
 /// members with a wrong clock. Certificates are therefore valid from 1970 for five centuries.
@@ -39,7 +39,7 @@ impl ClusterKey {
             IdentityError::invalid(path.display().to_string(), "the file of the cluster key does not exist")
         })?;
         let mut key = Zeroizing::new([0; 32]);
-        let text = Zeroizing::new(crate::documents::text::decoded(&text).ok_or_else(bad)?);
+        let text = Zeroizing::new(crate::text::encoding::decoded(&text).ok_or_else(bad)?);
         hex::decode_to_slice(text.trim(), key.as_mut_slice()).map_err(|_| bad())?;
         if key.iter().all(|byte| *byte == 0) {
             return Err(IdentityError::invalid(path.display().to_string(), "the cluster key must not be all zeros"));

@@ -23,30 +23,30 @@
 
 mod ca;
 mod cluster_key;
-mod enroll;
-mod peer;
+pub(crate) mod peer;
 pub(crate) mod pem;
-pub mod reissue;
 mod reload;
 mod store;
+pub mod tls;
 mod token;
 
 use std::path::PathBuf;
 
 pub use ca::{Ca, CertChain, DEFAULT_VALIDITY, NodeCert};
 pub use cluster_key::ClusterKey;
-pub use enroll::{Renewer, enroll, enroll_with_note, renew};
 pub use peer::{Fingerprint, Peer};
 pub use reload::ReloadingIdentity;
 pub use store::{Identity, KeyRequest};
 pub use token::{JoinToken, TokenSecret};
 
 pub use crate::api::NodeRole;
-use crate::documents::schema::names;
+#[doc(hidden)]
+pub use crate::formerly_in_identity::{Renewer, enroll, enroll_with_note, reissue, renew};
+use crate::names;
 
 /// The directory of this machine's identity, unless an option names another one.
 pub fn default_dir() -> std::path::PathBuf {
-    crate::node_files::config_dir().join(crate::node_files::IDENTITY)
+    crate::os::node_files::config_dir().join(crate::os::node_files::IDENTITY)
 }
 
 #[deprecated(note = "use default_dir, which follows ECCLUSTER_CONFIG")]
@@ -56,7 +56,7 @@ pub const DEFAULT_DIR: &str = "/etc/eccluster/identity";
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(transparent)]
-    File(#[from] crate::files::FileError),
+    File(#[from] crate::os::files::FileError),
     /// The directory has no identity.
     #[error("no identity in {}", dir.display())]
     Missing { dir: PathBuf },
@@ -84,7 +84,7 @@ pub enum IdentityError {
     Request {
         /// `enroll` or `renew the certificate`.
         action: &'static str,
-        source: Box<crate::http_client::ClientError>,
+        source: Box<crate::api::ClientError>,
     },
 }
 

@@ -151,7 +151,7 @@ pub(super) fn cluster_name_of(ca: &CertificateDer<'_>) -> String {
 }
 
 /// The host names (in lower case) and IP addresses that a certificate is valid for.
-pub(super) fn names_of(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub(crate) fn names_of(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return Vec::new() };
     let named = alternative_names(&certificate).filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{Identity, IdentityError};
+use crate::os::watch_dir::DirWatch;
 use crate::sync::locked;
-use crate::watch_dir::DirWatch;
 
 /// The identity of this node; it is reloaded when the files in its directory change.
 pub struct ReloadingIdentity {

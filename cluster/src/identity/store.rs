@@ -22,7 +22,8 @@ use zeroize::Zeroizing;
 
 use super::ca::random;
 use super::{Fingerprint, IdentityError, Peer, check_node_name, pem};
-use crate::{files, tls};
+use crate::identity::tls;
+use crate::os::files;
 
 const CURRENT: &str = "current";
 const GENERATION_PREFIX: &str = "g-";
@@ -130,7 +131,7 @@ impl Identity {
     }
 
     /// A certificate request for the key that this identity has.
-    pub(super) fn request_with_same_key(&self) -> Result<KeyRequest, IdentityError> {
+    pub(crate) fn request_with_same_key(&self) -> Result<KeyRequest, IdentityError> {
         let key = KeyPair::from_pem(&self.key_pem).map_err(IdentityError::crypto("read the node's key"))?;
         KeyRequest::for_key(&key, self.node())
     }

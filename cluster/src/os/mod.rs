@@ -1,4 +1,14 @@
-//! The operating system: what programs need of it, whatever their part in the cluster.
+//! The machine below a program: files, mounts, processes, signals and the service manager.
+//!
+//! Non-goals: anything that needs a document, a certificate or a server.
 
+pub mod files;
+pub mod listen;
 pub mod mounts;
+pub mod new_files;
+pub mod node_files;
 pub mod process_group;
+pub mod program_error;
+pub mod service_manager;
+pub mod shutdown;
+pub mod watch_dir;

@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 use super::{Content, Settings, Version};
 use crate::documents::{ConfError, MemoryFiles};
 use crate::error::Chain;
-use crate::files::{self, FileError};
+use crate::os::files::{self, FileError};
 
 const FILE_NAME: &str = "configuration.cache";
 /// The prefix of the header in all versions of the format.

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::Subscription;
 use super::snapshot::Shared;
-use crate::control::{Failure, Router};
+use crate::control::{Router, programs};
 use crate::delegation::configuration::{self, ConfigArgs};
-use crate::delegation::programs;
-use crate::shutdown::Shutdown;
+use crate::error::Failure;
+use crate::os::shutdown::Shutdown;
 
 impl Subscription {
     /// Adds `info` and `config show | locate | reload` to a daemon's commands.

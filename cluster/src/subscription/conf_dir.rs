@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Settings, Update, Version, Wanted};
 use crate::documents::{ConfError, DirFiles, Files, FilesError, MemoryFiles, NodeConf, conf};
-use crate::watch_dir::DirWatch;
+use crate::os::watch_dir::DirWatch;
 
 /// Reads that may fail in a row because the directory was exchanged. An exchange takes microseconds, so more
 /// failures have another cause.

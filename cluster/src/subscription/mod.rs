@@ -56,9 +56,9 @@ use self::conf_dir::DirSource;
 use self::server::ServerSource;
 use self::snapshot::Shared;
 use crate::api::ReportState;
+use crate::client::ApiClient;
 use crate::documents::{MemoryFiles, SearchPath};
-use crate::http_client::ApiClient;
-use crate::service_manager::Reload;
+use crate::os::service_manager::Reload;
 
 /// The time that a starting daemon waits for a server before it gets the cached configuration.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);

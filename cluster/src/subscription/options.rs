@@ -6,14 +6,16 @@ use std::sync::Arc;
 use clap::Args;
 
 use super::{Settings, Subscription, Wanted};
+use crate::api::{ClientError, ServerUrl};
+use crate::client::ApiClient;
 use crate::documents::SearchPath;
 use crate::documents::search_path::SearchPathError;
+use crate::enroll::Renewer;
 use crate::error::Chain;
-use crate::files::{self, FileError};
-use crate::http_client::{ApiClient, ClientError, ServerUrl};
-use crate::identity::{ClusterKey, IdentityError, ReloadingIdentity, Renewer, check_node_name, default_dir};
+use crate::identity::{ClusterKey, IdentityError, ReloadingIdentity, check_node_name, default_dir};
 use crate::lock::{DirLock, LockError, Owner};
-use crate::shutdown::Shutdown;
+use crate::os::files::{self, FileError};
+use crate::os::shutdown::Shutdown;
 
 /// Selects the source of a daemon's configuration and the node it acts as.
 #[derive(Debug, Clone, Default, Args)]

@@ -11,8 +11,9 @@ use tokio_util::sync::CancellationToken;
 use super::snapshot::Shared;
 use super::{Settings, Version};
 use crate::api::{NodeReport, ReportState};
+use crate::backoff::Backoff;
+use crate::client::{ApiClient, Call, escape};
 use crate::error::Chain;
-use crate::http_client::{ApiClient, Backoff, Call, escape};
 
 /// The longest detail of a report, which is a reason and not a log.
 const DETAIL_LIMIT_CHARS: usize = 4000;
@@ -114,7 +115,7 @@ async fn deliver(
     }
 }
 
-async fn post(client: &ApiClient, path: &str, report: &NodeReport) -> Result<(), crate::http_client::ClientError> {
+async fn post(client: &ApiClient, path: &str, report: &NodeReport) -> Result<(), crate::api::ClientError> {
     // Reports are idempotent, so all servers may be tried.
     let key = format!("{}-{}-{:?}", report.program, report.serial, report.state).to_lowercase();
     let key = format!("{key}-{:08x}", checksum(report.detail.as_bytes()));

@@ -11,11 +11,12 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
 use super::{Settings, Update, Version, Wanted};
-use crate::api::{EntryKind, Head, Target, TreeEntry};
+use crate::api::{ClientError, EntryKind, Head, Target, TreeEntry};
+use crate::backoff::Backoff;
+use crate::client::{ApiClient, Call, EventStream, Incoming, escape, escape_path};
 use crate::documents::{ConfError, MemoryFiles, NodeConf};
 use crate::error::Chain;
-use crate::gate::GLOBAL;
-use crate::http_client::{ApiClient, Backoff, Call, ClientError, EventStream, Incoming, escape, escape_path};
+use crate::plan::gate::GLOBAL;
 
 /// Concurrent requests. They share one connection, where more would only queue.
 const MAX_CONCURRENT_REQUESTS: usize = 16;

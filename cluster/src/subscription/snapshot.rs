@@ -9,10 +9,10 @@ use super::report::Reports;
 use super::wanted::is_below;
 use super::{Content, Settings, Version};
 use crate::api::ReportState;
+use crate::client::ApiClient;
 use crate::documents::schema::Schema;
 use crate::documents::{ConfError, EffectiveFile, NodeConf};
-use crate::http_client::ApiClient;
-use crate::service_manager::{self, Reload};
+use crate::os::service_manager::{self, Reload};
 
 /// A configuration for the daemon to apply or refuse. Dropping it without a verdict refuses it.
 #[derive(Debug)]

@@ -5,18 +5,17 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use cluster::api::{StepReport, Target};
-use cluster::service_manager;
+use cluster::os::service_manager;
 
 use super::command::{Step, StepKind};
-use super::fault;
 use super::isolate::{self, View};
 use super::running::Units;
 use super::services::Service;
-use super::settle;
 use super::stop::Stop;
 use super::systemd::{self, Past};
 use super::updater::Updater;
 use super::uplink::Reached;
+use super::{fault, settle};
 
 /// Whether the services after a failed one are activated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

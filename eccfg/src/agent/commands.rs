@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use cluster::control::{Failure, Router};
+use cluster::control::{Router, programs};
 use cluster::delegation::configuration::{self, ConfigArgs};
-use cluster::delegation::programs;
 use cluster::documents::{Checkout, Files as _, NodeConf};
-use cluster::shutdown::Shutdown;
+use cluster::error::Failure;
+use cluster::os::shutdown::Shutdown;
 use cluster::sync::{blocking, locked};
 use serde_json::{Value, json};
 use tokio::sync::Notify;

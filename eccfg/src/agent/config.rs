@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use cluster::api::ServerUrl;
 use cluster::documents::schema::agent::Agent;
 use cluster::documents::schema::boot::Boot;
 use cluster::documents::{LocalError, load_local};
-use cluster::http_client::ServerUrl;
 use repos::worktree::Ownership;
 
 use super::services::Services;

@@ -10,9 +10,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::api::Target;
+use cluster::api::{ClientError, Target};
+use cluster::client::{ApiClient, Call, Incoming, escape};
 use cluster::error::Chain;
-use cluster::http_client::{ApiClient, Call, ClientError, Incoming, escape};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;

@@ -42,7 +42,7 @@ impl Installed {
             return;
         }
         let text = serde_json::to_vec(&self.names).expect("a set of strings is valid JSON");
-        if let Err(error) = cluster::files::write_atomic(&self.path, &text, 0o600) {
+        if let Err(error) = cluster::os::files::write_atomic(&self.path, &text, 0o600) {
             tracing::warn!(error = %Chain(&error), "a service that is stopped later may be started by an update");
         }
     }

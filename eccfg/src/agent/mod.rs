@@ -42,18 +42,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::api::{ReportState, Target};
+use cluster::backoff::Backoff;
+use cluster::client::ApiClient;
 use cluster::control;
 use cluster::delegation::{ApiUplink, Delegate};
 use cluster::documents::schema::boot::Autoupdate;
+use cluster::enroll::Renewer;
 use cluster::error::Chain;
-use cluster::http_client::{ApiClient, Backoff};
 use cluster::http_server::{MetricsError, MetricsOptions};
-use cluster::identity::{IdentityError, ReloadingIdentity, Renewer};
+use cluster::identity::{IdentityError, ReloadingIdentity};
 use cluster::lock::{DirLock, LockError, Owner};
-use cluster::service_manager;
-use cluster::shutdown::Shutdown;
+use cluster::os::service_manager;
+use cluster::os::shutdown::Shutdown;
+use cluster::os::watch_dir::{DirWatch, WatchError};
 use cluster::sync::locked;
-use cluster::watch_dir::{DirWatch, WatchError};
 use repos::worktree::{CreateOptions, Scan, WorkingCopy, WorktreeError};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -112,7 +114,7 @@ pub enum AgentError {
     #[error("boot.toml says that this node is in subcluster {configured}, its certificate says {certified}")]
     OtherSubcluster { configured: String, certified: String },
     #[error("cannot speak to the servers")]
-    Client(#[source] cluster::http_client::ClientError),
+    Client(#[source] cluster::api::ClientError),
     /// The working copy cannot be used, and a retry would not change that.
     #[error(transparent)]
     Worktree(#[from] WorktreeError),
@@ -134,7 +136,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let identity = ReloadingIdentity::load(&options.identity)?;
     let node = verify_node(&options, &config, &identity)?;
     let data = options.data.clone().unwrap_or_else(|| PathBuf::from("/var/lib/eccluster/agent").join(&node));
-    cluster::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
+    cluster::os::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
     let _lock = acquire(&data, &node).await?;
     let record = RecordFile::open(&data).map_err(|error| AgentError::Record(Box::new(error)))?;
     let is_new = record.get().applied.is_empty();
@@ -631,7 +633,7 @@ impl Agent {
     /// that names its repositories. `None` if the agent is stopped before that.
     async fn open_or_create(&mut self) -> Result<Option<WorkingCopy>, AgentError> {
         if let Some(above) = self.options.wc.parent() {
-            cluster::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
+            cluster::os::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
         }
         match WorkingCopy::open(&self.options.wc) {
             Err(WorktreeError::NotAWorkingCopy(_)) => {}

@@ -164,7 +164,7 @@ impl RecordFile {
         let bytes = serde_json::to_vec_pretty(&Versioned { version: VERSION, record })
             .map_err(io::Error::from)
             .map_err(write)?;
-        cluster::files::write_atomic(&self.path, &bytes, 0o600).map_err(|cause| write(io::Error::other(cause)))?;
+        cluster::os::files::write_atomic(&self.path, &bytes, 0o600).map_err(|cause| write(io::Error::other(cause)))?;
         self.is_stored = true;
         Ok(())
     }

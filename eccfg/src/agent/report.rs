@@ -10,9 +10,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster::api::NodeReport;
+use cluster::api::{ClientError, NodeReport};
+use cluster::backoff::Backoff;
+use cluster::client::{ApiClient, Call, escape};
 use cluster::control::{self, ControlError};
-use cluster::http_client::{ApiClient, Backoff, Call, ClientError, escape};
 use cluster::version;
 use tokio::sync::watch;
 

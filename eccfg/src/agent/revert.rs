@@ -5,7 +5,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use cluster::control::{Failure, Router};
+use cluster::control::Router;
+use cluster::error::Failure;
 use cluster::sync::{blocking, locked};
 use serde::Deserialize;
 use serde_json::Value;

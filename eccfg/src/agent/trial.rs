@@ -9,10 +9,9 @@
 use std::pin::pin;
 
 use cluster::api::Target;
-use cluster::control::{Failure, Parts, Router};
-use cluster::delegation::programs;
+use cluster::control::{Parts, Router, programs};
 use cluster::delegation::trial::{Accepted, BadRevisions, REFUSED, Revisions};
-use cluster::error::Chain;
+use cluster::error::{Chain, Failure};
 use repos::RepoPath;
 use repos::worktree::Staged;
 use serde::Deserialize;

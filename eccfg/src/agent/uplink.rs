@@ -11,9 +11,9 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use cluster::api::StepReport;
+use cluster::api::{ServerUrl, StepReport};
+use cluster::client::ApiClient;
 use cluster::error::Chain;
-use cluster::http_client::{ApiClient, ServerUrl};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -56,7 +56,7 @@ impl Uplink {
         let servers = reachable(&self.client.servers()).await;
         let reached = Reached { serial, servers };
         let text = serde_json::to_vec(&reached).expect("URLs are valid JSON");
-        if let Err(error) = cluster::files::write_atomic(&self.path, &text, 0o600) {
+        if let Err(error) = cluster::os::files::write_atomic(&self.path, &text, 0o600) {
             tracing::warn!(error = %Chain(&error), "after a restart the agent cannot tell that the update cut it off");
         }
         reached
@@ -114,7 +114,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::net::TcpListener;
 
-    use cluster::http_client::Credentials;
+    use cluster::client::Credentials;
     use cluster::identity::Ca;
 
     use super::*;

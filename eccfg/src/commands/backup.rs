@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use cluster::api::{BackupInfo, BackupRequest, X_BACKUP, missing_entries};
 use cluster::backup::{self, BackupError, Decryption, Encryption, Verified};
+use cluster::client::Reply;
 use cluster::error::Chain;
-use cluster::http_client::Reply;
 use cluster::units::HumanSize;
 use serde_json::json;
 
@@ -219,7 +219,7 @@ fn failure(file: &Path, error: BackupError) -> CommandError {
 
 fn first_line(path: &Path, cx: &Context<'_>) -> Result<Secret, CommandError> {
     let path = cx.environment.absolute(path);
-    let text = cluster::files::read_text(&path).map_err(|error| CommandError::io("read", &path, error))?;
+    let text = cluster::os::files::read_text(&path).map_err(|error| CommandError::io("read", &path, error))?;
     match text.lines().next().unwrap_or_default() {
         "" => Err(CommandError::failed(format!("{} has no passphrase in its first line", path.display()))),
         line => Ok(Secret::new(line.to_owned())),

@@ -1,6 +1,6 @@
 //! `eccfg bootstrap`.
 
-use cluster::http_client::ServerUrl;
+use cluster::api::ServerUrl;
 use repos::worktree::{StageOptions, WorkingCopy};
 
 use crate::commands::{Access, Context, pull};

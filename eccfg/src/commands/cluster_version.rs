@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster::api::{ChangeRequest, ClusterVersion, MultiCommitRequest, RepoChanges, RevisionSpec};
 use cluster::documents::schema::version_plan::{self, VersionPlan};
-use cluster::gate::GLOBAL;
+use cluster::plan::gate::GLOBAL;
 use cluster::version;
 
 use crate::client::ConfigClient;

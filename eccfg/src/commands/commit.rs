@@ -576,7 +576,7 @@ async fn move_base(
 }
 
 /// Converts the server's refusal, with the paths as this working copy names them.
-pub(super) fn with_shown_paths(wc: Option<&WorkingCopy>, error: cluster::http_client::ClientError) -> CommandError {
+pub(super) fn with_shown_paths(wc: Option<&WorkingCopy>, error: cluster::api::ClientError) -> CommandError {
     let error = CommandError::from_client_error(error, |repo, path| working_copy::shown_path(wc, repo, path));
     match error {
         CommandError::Conflict { paths, .. } if !paths.is_empty() => CommandError::Conflict {

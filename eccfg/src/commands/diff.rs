@@ -118,7 +118,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
 fn compare(
     wc: &WorkingCopy,
     edited: &BTreeSet<String>,
-    reported: Option<Vec<cluster::gate::RegisteredNode>>,
+    reported: Option<Vec<cluster::plan::gate::RegisteredNode>>,
     only: Option<&str>,
     binary: bool,
 ) -> Result<(Vec<Shown>, Vec<Finding>), CommandError> {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use cluster::error::Chain;
-use cluster::node_files::BOOT;
+use cluster::os::node_files::BOOT;
 
 use crate::commands::{Context, blocking};
 use crate::error::CommandError;
@@ -104,5 +104,5 @@ fn write(
 }
 
 fn read(path: &Path) -> Result<String, CommandError> {
-    cluster::files::read_text(path).map_err(|source| CommandError::io("read", path, source))
+    cluster::os::files::read_text(path).map_err(|source| CommandError::io("read", path, source))
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use cluster::api::TokenRequest;
-use cluster::files;
+use cluster::os::files;
 use cluster::units::HumanDuration;
 
 use crate::commands::{Access, Context};

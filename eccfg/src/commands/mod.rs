@@ -44,9 +44,8 @@ mod validate;
 mod wait;
 mod watch;
 
-use cluster::api::RevisionSpec;
+use cluster::api::{RevisionSpec, ServerUrl};
 use cluster::error::Chain;
-use cluster::http_client::ServerUrl;
 use cluster::sync;
 use cluster::telemetry::{self, TelemetryOptions};
 use repos::RepoPath;

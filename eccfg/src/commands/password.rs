@@ -1,6 +1,6 @@
 //! `eccfg password`.
 
-use cluster::http_client::Credentials;
+use cluster::client::Credentials;
 
 use crate::commands::{Access, Context};
 use crate::error::CommandError;

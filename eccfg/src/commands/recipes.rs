@@ -2,7 +2,7 @@
 
 use cluster::columns::columns;
 use cluster::documents::hint;
-use cluster::recipes::{Recipe, RecipeError, Recipes};
+use cluster::documents::recipes::{Recipe, RecipeError, Recipes};
 use serde_json::json;
 
 use crate::commands::Context;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use cluster::documents::{Checkout, ConfError, FileKind, Files as _};
-use cluster::templates::{EXTENSION, Renderer, rendered_name};
+use cluster::plan::templates::{EXTENSION, Renderer, rendered_name};
 
 use super::effective::refused;
 use crate::commands::Context;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use cluster::api::RevisionSpec;
 use cluster::documents::schema::version_plan;
-use cluster::gate::GLOBAL;
+use cluster::plan::gate::GLOBAL;
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use cluster::api::RevisionSpec;
+use cluster::control::programs::CONFIG_SHOW;
 use cluster::control::{Client, ControlError};
-use cluster::delegation::programs::CONFIG_SHOW;
 use repos::worktree::blob_oid;
 use repos::{Mode, RepoPath};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use cluster::documents::Finding;
-use cluster::gate::Report;
+use cluster::plan::gate::Report;
 use repos::worktree::WorkingCopy;
 
 use crate::commands::{Context, blocking};

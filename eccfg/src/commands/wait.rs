@@ -1,7 +1,7 @@
 //! `eccfg wait`, and what `eccfg commit --wait` does after the commit.
 
-use cluster::api::{NodeHealth, RevisionSpec, Rollout, RolloutStage, RolloutState};
-use cluster::http_client::{ClientError, Incoming};
+use cluster::api::{ClientError, NodeHealth, RevisionSpec, Rollout, RolloutStage, RolloutState};
+use cluster::client::Incoming;
 use cluster::units::HumanDuration;
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use cluster::api::WatchEvent;
+use cluster::client::{EventStream, Incoming};
 use cluster::error::Chain;
-use cluster::http_client::{EventStream, Incoming};
 use serde::{Deserialize, Serialize};
 
 use crate::commands::{Access, Context};
@@ -180,7 +180,7 @@ fn load(file: &Path, repo: &str) -> Result<Option<(u64, Option<u64>)>, CommandEr
 fn store(file: &Path, repo: &str, (revision, epoch): (u64, Option<u64>)) -> Result<(), CommandError> {
     let state = State { repo: repo.to_owned(), revision, epoch };
     let text = serde_json::to_string(&state).expect("a name and a number are JSON");
-    cluster::files::write_atomic(file, text.as_bytes(), 0o644)
+    cluster::os::files::write_atomic(file, text.as_bytes(), 0o644)
         .map_err(|error| CommandError::caused_by("the state cannot be stored", error))
 }
 

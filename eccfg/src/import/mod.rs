@@ -128,8 +128,8 @@ struct Import {
 impl Import {
     /// A file that was named must be valid. Others may belong to programs with another syntax.
     fn read(&mut self, path: &Path, layer: String, was_named: bool) -> Result<(), ImportError> {
-        let text =
-            cluster::files::read_text(path).map_err(|source| ImportError::Read { path: path.to_owned(), source })?;
+        let text = cluster::os::files::read_text(path)
+            .map_err(|source| ImportError::Read { path: path.to_owned(), source })?;
         let is_called = |name: &str| path.file_name().is_some_and(|called| called == name);
         if is_called(bus::FILE) {
             self.bus.read(&text);

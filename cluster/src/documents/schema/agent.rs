@@ -5,9 +5,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::values::{FileMode, PathGlob};
-use super::{Checker, Context, DocumentKind, Schema, names};
+use super::{Checker, Context, DocumentKind, Schema};
 use crate::documents::location::KeyPath;
 use crate::documents::{Document, Findings};
+use crate::names;
 use crate::units::HumanDuration;
 
 /// `agent.toml` as written.
@@ -119,7 +120,7 @@ impl Schema for Agent {
     type Raw = RawAgent;
 
     fn complete(document: &mut Document) -> Result<(), Findings> {
-        crate::recipes::complete(document)
+        crate::documents::recipes::complete(document)
     }
 
     fn resolve(raw: RawAgent, _: &Context<'_>, check: &mut Checker<'_>) -> Self {

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::values::FileMode;
-use super::{Checker, Context, DocumentKind, Schema, names};
+use super::{Checker, Context, DocumentKind, Schema};
 use crate::documents::location::KeyPath;
+use crate::names;
 use crate::units::HumanDuration;
 
 /// `boot.toml` as written.

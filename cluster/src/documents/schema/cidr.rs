@@ -9,9 +9,10 @@ use cidr_blocks::{Block, BlockError};
 use serde::{Deserialize, Serialize};
 
 use super::values::{Pattern, ValueError, invalid, string_value};
-use super::{Checker, Context, DocumentKind, Schema, names};
+use super::{Checker, Context, DocumentKind, Schema};
 use crate::documents::location::{KeyPath, shortened};
 use crate::documents::{Effective, Finding};
+use crate::names;
 use crate::units::HumanDuration;
 
 /// `cidr.toml` as written.

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::values::Host;
-use super::{Checker, Context, DocumentKind, Schema, names};
+use super::{Checker, Context, DocumentKind, Schema};
 use crate::documents::location::KeyPath;
+use crate::names;
 
 /// On the header's line of every entry that a server has written. An operator who removes it takes the entry
 /// over.

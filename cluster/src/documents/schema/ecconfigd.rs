@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
 use super::values::{HostPort, OneOrMany};
 use super::{Checker, Context, DocumentKind, Schema};
-use crate::backup::Encryption;
+use crate::api::ServerUrl;
 use crate::documents::location::KeyPath;
-use crate::http_client::ServerUrl;
 use crate::units::{HumanDuration, HumanSize};
 
 /// `ecconfigd.toml` as written.
@@ -74,12 +73,8 @@ impl BackupSchedule {
     fn resolve(raw: RawBackup, check: &mut Checker<'_>) -> Option<Self> {
         let key = |name: &str| KeyPath::keys(["backup", name]);
         let recipients = raw.recipients.map(|recipients| recipients.0).unwrap_or_default();
-        // The passphrase is read when a backup is made; here it only counts that there is one.
-        let passphrase = raw.passphrase_file.as_ref().map(|_| "in a file");
-        if let Err(error) = Encryption::new(&recipients, passphrase) {
-            let hint = "`eccfg backup --new-key FILE` creates a key, and prints what belongs into recipients";
-            check.refuse_with_hint(&key("recipients"), error.to_string(), hint);
-        }
+        #[cfg(feature = "backup")]
+        check_encryption(&recipients, raw.passphrase_file.is_some(), check);
         let every = raw.every.unwrap_or(HumanDuration::from_days(1));
         if every < HumanDuration::from_secs(60) {
             check.refuse(&key("every"), "every must be at least 1m");
@@ -99,6 +94,17 @@ impl BackupSchedule {
         }
         let (keep, passphrase_file) = (raw.keep.unwrap_or(14), raw.passphrase_file);
         Some(Self { directory, every, keep, recipients, passphrase_file })
+    }
+}
+
+/// Only a program that can write backups can check their keys.
+#[cfg(feature = "backup")]
+fn check_encryption(recipients: &[String], has_passphrase: bool, check: &mut Checker<'_>) {
+    // The passphrase is read when a backup is made; here it only counts that there is one.
+    let passphrase = has_passphrase.then_some("in a file");
+    if let Err(error) = crate::backup::Encryption::new(recipients, passphrase) {
+        let hint = "`eccfg backup --new-key FILE` creates a key, and prints what belongs into recipients";
+        check.refuse_with_hint(&KeyPath::keys(["backup", "recipients"]), error.to_string(), hint);
     }
 }
 

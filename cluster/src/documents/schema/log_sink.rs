@@ -6,10 +6,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::Checker;
 use super::logd::{Log, MASTER, Manager};
 use super::values::{Host, HostPort, ValueError, invalid, string_value};
-use super::{Checker, names};
 use crate::documents::location::{KeyPath, shortened};
+use crate::names;
 use crate::units::HumanDuration;
 
 /// A sink as written.

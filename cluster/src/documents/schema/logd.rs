@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::values::FileMode;
-use super::{Checker, Context, DocumentKind, Schema, names};
+use super::{Checker, Context, DocumentKind, Schema};
 use crate::documents::location::KeyPath;
+use crate::names;
 use crate::units::{HumanDuration, HumanSize};
 
 pub use super::log_input::{FilePattern, Input, Multiline};

@@ -16,7 +16,6 @@ pub mod log_input;
 pub mod log_sink;
 pub mod logd;
 pub mod logd_notes;
-pub mod names;
 pub mod outbound;
 pub mod path_pattern;
 pub mod rollout_policy;
@@ -35,6 +34,8 @@ use super::effective::Effective;
 use super::finding::{Finding, Findings};
 use super::location::{KeyPath, Location, Position};
 use super::parse::Document;
+#[doc(hidden)]
+pub use crate::names;
 
 /// The documents with a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

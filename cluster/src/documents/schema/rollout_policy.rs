@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::names;
 use crate::documents::decode::decode;
 use crate::documents::location::{KeyPath, Location, Position};
 use crate::documents::{Document, Finding, Findings};
+use crate::names;
 use crate::units::HumanDuration;
 
 /// Its path in a subcluster's repository.

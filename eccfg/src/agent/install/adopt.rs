@@ -221,7 +221,7 @@ impl Search<'_> {
             Some(wanted) if wanted.is_template => {
                 self.leave_out(path, format!("{} is a template; change it there", wanted.layer));
             }
-            _ if name.ends_with(cluster::templates::EXTENSION) => {
+            _ if name.ends_with(cluster::plan::templates::EXTENSION) => {
                 self.leave_out(path, "the repository would take it for a template");
             }
             _ => {

@@ -60,8 +60,8 @@ impl Inventory {
         })
     }
 
-    pub(super) fn store(&self, data: &Path) -> Result<(), cluster::files::FileError> {
+    pub(super) fn store(&self, data: &Path) -> Result<(), cluster::os::files::FileError> {
         let text = serde_json::to_vec_pretty(self).expect("names, numbers and texts are valid JSON");
-        cluster::files::write_atomic(&data.join(FILE), &text, 0o600)
+        cluster::os::files::write_atomic(&data.join(FILE), &text, 0o600)
     }
 }

@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use cluster::documents::Files;
-use cluster::files::FileError;
+use cluster::os::files::FileError;
 
 pub(crate) use adopt::{Found, LeftOut, deleted, find};
 pub(crate) use plan::Refusal;
@@ -159,7 +159,7 @@ impl Installer {
     /// An empty directory on which a check that sees no preview can mount something, too.
     pub(crate) fn scratch(&self) -> Result<PathBuf, FileError> {
         let scratch = self.data.join(SCRATCH);
-        cluster::files::create_dirs(&scratch, 0o700)?;
+        cluster::os::files::create_dirs(&scratch, 0o700)?;
         Ok(scratch)
     }
 
@@ -186,7 +186,7 @@ impl Installer {
         for change in journal.plan.changes.iter().filter(|change| change.is_foreign) {
             saved.keep(&change.path, &change.path)?;
         }
-        cluster::files::rename(&self.data.join(NEXT), &self.data.join(BEGUN))?;
+        cluster::os::files::rename(&self.data.join(NEXT), &self.data.join(BEGUN))?;
         self.begun = self.next.take();
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Installer {
             // An agent that was killed when the update ended may have recorded the new ones already.
             let earlier = journal.plan.earlier.clone();
             self.record(earlier)?;
-            cluster::files::remove(&self.data.join(BEGUN))?;
+            cluster::os::files::remove(&self.data.join(BEGUN))?;
             self.begun = None;
         }
         Ok(())
@@ -257,7 +257,7 @@ impl Installer {
         sync(journal)?;
         inventory.store(&self.data)?;
         fault::point("agent.installing");
-        cluster::files::remove(&self.data.join(BEGUN))?;
+        cluster::os::files::remove(&self.data.join(BEGUN))?;
         (self.inventory, self.is_stored) = (inventory, true);
         self.seen.clear();
         self.begun = None;

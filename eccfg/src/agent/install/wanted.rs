@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cluster::documents::schema::agent::Install;
 use cluster::documents::{ConfError, FileKind, Files};
-use cluster::templates::{LayerFile, Renderer, install_set};
+use cluster::plan::templates::{LayerFile, Renderer, install_set};
 use nix::unistd::{getegid, geteuid};
 
 use super::access::{FileState, Kind, hash};

@@ -12,9 +12,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use cluster::api::{AccountRole, CommandEvent, CommandInfo, CommandRequest};
-use cluster::command_line::shell_word;
-use cluster::delegation::{self, Declaration, PROGRAMS, ParsedCommand, text};
-use cluster::http_client::{EventStream, Incoming};
+use cluster::client::{EventStream, Incoming};
+use cluster::control::Declaration;
+use cluster::control::programs::PROGRAMS;
+use cluster::delegation::{self, ParsedCommand, text};
+use cluster::text::shell_word;
 use cluster::units::HumanDuration;
 use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster::command_line::shell_word;
-use cluster::files;
-use cluster::http_client::ServerUrl;
-use cluster::identity::{Identity, JoinToken, check_node_name, enroll_with_note};
-use cluster::new_files::NewFiles;
-use cluster::{installed_units, node_files};
+use cluster::api::ServerUrl;
+use cluster::enroll::{enroll_with_note, installed_units};
+use cluster::identity::{Identity, JoinToken, check_node_name};
+use cluster::os::new_files::NewFiles;
+use cluster::os::{files, node_files};
+use cluster::text::shell_word;
 
 use crate::commands::Context;
 use crate::error::CommandError;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster::http_client::ClientError;
+use cluster::api::ClientError;
 
 use super::Wait;
 use crate::commands::{Access, Context};

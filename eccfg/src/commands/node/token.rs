@@ -1,7 +1,6 @@
 //! `eccfg node token`.
 
-use cluster::api::{NodeTokenRequest, NodeTokenResponse};
-use cluster::http_client::ClientError;
+use cluster::api::{ClientError, NodeTokenRequest, NodeTokenResponse};
 use cluster::identity::JoinToken;
 use cluster::units::HumanDuration;
 

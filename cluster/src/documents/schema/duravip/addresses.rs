@@ -9,7 +9,8 @@ use super::{Duravip, MAX_VIPS, Placement, Vip};
 use crate::documents::hint;
 use crate::documents::location::{KeyPath, quoted_key, shortened};
 use crate::documents::schema::values::{Address, Host, Network};
-use crate::documents::schema::{Checker, Context, names};
+use crate::documents::schema::{Checker, Context};
+use crate::names;
 
 /// What addresses refer to in the rest of their document.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

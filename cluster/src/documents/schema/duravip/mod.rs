@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use crate::documents::location::KeyPath;
 use crate::documents::schema::agent::check_argv;
 use crate::documents::schema::values::{Host, HostPort, Network};
-use crate::documents::schema::{Checker, Context, DocumentKind, Schema, names};
+use crate::documents::schema::{Checker, Context, DocumentKind, Schema};
+use crate::names;
 use crate::units::HumanDuration;
 
 mod addresses;

@@ -9,8 +9,7 @@ use reqwest::Body;
 use serde::de::DeserializeOwned;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
-use super::{ClientError, ServerUrl};
-use crate::api::X_REVISION;
+use crate::api::{ClientError, ServerUrl, X_REVISION};
 
 /// The longest JSON response; lists of 100,000 entries fit.
 const JSON_LIMIT_BYTES: u64 = 64 << 20;

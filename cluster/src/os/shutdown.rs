@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::service_manager;
+use crate::os::service_manager;
 
 /// What requested the shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

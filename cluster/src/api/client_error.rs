@@ -6,8 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::ServerUrl;
-use crate::api::Problem;
+use super::{Problem, ServerUrl};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -55,7 +54,7 @@ fn list(attempts: &[Attempt]) -> String {
 }
 
 impl ClientError {
-    pub(super) fn transport(server: &ServerUrl, error: reqwest::Error) -> Self {
+    pub(crate) fn transport(server: &ServerUrl, error: reqwest::Error) -> Self {
         let (server, cause) = (server.clone(), Box::new(error.without_url()));
         if let Some(why) = refused_certificate(&*cause) {
             return Self::Certificate { server, why };
@@ -63,12 +62,12 @@ impl ClientError {
         if cause.is_connect() { Self::Connect { server, cause } } else { Self::Lost { server, cause } }
     }
 
-    pub(super) fn answer(server: &ServerUrl, why: impl ToString) -> Self {
+    pub(crate) fn answer(server: &ServerUrl, why: impl ToString) -> Self {
         Self::Answer { server: server.clone(), why: why.to_string() }
     }
 
     /// True when the request may be sent to another server without the risk of executing it twice.
-    pub(super) fn may_try_next(&self, idempotent: bool) -> bool {
+    pub(crate) fn may_try_next(&self, idempotent: bool) -> bool {
         match self {
             Self::Connect { .. } | Self::Certificate { .. } => true,
             Self::Lost { .. } | Self::TimedOut { .. } => idempotent,

@@ -19,7 +19,7 @@ pub struct ServerUrl(Url);
 
 impl ServerUrl {
     /// The URL of an absolute path, which may have a query, on this server.
-    pub(super) fn join(&self, path: &str) -> Result<Url, ClientError> {
+    pub(crate) fn join(&self, path: &str) -> Result<Url, ClientError> {
         let bad = || ClientError::Setup { what: "path", why: format!("{path:?} is not an absolute path") };
         if !path.starts_with('/') || path.starts_with("//") {
             return Err(bad());

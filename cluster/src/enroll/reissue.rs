@@ -10,11 +10,10 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::enroll::{expect_ca, expect_node};
-use super::{Identity, IdentityError, Peer, peer, pem};
-use crate::api::{ReissueRequest, RenewResponse};
-use crate::http_client::{ApiClient, Credentials, ServerUrl};
-use crate::tls;
+use super::{expect_ca, expect_node};
+use crate::api::{ReissueRequest, RenewResponse, ServerUrl};
+use crate::client::{ApiClient, Credentials};
+use crate::identity::{Identity, IdentityError, Peer, peer, pem, tls};
 
 /// What a [`ReissueRequest`] proves.
 #[derive(Debug, Clone)]

@@ -11,8 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::GLOBAL;
-use crate::documents::{Document, DocumentKind, Table, Value};
-use crate::recipes;
+use crate::documents::{Document, DocumentKind, Table, Value, recipes};
 
 /// The rings of a subcluster's rollouts.
 const ROLLOUT: &str = ".rollout.toml";

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::api::Whoami;
-use crate::http_client::{ApiClient, Call, ClientError, Credentials};
+use crate::api::{ClientError, Whoami};
+use crate::client::{ApiClient, Call, Credentials};
 use crate::identity::ReloadingIdentity;
 use crate::sync::locked;
 

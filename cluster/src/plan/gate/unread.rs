@@ -8,7 +8,7 @@ use super::{ChangeKind, Collector, Finding, GLOBAL, Proposal};
 use crate::documents::DocumentKind;
 use crate::documents::hint::nearest;
 use crate::documents::schema::cluster::Cluster;
-use crate::documents::schema::names::node_name_error;
+use crate::names::node_name_error;
 
 /// Documents that are read from repositories, with their name in any case.
 fn document_of(path: &str) -> Option<DocumentKind> {

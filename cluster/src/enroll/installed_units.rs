@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::documents::{DirFiles, NodeConf};
-use crate::node_files::DEFAULT_CONFIG_DIR;
-use crate::program_error::{ProgramError, succeeded};
+use crate::os::node_files::DEFAULT_CONFIG_DIR;
+use crate::os::program_error::{ProgramError, succeeded};
 
 /// As the units name them.
 const SERVER_DATA: &str = "/var/lib/eccluster/ecconfigd";

@@ -11,10 +11,10 @@
 //!   again.
 //! * No secret is in the output of `Debug` or `Display`, or in a URL.
 
+pub mod accounts;
 mod body;
 mod call;
-mod error;
-mod server;
+pub mod node_connection;
 mod sse;
 
 use std::sync::Arc;
@@ -28,19 +28,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
-#[doc(hidden)]
-pub use crate::backoff::Backoff;
 pub use body::{Reply, UploadWriter, upload_pipe};
 pub use call::{Call, Payload};
-pub use error::{ApiError, Attempt, ClientError};
 pub use reqwest::{Body, Method, StatusCode};
-pub use server::ServerUrl;
 pub use sse::{EventStream, Incoming, SseEvent, SseParser};
 
+#[doc(hidden)]
+pub use crate::api::{ApiError, Attempt, ClientError, ServerUrl};
+#[doc(hidden)]
+pub use crate::backoff::Backoff;
+
 use crate::api::{Problem, X_REQUEST_ID};
+use crate::identity::tls::{self, PinnedCa};
 use crate::identity::{Fingerprint, ReloadingIdentity};
 use crate::text::printable_with;
-use crate::tls::{self, PinnedCa};
 
 /// The time to connect to a server before the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

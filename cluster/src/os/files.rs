@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::documents::text;
+use crate::text::encoding;
 
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -172,7 +172,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 pub fn read_first_line(input: &mut impl BufRead) -> io::Result<String> {
     let mut bytes = Vec::new();
     input.read_until(b'\n', &mut bytes)?;
-    if text::is_utf16(&bytes) {
+    if encoding::is_utf16(&bytes) {
         // There this byte is also a half of other characters.
         input.read_to_end(&mut bytes)?;
     }
@@ -181,7 +181,7 @@ pub fn read_first_line(input: &mut impl BufRead) -> io::Result<String> {
 
 fn decoded(bytes: &[u8]) -> io::Result<String> {
     let not_text = || io::Error::new(io::ErrorKind::InvalidData, "it is not text in UTF-8: save it again as UTF-8");
-    text::decoded(bytes).ok_or_else(not_text)
+    encoding::decoded(bytes).ok_or_else(not_text)
 }
 
 /// Refuses all writes after the first that failed.

@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use crate::documents::location::shortened;
-use crate::documents::schema::names;
 use crate::documents::{Document, Finding, Findings, Item, Location, Table, Value, hint, layers};
 use crate::error::Chain;
+use crate::names;
 
 /// The directory of a machine's own recipes, beside `agent.toml`.
 pub const DIRECTORY: &str = "recipes";

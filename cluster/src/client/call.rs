@@ -8,8 +8,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use reqwest::Body;
 use serde::Serialize;
 
-use super::{ClientError, REQUEST_TIMEOUT};
-use crate::api::IDEMPOTENCY_KEY;
+use super::REQUEST_TIMEOUT;
+use crate::api::{ClientError, IDEMPOTENCY_KEY};
 
 /// The body of a request.
 #[derive(Debug, Default)]

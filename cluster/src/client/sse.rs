@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ApiClient, Backoff, Call, ClientError, Reply};
-use crate::delegation::ANSWER_LIMIT_BYTES;
-use crate::epoch::X_EPOCH;
+use super::{ApiClient, Call, Reply};
+use crate::api::epoch::X_EPOCH;
+use crate::api::{ANSWER_LIMIT_BYTES, ClientError};
+use crate::backoff::Backoff;
 
 /// The longest event. Most have a few kilobytes; the answer of a node's program may be much longer.
 const EVENT_LIMIT_BYTES: usize = ANSWER_LIMIT_BYTES + (1 << 20);

@@ -1,19 +1,23 @@
 //! Enrollment and renewal: a node gets its first certificate with a one-time token, and later ones with its
 //! current certificate.
 
+pub mod installed_units;
+pub mod reissue;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
-use super::reissue::reissue;
-use super::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest, Peer, ReloadingIdentity};
-use crate::api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
+use self::reissue::reissue;
+use crate::api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, ServerUrl};
+use crate::backoff::Backoff;
+use crate::client::ApiClient;
 use crate::error::Chain;
-use crate::files;
-use crate::http_client::{ApiClient, Backoff, ServerUrl};
+use crate::identity::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest, Peer, ReloadingIdentity};
 use crate::lock::{DirLock, Owner};
+use crate::os::files;
 
 /// The longest sleep before the renewal date is checked again: changes of the clock and suspends do not
 /// affect a sleep.
@@ -58,14 +62,14 @@ pub async fn renew(client: &ApiClient, current: &Identity) -> Result<Identity, I
     Ok(identity)
 }
 
-pub(super) fn expect_ca(identity: &Identity, ca: Fingerprint) -> Result<(), IdentityError> {
+fn expect_ca(identity: &Identity, ca: Fingerprint) -> Result<(), IdentityError> {
     if identity.ca_fingerprint() == ca {
         return Ok(());
     }
     Err(IdentityError::invalid("the issued certificate", "it was not issued by the trusted CA"))
 }
 
-pub(super) fn expect_node(identity: &Identity, node: &str) -> Result<(), IdentityError> {
+fn expect_node(identity: &Identity, node: &str) -> Result<(), IdentityError> {
     if identity.node() == node {
         return Ok(());
     }

@@ -3,8 +3,8 @@
 use super::{Change, ChangeKind, Collector, Finding, GLOBAL, GateLimits, Proposal, nodes};
 use crate::documents::DocumentKind;
 use crate::documents::files::MAX_DOCUMENT_BYTES;
-use crate::documents::schema::names;
-use crate::templates::{VARIABLES, rendered_name};
+use crate::names;
+use crate::plan::templates::{VARIABLES, rendered_name};
 use crate::units::HumanSize;
 
 pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mut Collector) {

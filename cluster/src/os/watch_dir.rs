@@ -91,7 +91,7 @@ type Armed = (RecommendedWatcher, mpsc::Receiver<()>);
 fn arm(dir: &Path, files: &'static [&'static str]) -> Result<Armed, WatchError> {
     let (sender, changes) = mpsc::channel(1);
     let name = dir.file_name().map(PathBuf::from);
-    let parent = crate::files::parent(dir).to_path_buf();
+    let parent = crate::os::files::parent(dir).to_path_buf();
     let from_parent = (parent.clone(), name);
     let failed = |path: &Path| {
         let path = path.to_path_buf();
@@ -219,11 +219,11 @@ mod tests {
         for dir in [&one, &two, &top.path().join("etc")] {
             fs::create_dir_all(dir).unwrap();
         }
-        crate::files::symlink_atomic(&one, &link).unwrap();
+        crate::os::files::symlink_atomic(&one, &link).unwrap();
         let mut watch = DirWatch::new(&link).unwrap();
         fs::write(one.join("cert.pem"), b"x").unwrap();
         assert!(is_reported(&mut watch).await, "a change behind the link");
-        crate::files::symlink_atomic(&two, &link).unwrap();
+        crate::os::files::symlink_atomic(&two, &link).unwrap();
         assert!(is_reported(&mut watch).await, "the link itself");
         fs::write(two.join("cert.pem"), b"x").unwrap();
         assert!(is_reported(&mut watch).await, "a change behind the new link");

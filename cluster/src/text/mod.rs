@@ -1,6 +1,8 @@
-//! Text from other programs, made safe to print: its control characters must not reach a terminal.
+//! Text that crosses the border of a program: decoded as people save it, and made safe for terminals and shells.
 
-/// The text without its control characters.
+pub(crate) mod encoding;
+
+/// The text without its control characters, with which its author could control a terminal.
 pub fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }
@@ -13,6 +15,16 @@ pub fn printable_keeping(text: &str, kept: &[char]) -> String {
 /// The text with `replacement` in place of each control character.
 pub fn printable_with(text: &str, replacement: char) -> String {
     text.chars().map(|c| if c.is_control() { replacement } else { c }).collect()
+}
+
+/// Quotes a word for a shell, so that users can copy printed commands.
+pub fn shell_word(text: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+,:@%".contains(c);
+    if !text.is_empty() && text.chars().all(plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::documents::schema::values::{Host, HostPort, ValueError};
-use crate::identity::{IdentityError, Peer, ReloadingIdentity};
-use crate::tls;
+use crate::identity::{IdentityError, Peer, ReloadingIdentity, tls};
 
 /// A connection to a node failed. The caller adds the address to the message.
 #[derive(Debug, thiserror::Error)]

@@ -78,7 +78,7 @@ pub mod agent {
     pub static UPDATE: Declaration =
         change("update", "check the target, the working copy and the node-local files again now", &[]);
     pub static RETRY: Declaration = change("retry", "try a target again that failed", &[]);
-    /// `eccfg try` sends it, with revisions that the servers have made: see [`trial`](super::super::trial).
+    /// `eccfg try` sends it, with revisions that the servers have made: see [`trial`](crate::delegation::trial).
     pub static TRY: Declaration = change(
         "try",
         "run the checks of the services on revisions, and discard them",

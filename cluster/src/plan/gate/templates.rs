@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use super::nodes::in_repo;
 use super::{Collector, Files, FilesError, Finding, GLOBAL, GateLimits, Proposal, ProposedRepo, RegisteredNode};
 use crate::documents::{ConfError, DocumentKind, Findings, MemoryFiles, Mounted, Overlay, SearchPath};
-use crate::templates::{Renderer, rendered_name};
+use crate::plan::templates::{Renderer, rendered_name};
 use crate::units::HumanDuration;
 
 pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mut Collector) -> Result<(), FilesError> {

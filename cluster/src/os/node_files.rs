@@ -18,7 +18,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::error::Chain;
-use crate::files::{self, FileError};
+use crate::os::files::{self, FileError};
 
 /// The default directory of the node-local files.
 pub const DEFAULT_CONFIG_DIR: &str = "/etc/eccluster";
