@@ -15,7 +15,7 @@ use repos::worktree::WorkingCopy;
 use zeroize::Zeroizing;
 
 use crate::client::ConfigClient;
-use crate::commands::Context;
+use crate::context::Context;
 use crate::environment::Environment;
 use crate::error::CommandError;
 use crate::machine;

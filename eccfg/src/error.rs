@@ -9,13 +9,12 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use cluster::api::{ApiError, ClientError, Problem};
-use cluster::documents::{Findings, LocalError};
+use cluster::documents::{Finding, Findings, LocalError};
 use cluster::error::Chain;
 use repos::worktree::WorktreeError;
 
 use crate::output::{OutputError, Style, Ui};
 use crate::settings::SettingsError;
-use crate::update::UpdateError;
 
 /// Exit status of a failed command.
 pub const FAILED: u8 = 1;
@@ -85,6 +84,29 @@ pub enum CommandError {
     Store(#[from] repos::Error),
     #[error(transparent)]
     Update(UpdateError),
+}
+
+/// Why an update failed. The working copy is unchanged, unless settling failed: the next operation repairs
+/// that.
+#[derive(Debug, thiserror::Error)]
+pub enum UpdateError {
+    #[error(transparent)]
+    Server(#[from] ClientError),
+    /// The server's answer is invalid.
+    #[error("the server's answer about {repo} cannot be used: {reason}")]
+    Answer { repo: String, reason: String },
+    #[error("{repo} cannot be fetched")]
+    Fetch {
+        repo: String,
+        #[source]
+        source: repos::protocol::client::ClientError,
+    },
+    #[error(transparent)]
+    Worktree(#[from] WorktreeError),
+    #[error(transparent)]
+    Store(#[from] repos::Error),
+    #[error("a step of the update died")]
+    Died(#[source] std::io::Error),
 }
 
 impl From<ClientError> for CommandError {
@@ -234,12 +256,22 @@ fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
     Diagnostic { status, message, lines: error.paths().iter().map(ToString::to_string).collect(), hint: error.hint() }
 }
 
+/// Formats a finding as `file:line: message`.
+pub fn finding_line(finding: &Finding) -> String {
+    let file = Path::new(&finding.file).display();
+    let finding_shown = cluster::api::Finding::from(finding.clone());
+    match finding.line {
+        0 => format!("{file}: {}", finding_shown.message),
+        line => format!("{file}:{line}: {}", finding_shown.message),
+    }
+}
+
 /// The user's own `eccfg.toml` is invalid.
 fn findings_diagnostic(findings: &Findings) -> Diagnostic {
     Diagnostic {
         status: FAILED,
         message: "the configuration of eccfg is invalid".to_owned(),
-        lines: findings.iter().map(crate::commands::finding_line).collect(),
+        lines: findings.iter().map(finding_line).collect(),
         hint: findings.iter().find_map(|finding| finding.hint.clone()),
     }
 }

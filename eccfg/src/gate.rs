@@ -8,7 +8,7 @@ use repos::worktree::{DirectoryFile, WorkingCopy, check_directory};
 use repos::{Mode, TreeRules, Violation};
 
 use crate::error::CommandError;
-use crate::installs;
+use crate::node_diff;
 use crate::trees::CommittedFiles;
 
 /// Which files count as committed. They get only notes where former releases accepted them.
@@ -45,7 +45,7 @@ pub fn check_whole(
     let changes: Vec<_> = blobs.map(|file| (file.path.clone(), file.mode, file.size_bytes)).collect();
     let assumed = match nodes {
         Some(_) => None,
-        None => installs::assumed(&Checkout::new(root), subcluster).ok(),
+        None => node_diff::assumed(&Checkout::new(root), subcluster).ok(),
     };
     let mut report = check_changes(root, subcluster, committed, changes.clone(), nodes.unwrap_or_default())?;
     if let Some(assumed) =

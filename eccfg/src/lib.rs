@@ -15,20 +15,21 @@
 //! (git).
 
 pub mod agent;
-pub mod cli;
 pub mod client;
 pub mod commands;
 pub mod connect;
+pub mod context;
 pub mod environment;
 pub mod error;
 pub mod fleet;
 mod gate;
 mod import;
-mod installs;
 pub mod local_agent;
 mod machine;
 pub mod manual;
+mod node_diff;
 mod one_hyphen;
+pub mod options;
 pub mod output;
 pub mod ownership;
 pub mod prompt;
@@ -42,6 +43,7 @@ pub mod working_copy;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+pub use commands::cli;
 pub use environment::Environment;
 pub use output::Ui;
 

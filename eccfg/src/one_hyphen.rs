@@ -89,7 +89,7 @@ mod tests {
         ] {
             let args = typed.split(' ').map(OsString::from).collect();
             let expected: Vec<OsString> = expected.split(' ').map(OsString::from).collect();
-            assert_eq!(with_two_hyphens(&crate::cli::Cli::command(), args), expected, "{typed}");
+            assert_eq!(with_two_hyphens(&crate::commands::cli::Cli::command(), args), expected, "{typed}");
         }
     }
 }

@@ -8,7 +8,7 @@ use repos::protocol::push::{PushReport, read_report, write_commands};
 use repos::protocol::receive_pack::RefCommand;
 
 use crate::client::ConfigClient;
-use crate::commands::blocking;
+use crate::context::blocking;
 use crate::error::CommandError;
 
 /// What the pipe holds while the network is slower than the disk.

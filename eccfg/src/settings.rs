@@ -13,8 +13,8 @@ use cluster::api::{ClientError, ServerUrl};
 use cluster::documents::schema::eccfg::Eccfg;
 use cluster::documents::{LocalError, load_local};
 
-use crate::cli::CommonOptions;
 use crate::environment::Environment;
+use crate::options::CommonOptions;
 
 /// A password or token. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use cluster::documents::{Checkout, FileKind, Files, FilesError, Overlay};
 use repos::worktree::WorkingCopy;
 use repos::{Mode, Oid, Reader, RepoPath};
 
-use crate::update::UpdateError;
+use crate::error::UpdateError;
 
 /// The files of a working copy as they were committed.
 pub struct CommittedFiles {

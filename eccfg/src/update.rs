@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use cluster::api::{ClientError as ClientHttpError, Head};
+use cluster::api::Head;
 use cluster::error::Chain;
 use cluster::sync::blocking;
 use repos::protocol::client::{ClientError, FetchRequest, Fetched, fetch_request, read_fetch_response};
@@ -22,6 +22,8 @@ use serde::Serialize;
 
 use crate::client::ConfigClient;
 use crate::error::CommandError;
+#[doc(hidden)]
+pub use crate::error::UpdateError;
 use crate::working_copy::{self, CopyMetadata};
 
 /// The repository that every working copy shows below a directory of its name.
@@ -44,29 +46,6 @@ pub struct ResolvedTarget {
     pub targets: Targets,
     /// Frozen repositories that have newer revisions. The working copy keeps the ones that it has.
     pub held: Vec<String>,
-}
-
-/// Why an update failed. The working copy is unchanged, unless settling failed: the next operation repairs
-/// that.
-#[derive(Debug, thiserror::Error)]
-pub enum UpdateError {
-    #[error(transparent)]
-    Server(#[from] ClientHttpError),
-    /// The server's answer is invalid.
-    #[error("the server's answer about {repo} cannot be used: {reason}")]
-    Answer { repo: String, reason: String },
-    #[error("{repo} cannot be fetched")]
-    Fetch {
-        repo: String,
-        #[source]
-        source: ClientError,
-    },
-    #[error(transparent)]
-    Worktree(#[from] WorktreeError),
-    #[error(transparent)]
-    Store(#[from] repos::Error),
-    #[error("a step of the update died")]
-    Died(#[source] io::Error),
 }
 
 /// Resolves the revision that each mount of `wc` has to move to.

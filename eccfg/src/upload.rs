@@ -15,7 +15,7 @@ use repos::protocol::receive_pack::RefCommand;
 use repos::{Content, Draft, Mode, NewCommit, Oid, RefName, RepoPath, Signature, Store, TreeChange};
 
 use crate::client::{ConfigClient, random_key};
-use crate::commands::blocking;
+use crate::context::blocking;
 use crate::error::CommandError;
 use crate::push::{push, require_done};
 

@@ -6,35 +6,19 @@
 //! the repository.
 //!
 //! One loop handles every event: a new target, a signal, a changed file, a timer. One update runs at a time,
-//! and [`updater`] brings it to an end.
+//! and [`update`] brings it to an end. It runs the commands of [`services`], and has [`install`] put their files in
+//! place. [`control`] answers the requests of operators.
 
-mod activation;
-mod command;
-mod commands;
 mod config;
-mod debounce;
-mod edits;
+mod control;
 mod epoch;
 pub mod fault;
 mod follow;
 pub(crate) mod install;
-mod installation;
-mod installed;
-pub mod isolate;
-mod metrics;
-mod record;
 mod report;
-mod revert;
-mod rollback;
-mod running;
 mod services;
-mod settle;
 mod stop;
-mod stuck;
-mod systemd;
-mod trial;
-mod updater;
-mod uplink;
+mod update;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -44,7 +28,6 @@ use std::time::Duration;
 use cluster::api::{ReportState, Target};
 use cluster::backoff::Backoff;
 use cluster::client::ApiClient;
-use cluster::control;
 use cluster::delegation::{ApiUplink, Delegate};
 use cluster::documents::schema::boot::Autoupdate;
 use cluster::enroll::Renewer;
@@ -62,24 +45,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::ConfigClient;
 use crate::local_agent::AgentStatus;
-use crate::update;
 use crate::working_copy::CopyMetadata;
 
-use commands::Commands;
 use config::{Config, ConfigError};
-use debounce::Debounce;
-use edits::Writes;
+use control::revert::{self, Reverted, Reverts};
+use control::trial::{self, Trial, Trials};
+use control::{Commands, metrics};
 use epoch::SeenEpoch;
 use install::Installer;
-use installed::Installed;
-use record::RecordFile;
 use report::Reporter;
-use revert::{Reverted, Reverts};
+use services::activated::ActivatedServices;
+use services::debounce::Debounce;
 use stop::Stop;
-use stuck::Stuck;
-use trial::{Trial, Trials};
-use updater::{Outcome, Updater, UpdaterError};
-use uplink::Uplink;
+use update::edits::Writes;
+use update::persistent_error::PersistentError;
+use update::record::RecordFile;
+use update::updater::{Outcome, Updater, UpdaterError};
+use update::uplink::Uplink;
+
+pub use services::isolate;
 
 /// What the agent is started with. `boot.toml` or a default stands in for what is absent here.
 #[derive(Clone, Debug)]
@@ -141,7 +125,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let record = RecordFile::open(&data).map_err(|error| AgentError::Record(Box::new(error)))?;
     let is_new = record.get().applied.is_empty();
     let running = config.services.0.iter().filter(|_| !is_new).map(|service| service.name.clone());
-    let installed = Installed::open(&data, running);
+    let activated = ActivatedServices::open(&data, running);
     let installer = Installer::open(&data, &[&options.config, &options.identity, &options.wc])
         .map_err(|error| AgentError::Record(Box::new(error)))?;
     let installer = Arc::new(Mutex::new(installer));
@@ -168,7 +152,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let status = AgentStatus { node: node.clone(), report: record.get().report.clone(), ..AgentStatus::default() };
     let status = Arc::new(Mutex::new(status));
     let updates = Arc::new(Notify::new());
-    let socket = control::Server::bind(&control::ServerOptions::new(PROGRAM, &node))
+    let socket = cluster::control::Server::bind(&cluster::control::ServerOptions::new(PROGRAM, &node))
         .map_err(|error| AgentError::Start(Box::new(error)))?;
     if let Some(server) = options.metrics.bind().await? {
         let metrics = metrics::Metrics::new(&node, Arc::clone(&status), outage.clone());
@@ -215,7 +199,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         has_attempted: false,
         options,
     };
-    agent.run(record, installed, installer, uplink, Stop::new(&shutdown)).await
+    agent.run(record, activated, installer, uplink, Stop::new(&shutdown)).await
 }
 
 /// Locks the data directory. The lock of an agent that was killed a moment ago may still be held by a command
@@ -342,7 +326,7 @@ impl Agent {
     async fn run(
         mut self,
         record: RecordFile,
-        installed: Installed,
+        activated: ActivatedServices,
         installer: Arc<Mutex<Installer>>,
         uplink: Uplink,
         stop: Stop,
@@ -359,7 +343,7 @@ impl Agent {
             is_manual: self.config.boot.autoupdate == Autoupdate::Never,
             config_error: None,
             reload: self.config.boot.reload_config_on_update,
-            installed,
+            activated,
             installer,
             affected: Vec::new(),
             is_install_due: false,
@@ -376,7 +360,7 @@ impl Agent {
         updater.report_config_error(None);
         let mut reverted: Option<Reverted> = None;
         let mut backoff = Backoff::default();
-        let mut stuck = Stuck::default();
+        let mut persistent_error = PersistentError::default();
         let mut debounce = Debounce::default();
         let mut scan = Scan::Full;
         let mut is_starting = true;
@@ -395,7 +379,7 @@ impl Agent {
             match attempted {
                 Ok(None) => {
                     backoff.reset();
-                    if stuck.end() {
+                    if persistent_error.end() {
                         updater.report_last();
                     }
                     self.set_status(&updater, None);
@@ -404,12 +388,12 @@ impl Agent {
                 Err(error) => {
                     wait = backoff.next_delay();
                     let why = error.explain();
-                    if stuck.is_news(&why) {
+                    if persistent_error.has_to_log(&why) {
                         tracing::warn!(error = why, "the update is tried again");
                     }
                     let target = self.targets.borrow().clone().filter(|_| !error.is_outage());
                     if let Some(target) = target.filter(|_| backoff.failures() > 1)
-                        && stuck.has_to_report(&why)
+                        && persistent_error.has_to_report(&why)
                     {
                         updater.report_stuck(&target, why.clone());
                     }
@@ -516,9 +500,9 @@ impl Agent {
         // The update would fail after its checks, time and again.
         stored?;
         tracing::debug!(serial = target.serial, "a new target");
-        let targets = update::targets_of(&updater.wc, &target.repos)?;
+        let targets = crate::update::targets_of(&updater.wc, &target.repos)?;
         tokio::select! {
-            fetched = update::fetch(&self.client, &updater.wc, &targets) => drop(fetched?),
+            fetched = crate::update::fetch(&self.client, &updater.wc, &targets) => drop(fetched?),
             () = self.stop.cancelled() => return Ok(None),
         }
         tracing::debug!(serial = target.serial, "fetched the target's objects");
@@ -668,7 +652,7 @@ impl Agent {
 
     fn create(&self, target: &Target) -> Result<WorkingCopy, AgentError> {
         let repos = target.repos.keys().map(String::as_str);
-        let mounts = update::mounts(repos, &self.client.preferred_server());
+        let mounts = crate::update::mounts(repos, &self.client.preferred_server());
         let wc = WorkingCopy::create(&self.options.wc, CreateOptions { mounts, ownership: self.config.ownership })?;
         fault::point("agent.created");
         self.write_metadata(&wc);
@@ -706,7 +690,7 @@ impl Agent {
         }
         // One by one: a repository that fails must not keep the others from it.
         for mount in wc.mounts() {
-            if let Err(error) = update::connect_git(wc, std::slice::from_ref(mount)) {
+            if let Err(error) = crate::update::connect_git(wc, std::slice::from_ref(mount)) {
                 tracing::warn!(error = %Chain(&error), "plain git in the working copy does not trust the servers");
             }
         }

@@ -12,10 +12,10 @@ use repos::worktree::WorkingCopy;
 
 use super::commit;
 use crate::agent::install::{Found, LeftOut, Target, deleted, find, wanted_files};
-use crate::commands::{Context, blocking};
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
-use crate::installs::Content;
 use crate::local_agent;
+use crate::node_diff::Content;
 use crate::settings::SettingsError;
 use crate::trees::CommittedFiles;
 use crate::working_copy::CopyMetadata;

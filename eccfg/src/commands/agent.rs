@@ -9,8 +9,8 @@ use cluster::os::node_files;
 use cluster::os::shutdown::Shutdown;
 use cluster::telemetry::{self, TelemetryOptions};
 
-use super::Context;
 use crate::agent::{self, AgentError, Options};
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::working_copy;
 

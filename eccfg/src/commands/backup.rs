@@ -11,7 +11,8 @@ use cluster::units::HumanSize;
 use serde_json::json;
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context, blocking};
+use crate::connect::Access;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::prompt::Terminal;
 use crate::settings::Secret;

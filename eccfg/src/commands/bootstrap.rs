@@ -3,7 +3,9 @@
 use cluster::api::ServerUrl;
 use repos::worktree::{StageOptions, WorkingCopy};
 
-use crate::commands::{Access, Context, pull};
+use crate::commands::pull;
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::ownership::{self, Owner};
 use crate::update::{self, Follow};

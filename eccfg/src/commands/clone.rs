@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::commit::Delivery;
 use super::stored;
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Replace a directory of the repository by a copy of another one

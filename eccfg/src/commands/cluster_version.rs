@@ -8,7 +8,8 @@ use cluster::plan::gate::GLOBAL;
 use cluster::version;
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Show and hold back the version that all programs of the cluster know

@@ -14,7 +14,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::output::Style;
 use crate::prompt::yes_or_no;

@@ -1,6 +1,6 @@
 //! `eccfg completions`.
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::manual;
 
@@ -15,6 +15,6 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    cx.ui.bytes(&manual::completions(args.shell, crate::cli::command()))?;
+    cx.ui.bytes(&manual::completions(args.shell, crate::commands::cli::command()))?;
     Ok(0)
 }

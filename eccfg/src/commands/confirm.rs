@@ -2,7 +2,8 @@
 
 use cluster::api::RevisionSpec;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Keep a commit that would be reverted

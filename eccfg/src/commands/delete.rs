@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::commands::{Context, blocking, note_no_match};
+use crate::commands::note_no_match;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::working_copy;
 

@@ -11,10 +11,10 @@ use repos::{Content, Draft, Mode, Oid, PatchOptions, RepoPath, Store, TreeChange
 use serde::Serialize;
 
 use super::effective::refused;
-use super::validate::finding_line;
-use crate::commands::{Access, Context, blocking};
-use crate::error::CommandError;
-use crate::installs::{self, Comparison, Difference};
+use crate::connect::Access;
+use crate::context::{Context, blocking};
+use crate::error::{CommandError, finding_line};
+use crate::node_diff::{self, Comparison, Difference};
 use crate::output::Style;
 use crate::trees::{CommittedFiles, with_edits};
 use crate::{update, working_copy};
@@ -65,7 +65,7 @@ const NAMED_NODES: usize = 8;
 
 /// A difference, as `--json` prints it.
 #[derive(Serialize)]
-struct Shown {
+struct DifferenceJson {
     file: String,
     nodes: Vec<String>,
     patch: String,
@@ -121,15 +121,15 @@ fn compare(
     reported: Option<Vec<cluster::plan::gate::RegisteredNode>>,
     only: Option<&str>,
     binary: bool,
-) -> Result<(Vec<Shown>, Vec<Finding>), CommandError> {
+) -> Result<(Vec<DifferenceJson>, Vec<Finding>), CommandError> {
     let committed = CommittedFiles::open(wc)?;
     let after = with_edits(&committed, wc.root(), edited);
     let subcluster = wc.mounts().iter().find(|mount| mount.at.is_empty()).map(|mount| mount.name.clone());
-    let subcluster = subcluster.unwrap_or_else(|| super::DEFAULT_SUBCLUSTER.to_owned());
+    let subcluster = subcluster.unwrap_or_else(|| crate::context::DEFAULT_SUBCLUSTER.to_owned());
     let templates_only = reported.is_none();
     let mut nodes = match reported {
         Some(nodes) => nodes,
-        None => installs::assumed(&after, &subcluster).map_err(refused)?,
+        None => node_diff::assumed(&after, &subcluster).map_err(refused)?,
     };
     nodes.retain(|node| node.subcluster == subcluster && only.is_none_or(|only| node.name == only));
     if let Some(only) = only.filter(|_| nodes.is_empty()) {
@@ -139,10 +139,10 @@ fn compare(
     let comparison = Comparison { before: &committed, after: &after, edited, templates_only };
     let found = comparison.differences(&nodes).map_err(refused)?;
     let mut patches = Patches::new(binary)?;
-    let mut shown: Vec<Shown> = Vec::new();
+    let mut shown: Vec<DifferenceJson> = Vec::new();
     let mut known: HashMap<(String, Vec<u8>), usize> = HashMap::new();
     for difference in found.files {
-        let one = patches.shown(difference)?;
+        let one = patches.render(difference)?;
         match known.entry((one.file.clone(), changed_lines(&one.text))) {
             Entry::Occupied(at) => shown[*at.get()].nodes.extend(one.nodes),
             Entry::Vacant(at) => {
@@ -178,21 +178,21 @@ impl Patches {
         Ok(Self { _dir: dir, draft, options })
     }
 
-    fn shown(&mut self, difference: Difference) -> Result<Shown, CommandError> {
+    fn render(&mut self, difference: Difference) -> Result<DifferenceJson, CommandError> {
         let Difference { file, before, after, nodes } = difference;
         let path =
             RepoPath::new(file.as_str()).map_err(|error| CommandError::caused_by("a name cannot be shown", error))?;
         let (before, after) = (self.tree(&path, before)?, self.tree(&path, after)?);
         let text = self.draft.patch(Some(before), after, &self.options)?.text;
-        Ok(Shown { file, nodes, patch: String::from_utf8_lossy(&text).into_owned(), text })
+        Ok(DifferenceJson { file, nodes, patch: String::from_utf8_lossy(&text).into_owned(), text })
     }
 
-    fn tree(&mut self, path: &RepoPath, content: Option<installs::Content>) -> Result<Oid, CommandError> {
+    fn tree(&mut self, path: &RepoPath, content: Option<node_diff::Content>) -> Result<Oid, CommandError> {
         let (mode, data) = match content {
             None => return Ok(Oid::EMPTY_TREE),
-            Some(installs::Content::Link(target)) => (Mode::Symlink, target),
-            Some(installs::Content::File { data, executable: true }) => (Mode::Exec, data),
-            Some(installs::Content::File { data, executable: false }) => (Mode::File, data),
+            Some(node_diff::Content::Link(target)) => (Mode::Symlink, target),
+            Some(node_diff::Content::File { data, executable: true }) => (Mode::Exec, data),
+            Some(node_diff::Content::File { data, executable: false }) => (Mode::File, data),
         };
         let content = Content::Bytes(Bytes::from(data));
         let put = TreeChange::Put { path: path.clone(), mode: Some(mode), content };

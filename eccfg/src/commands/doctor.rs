@@ -2,7 +2,8 @@
 
 use cluster::api::{DoctorLine, Level};
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::output::Style;
 

@@ -10,7 +10,8 @@ use cluster::documents::{
 use repos::worktree::WorkingCopy;
 use serde_json::{Map, Value};
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::update;
 use crate::working_copy::CopyMetadata;
@@ -122,7 +123,7 @@ pub(super) fn refused(error: ConfError) -> CommandError {
     match error {
         ConfError::Refused(findings) => CommandError::Refused {
             message: "there is no effective document: a file is wrong".into(),
-            findings: findings.iter().map(super::validate::finding_line).collect(),
+            findings: findings.iter().map(crate::error::finding_line).collect(),
             hint: findings.iter().find_map(|finding| finding.hint.clone()),
         },
         other => CommandError::caused_by("the document cannot be read", other),
@@ -137,7 +138,8 @@ async fn from_server(
 ) -> Result<Found, CommandError> {
     let remembered =
         wc.map(CopyMetadata::load).transpose()?.map(|info| info.subcluster).filter(|name| !name.is_empty());
-    let subcluster = args.subcluster.clone().or(remembered).unwrap_or_else(|| super::DEFAULT_SUBCLUSTER.to_owned());
+    let subcluster =
+        args.subcluster.clone().or(remembered).unwrap_or_else(|| crate::context::DEFAULT_SUBCLUSTER.to_owned());
     let client = cx.connect(wc, Access::Read).await?;
     let document = client.effective(&subcluster, node, &args.file).await?;
     // A file that is not TOML has its text as the value, and a single origin without a key.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use cluster::error::Chain;
 use cluster::os::node_files::BOOT;
 
-use crate::commands::{Context, blocking};
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::import::{self, CLUSTER, Imported};
 

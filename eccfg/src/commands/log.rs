@@ -6,7 +6,8 @@ use cluster::api::LogEntry;
 use repos::LogOptions;
 use repos::worktree::WorkingCopy;
 
-use crate::commands::{Access, Context, blocking};
+use crate::connect::Access;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::output::Style;
 use crate::working_copy;

@@ -6,7 +6,8 @@ use cluster::api::TokenRequest;
 use cluster::os::files;
 use cluster::units::HumanDuration;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::settings::Settings;
 

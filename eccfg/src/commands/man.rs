@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::manual;
 
@@ -19,7 +19,8 @@ pub struct Args {
 pub fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let dir = cx.environment.absolute(&args.dir);
     std::fs::create_dir_all(&dir).map_err(|source| CommandError::io("create", &dir, source))?;
-    let pages = manual::pages(crate::cli::command()).map_err(|source| CommandError::io("render", &dir, source))?;
+    let pages =
+        manual::pages(crate::commands::cli::command()).map_err(|source| CommandError::io("render", &dir, source))?;
     for (name, text) in &pages {
         let path = dir.join(name);
         std::fs::write(&path, text).map_err(|source| CommandError::io("write", &path, source))?;

@@ -5,6 +5,7 @@ mod agent;
 mod audit;
 mod backup;
 mod bootstrap;
+pub mod cli;
 mod clone;
 mod cluster_version;
 mod commit;
@@ -44,21 +45,19 @@ mod validate;
 mod wait;
 mod watch;
 
-use cluster::api::{RevisionSpec, ServerUrl};
-use cluster::error::Chain;
-use cluster::sync;
+use cluster::api::RevisionSpec;
 use cluster::telemetry::{self, TelemetryOptions};
-use repos::RepoPath;
-use repos::worktree::{WorkingCopy, WorktreeError};
 
-use crate::cli::{Cli, CommonOptions};
+use self::cli::Cli;
+#[doc(hidden)]
 pub use crate::connect::Access;
+#[doc(hidden)]
+pub use crate::context::Context;
 use crate::environment::Environment;
 use crate::error::CommandError;
+#[doc(hidden)]
+pub use crate::error::finding_line;
 use crate::output::Ui;
-use crate::settings::Settings;
-use crate::working_copy;
-pub use validate::finding_line;
 
 /// The commands of `eccfg`. The variants have no doc comments, because those would replace the help in the
 /// commands' files.
@@ -114,21 +113,9 @@ pub enum Command {
     Man(man::Args),
 }
 
-/// What every command is passed.
-pub struct Context<'a> {
-    pub environment: Environment,
-    /// The options that all commands have.
-    pub options: CommonOptions,
-    pub ui: &'a mut Ui,
-    settings: Option<Settings>,
-}
-
-/// The subcluster where none is configured.
-const DEFAULT_SUBCLUSTER: &str = "default";
-
 /// Runs a command. Returns its exit status if it did not fail.
 pub fn dispatch(cli: Cli, environment: Environment, ui: &mut Ui) -> Result<u8, CommandError> {
-    let mut cx = Context { environment, options: cli.common, ui, settings: None };
+    let mut cx = Context::new(environment, cli.common, ui);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -192,110 +179,6 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Completions(args) => completions::run(&args, cx),
         Command::Man(args) => man::run(&args, cx),
     }
-}
-
-impl Context<'_> {
-    /// The settings from options, environment and the user's file. They are resolved once, and their warnings
-    /// printed once.
-    pub fn settings(&mut self) -> Result<&Settings, CommandError> {
-        let settings = match self.settings.take() {
-            Some(settings) => settings,
-            None => {
-                let settings = Settings::resolve(&self.options, &self.environment)?;
-                settings.warnings.iter().for_each(|warning| self.ui.warning(warning));
-                settings
-            }
-        };
-        Ok(self.settings.insert(settings))
-    }
-
-    /// The settings for a command whose `--token` is not a login.
-    pub fn settings_without_login(&self) -> Result<Settings, CommandError> {
-        let options = CommonOptions { token: None, token_file: None, ..self.options.clone() };
-        Ok(Settings::resolve(&options, &self.environment)?)
-    }
-
-    /// Replaces all configured servers by `server`.
-    pub fn use_server(&mut self, server: ServerUrl) {
-        if let Some(settings) = &mut self.settings {
-            settings.servers = vec![server];
-        }
-    }
-
-    pub fn working_copy(&mut self) -> Result<WorkingCopy, CommandError> {
-        let settings = self.settings()?.clone();
-        let wc = working_copy::find(&settings, &self.environment)?;
-        self.carry_over_displaced_edits(&wc);
-        Ok(wc)
-    }
-
-    /// Warns a caller whose current directory is in a displaced tree: files edited there are no longer in the
-    /// working copy. Such edits are carried over first, as the next update would do, so that the command sees
-    /// them.
-    fn carry_over_displaced_edits(&mut self, wc: &WorkingCopy) {
-        if !working_copy::is_displaced(wc, &self.environment) {
-            return;
-        }
-        self.ui.warning(
-            "an update replaced the current directory, which is no longer in the working copy; `cd \"$PWD\"` enters the new one",
-        );
-        match wc.carry_late_edits() {
-            Ok(settled) => {
-                for path in &settled.carried {
-                    self.ui.note(format!("{path} was edited in the old directory; the edit was carried over"));
-                }
-                pull::show_saved_edits(&settled.saved, self);
-            }
-            Err(error) => {
-                let why = Chain(&error);
-                self.ui.warning(format!("what was edited in the old directory was not carried over: {why}"));
-            }
-        }
-    }
-
-    /// The directory that the command is limited to; `None` for the whole working copy.
-    pub fn scope(&mut self, wc: &WorkingCopy) -> Result<Option<RepoPath>, CommandError> {
-        let settings = self.settings()?.clone();
-        Ok(working_copy::scope(wc, &settings, &self.environment)?)
-    }
-
-    /// The same for commands that do not need one. A working copy that was named must exist, though.
-    pub fn working_copy_if_any(&mut self) -> Result<Option<WorkingCopy>, CommandError> {
-        let settings = self.settings()?.clone();
-        match working_copy::find(&settings, &self.environment) {
-            Ok(wc) => Ok(Some(wc)),
-            Err(WorktreeError::NotAWorkingCopy(_)) if settings.wc.is_none() => Ok(None),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// The working copy that was named, or that the current directory is in, but never the machine's default.
-    pub fn working_copy_here(&mut self) -> Result<Option<WorkingCopy>, CommandError> {
-        if self.settings()?.wc.is_some() {
-            return self.working_copy().map(Some);
-        }
-        match WorkingCopy::discover(self.environment.current_dir()) {
-            Err(WorktreeError::NotAWorkingCopy(_)) => Ok(None),
-            other => Ok(Some(other?)),
-        }
-    }
-
-    /// The repository that was named, else the working copy's outer one, else `default`.
-    pub fn repo_or_outer(&self, named: Option<&str>, wc: Option<&WorkingCopy>) -> String {
-        let outer =
-            || wc.and_then(|wc| wc.mounts().iter().find(|mount| mount.at.is_empty())).map(|mount| mount.name.clone());
-        named.map(str::to_owned).or_else(outer).unwrap_or_else(|| DEFAULT_SUBCLUSTER.to_owned())
-    }
-}
-
-/// Runs disk work on the blocking pool.
-pub(crate) async fn blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, CommandError>
-where
-    T: Send + 'static,
-    E: Into<CommandError> + Send + 'static,
-{
-    let result = sync::blocking(work).await;
-    result.map_err(|error| CommandError::caused_by("the command was cut short", error))?.map_err(Into::into)
 }
 
 /// Parses a revision as users write it.

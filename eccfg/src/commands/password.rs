@@ -2,7 +2,8 @@
 
 use cluster::client::Credentials;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::machine;
 use crate::prompt::{Terminal, secret_from_stdin};

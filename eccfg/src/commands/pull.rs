@@ -1,8 +1,9 @@
 //! `eccfg pull`.
 
-use repos::worktree::{OnOverlap, SavedEdit, StageOptions, WorkingCopy};
+use repos::worktree::{OnOverlap, StageOptions, WorkingCopy};
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::output::Style;
 use crate::update::{self, FileChange, Follow, UpdateSummary};
@@ -98,20 +99,6 @@ fn show_changes(summary: &UpdateSummary, cx: &mut Context<'_>) -> Result<(), Com
     Ok(())
 }
 
-/// Warns of local edits that were saved outside the tree.
-pub(super) fn show_saved_edits(edits: &[SavedEdit], cx: &mut Context<'_>) {
-    for saved in edits {
-        let location = saved
-            .file
-            .as_ref()
-            .map_or_else(|| "it was a deletion".to_owned(), |file| format!("it is kept in {}", file.display()));
-        cx.ui.warning(format!(
-            "a local edit of {} could not be merged and was saved ({}); {location}",
-            saved.path, saved.reason
-        ));
-    }
-}
-
 /// Prints notes about edits that were carried over or saved, and about the current directory.
 pub fn show_side_effects(summary: &UpdateSummary, wc: &WorkingCopy, cx: &mut Context<'_>) {
     for repo in &summary.held {
@@ -127,7 +114,7 @@ pub fn show_side_effects(summary: &UpdateSummary, wc: &WorkingCopy, cx: &mut Con
     for path in &summary.carried {
         cx.ui.note(format!("{path} was edited during the update; the edit was carried over"));
     }
-    show_saved_edits(&summary.saved, cx);
+    cx.show_saved_edits(&summary.saved);
     if summary.directory_replaced && working_copy::contains_current_dir(wc, &cx.environment) {
         cx.ui.note("the current directory was replaced by the update; `cd \"$PWD\"` enters the new one");
     }

@@ -11,7 +11,8 @@ use repos::{Mode, RepoPath};
 use super::commit::{self, Delivery, RepoPart};
 use super::running;
 use super::stored::{self, Subject};
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Store one file in the repository, if it differs

@@ -5,7 +5,7 @@ use cluster::documents::hint;
 use cluster::documents::recipes::{Recipe, RecipeError, Recipes};
 use serde_json::json;
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// List the recipes for services, or show one

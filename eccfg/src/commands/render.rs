@@ -6,7 +6,7 @@ use cluster::documents::{Checkout, ConfError, FileKind, Files as _};
 use cluster::plan::templates::{EXTENSION, Renderer, rendered_name};
 
 use super::effective::refused;
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::working_copy::CopyMetadata;
 

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use repos::RepoPath;
 use repos::worktree::{ResolveTo, WorkingCopy, WorktreeError};
 
-use crate::commands::{Context, blocking, note_no_match};
+use crate::commands::note_no_match;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::{update, working_copy};
 

@@ -10,7 +10,9 @@ use repos::worktree::{WorkingCopy, WorktreeError};
 use super::commit::{self, Delivery};
 use super::rollback;
 use super::stored::{self, name_of};
-use crate::commands::{Access, Context, blocking, note_no_match};
+use crate::commands::note_no_match;
+use crate::connect::Access;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::{local_agent, working_copy};
 

@@ -11,7 +11,8 @@ use repos::worktree::WorkingCopy;
 use super::commit::{self, Delivery};
 use super::stored::{self, Subject, name_of};
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Return to an earlier revision

@@ -10,7 +10,8 @@ use cluster::units::HumanDuration;
 use serde::Serialize;
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::fleet::progress;
 use crate::output::Style;
@@ -65,7 +66,7 @@ enum Change {
 
 /// One subcluster, as `--json` prints it.
 #[derive(Serialize)]
-struct Shown<'a> {
+struct RolloutJson<'a> {
     repo: &'a str,
     subcluster: &'a str,
     revision: u64,
@@ -143,7 +144,7 @@ fn show(rollout: &Rollout, stage: &SubclusterRollout, cx: &mut Context<'_>) -> R
     let nodes: BTreeMap<&str, &RolloutNode> =
         rollout.nodes.iter().filter(|(name, _)| is_its(name)).map(|(name, node)| (name.as_str(), node)).collect();
     if cx.ui.json() {
-        let shown = Shown {
+        let shown = RolloutJson {
             repo: &rollout.repo,
             subcluster: &stage.subcluster,
             revision: rollout.revision,

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 
 use super::commit::{self, Delivery, RepoPart};
 use super::stored::{self, Subject};
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// The daemons that use documents of the repository.

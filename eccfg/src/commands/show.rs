@@ -1,6 +1,8 @@
 //! `eccfg show`.
 
-use crate::commands::{Access, Context, diff, log, revision};
+use crate::commands::{diff, log, revision};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Show one revision: author, time, message and patch

@@ -9,7 +9,8 @@ use repos::RepoPath;
 use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy};
 use serde::Serialize;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::fleet;
 use crate::local_agent::{self, AgentStatus};

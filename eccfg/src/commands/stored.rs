@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::commit::{PendingChange, RepoPart, Request};
 use crate::client::ConfigClient;
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::working_copy;
 
@@ -273,7 +273,7 @@ pub async fn copy(
             "`eccfg overlay` keeps other files; `eccfg subcluster copy` copies whole subclusters",
         ));
     }
-    let client = cx.connect(wc, super::Access::User).await?;
+    let client = cx.connect(wc, crate::connect::Access::User).await?;
     let base = RevisionSpec::Number(client.head(&destination.repo).await?.revision);
     let read_at = if source.repo == destination.repo {
         base.clone()

@@ -6,7 +6,8 @@ use cluster::units::HumanDuration;
 
 use super::commit::{self, Choice, with_shown_paths};
 use super::delegation;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::upload::Uploads;
 

@@ -1,13 +1,13 @@
 //! `eccfg validate`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use cluster::documents::Finding;
 use cluster::plan::gate::Report;
 use repos::worktree::WorkingCopy;
 
-use crate::commands::{Context, blocking};
-use crate::error::CommandError;
+use crate::context::{Context, blocking};
+use crate::error::{CommandError, finding_line};
 use crate::gate::{self, Committed};
 use crate::working_copy::CopyMetadata;
 
@@ -103,7 +103,8 @@ fn subject(args: &Args, cx: &mut Context<'_>) -> Result<(PathBuf, String, Option
     };
     let remembered =
         wc.as_ref().map(CopyMetadata::load).transpose()?.map(|info| info.subcluster).filter(|name| !name.is_empty());
-    let subcluster = args.subcluster.clone().or(remembered).unwrap_or_else(|| super::DEFAULT_SUBCLUSTER.to_owned());
+    let subcluster =
+        args.subcluster.clone().or(remembered).unwrap_or_else(|| crate::context::DEFAULT_SUBCLUSTER.to_owned());
     let here = || wc.as_ref().map_or(cx.environment.current_dir(), |wc| wc.root()).to_owned();
     Ok((named.unwrap_or_else(here), subcluster, wc))
 }
@@ -113,15 +114,5 @@ fn show_notes(notes: &[Finding], cx: &mut Context<'_>) {
     for note in notes {
         let hint = note.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
         cx.ui.note(format!("{}{hint}", finding_line(note)));
-    }
-}
-
-/// Formats a finding as `file:line: message`.
-pub fn finding_line(finding: &Finding) -> String {
-    let file = Path::new(&finding.file).display();
-    let finding_shown = cluster::api::Finding::from(finding.clone());
-    match finding.line {
-        0 => format!("{file}: {}", finding_shown.message),
-        line => format!("{file}:{line}: {}", finding_shown.message),
     }
 }

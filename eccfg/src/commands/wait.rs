@@ -6,7 +6,8 @@ use cluster::units::HumanDuration;
 use tokio::time::Instant;
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::fleet::progress;
 

@@ -8,7 +8,8 @@ use cluster::client::{EventStream, Incoming};
 use cluster::error::Chain;
 use serde::{Deserialize, Serialize};
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::output::Style;
 

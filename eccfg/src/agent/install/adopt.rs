@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use super::access::{self, AccessError, FileState, Kind, NewDirectory, Ownership};
 use super::change::is_within;
 use super::wanted::{Target, WantedFile, stays_inside};
-use crate::installs::Content;
+use crate::node_diff::Content;
 
 /// A file of the machine that the repository can have.
 #[derive(Clone, Debug, PartialEq, Eq)]

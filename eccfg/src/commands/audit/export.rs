@@ -3,7 +3,8 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 
-use crate::commands::{Access, Context, blocking};
+use crate::connect::Access;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 
 /// Write the audit log to a file that `eccfg audit verify` verifies

@@ -5,7 +5,8 @@ use cluster::columns::columns;
 use cluster::text::printable_with;
 
 use crate::client::AuditQuery;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// List entries of the audit log, the newest last

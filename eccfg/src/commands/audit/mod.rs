@@ -4,7 +4,7 @@ pub mod export;
 pub mod list;
 pub mod verify;
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Show, verify and export the audit log: who did what, from where, with which result

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use cluster::audit::{self, Broken, Tampered, Verified};
 use serde_json::json;
 
-use crate::commands::{Access, Context, blocking};
+use crate::connect::Access;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 
 /// Verify that no entry of the audit log was changed or removed

@@ -5,7 +5,7 @@ use cluster::control::{Declaration, Kind, Position, programs};
 use rustyline::completion::{Completer, Pair};
 use rustyline::{Context, Helper, Highlighter, Hinter, Validator};
 
-use crate::cli;
+use crate::commands::cli;
 
 #[derive(Helper, Highlighter, Hinter, Validator)]
 pub(super) struct Completion {

@@ -14,9 +14,11 @@ use rustyline::Editor;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 
-use super::{Access, Command, Context};
-use crate::cli::{self, Cli};
+use super::Command;
 use crate::client::ConfigClient;
+use crate::commands::cli::{self, Cli};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::{self, CommandError};
 use crate::settings::{Login, Secret};
 use completion::Completion;

@@ -1,7 +1,7 @@
 //! `eccfg broadcast`.
 
 use super::{Selection, Timeout, Words, send};
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Send a command to the programs of all nodes

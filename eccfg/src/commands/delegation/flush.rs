@@ -2,7 +2,8 @@
 
 use clap::ValueEnum;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Forget the kept answers to commands: flush control cache

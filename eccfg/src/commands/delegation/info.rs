@@ -1,6 +1,7 @@
 //! `eccfg info`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Print the cluster's name, leader and size, and the server that answers

@@ -4,7 +4,8 @@ use cluster::api::NodeInfo;
 use cluster::columns::columns;
 use serde::Serialize;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// List the nodes with subcluster, type, version, address and groups

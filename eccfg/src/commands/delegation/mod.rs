@@ -22,7 +22,8 @@ use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// How long the servers may take beyond the nodes' timeout. Then the one that keeps the answers is lost.

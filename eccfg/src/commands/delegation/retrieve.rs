@@ -6,7 +6,8 @@ use cluster::api::CommandState;
 
 use super::{Selection, Timeout, Words, finish, follow, print, send_line};
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Print the kept answers to a command

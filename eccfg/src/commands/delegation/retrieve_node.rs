@@ -2,7 +2,7 @@
 
 use super::retrieve::retrieve;
 use super::{Selection, Timeout, Words};
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Print the kept answer of one node to a command

@@ -1,7 +1,7 @@
 //! `eccfg unicast`.
 
 use super::{Selection, Timeout, Words, send};
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Send a command to the programs of one node

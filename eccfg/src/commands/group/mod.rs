@@ -4,7 +4,7 @@ pub mod list;
 pub mod remove;
 pub mod set;
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Create, change, list and remove groups of accounts

@@ -1,6 +1,7 @@
 //! `eccfg group remove`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Remove groups; their members lose their rights at once

@@ -3,7 +3,8 @@
 use cluster::api::GroupRequest;
 
 use crate::commands::user::{Limits, Role};
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Create a group, or replace its rights, with immediate effect on its members

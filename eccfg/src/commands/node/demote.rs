@@ -3,7 +3,8 @@
 use cluster::api::{ClusterMember, NodeRole};
 
 use super::Wait;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Make a server a non-voting learner

@@ -9,7 +9,7 @@ use cluster::os::new_files::NewFiles;
 use cluster::os::{files, node_files};
 use cluster::text::shell_word;
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::settings::read_secret;
 

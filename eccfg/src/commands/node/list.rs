@@ -4,7 +4,8 @@ use cluster::api::{MemberState, NodeHealth, NodeInfo, NodeReport, ReportState};
 use cluster::columns::columns;
 use serde::Serialize;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::fleet::{heard, one_line, revisions};
 
@@ -29,7 +30,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let leaving = leaving(&nodes, &states);
     nodes.retain(|node| args.subcluster.as_ref().is_none_or(|wanted| &node.subcluster == wanted));
     if cx.ui.json() {
-        let shown: Vec<_> = nodes.iter().map(|node| Shown { node, server: of(node, &states) }).collect();
+        let shown: Vec<_> = nodes.iter().map(|node| NodeJson { node, server: of(node, &states) }).collect();
         cx.ui.json_document(&shown)?;
         return Ok(0);
     }
@@ -46,7 +47,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 /// A node, with the state of its server if it has one.
 #[derive(Serialize)]
-struct Shown<'a> {
+struct NodeJson<'a> {
     #[serde(flatten)]
     node: &'a NodeInfo,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -15,7 +15,7 @@ use cluster::api::ClusterInfo;
 use cluster::units::HumanDuration;
 
 use crate::client::ConfigClient;
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// The default timeout for a membership change, which normally takes well under a second.

@@ -1,6 +1,7 @@
 //! `eccfg node promote`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Make a server a voter

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use cluster::api::ClientError;
 
 use super::Wait;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::prompt::yes_or_no;
 

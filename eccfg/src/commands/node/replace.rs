@@ -1,6 +1,7 @@
 //! `eccfg node replace`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Let a new machine replace a dead one

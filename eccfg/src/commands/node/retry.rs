@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use crate::client::ConfigClient;
 use crate::commands::wait::DEFAULT_TIMEOUT;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::fleet;
 

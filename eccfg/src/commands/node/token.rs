@@ -4,7 +4,8 @@ use cluster::api::{ClientError, NodeTokenRequest, NodeTokenResponse};
 use cluster::identity::JoinToken;
 use cluster::units::HumanDuration;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Print a one-time token for a new node
@@ -26,7 +27,7 @@ pub struct Args {
 
 /// The `--json` output.
 #[derive(serde::Serialize)]
-struct Shown {
+struct TokenJson {
     #[serde(flatten)]
     answer: NodeTokenResponse,
     ca_fingerprint: String,
@@ -41,7 +42,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if cx.ui.json() {
         let token = answer.token.parse::<JoinToken>();
         let token = token.map_err(|error| CommandError::caused_by("the server's token cannot be read", error))?;
-        cx.ui.json_document(&Shown { answer, ca_fingerprint: token.ca_fingerprint().to_string() })?;
+        cx.ui.json_document(&TokenJson { answer, ca_fingerprint: token.ca_fingerprint().to_string() })?;
     } else {
         cx.ui.line(&answer.token)?;
     }

@@ -1,7 +1,7 @@
 //! `eccfg subcluster broadcast`.
 
-use crate::commands::Context;
 use crate::commands::delegation::{Selection, Timeout, Words, send};
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Send a command to the programs of a subcluster's nodes

@@ -1,6 +1,7 @@
 //! `eccfg subcluster clusters`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// List the subclusters on one line

@@ -1,6 +1,7 @@
 //! `eccfg subcluster conflict`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Freeze a subcluster

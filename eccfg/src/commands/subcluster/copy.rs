@@ -2,7 +2,8 @@
 
 use cluster::api::CopyRepo;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Copy one subcluster onto another

@@ -3,7 +3,8 @@
 use cluster::api::RepoInfo;
 
 use super::source::{RefKind, Source, has_password};
-use crate::commands::{Access, Context, blocking};
+use crate::connect::Access;
+use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::push::{push, require_done};
 

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use cluster::api::missing_entries;
 
 use crate::commands::backup::{self, Protection};
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Delete a subcluster

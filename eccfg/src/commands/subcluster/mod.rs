@@ -17,7 +17,8 @@ mod source;
 use cluster::api::{ClusterInfo, RepoInfo};
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Manage subclusters: list, create, copy, freeze, and choose the leader

@@ -1,6 +1,7 @@
 //! `eccfg subcluster override`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Pin the leadership to a node

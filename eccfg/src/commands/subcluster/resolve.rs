@@ -1,6 +1,7 @@
 //! `eccfg subcluster resolve`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Thaw a subcluster that is in CONFLICT

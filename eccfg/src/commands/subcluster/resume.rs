@@ -6,7 +6,8 @@ use cluster::api::{ClusterInfo, NodeRole};
 use tokio::time::Instant;
 
 use crate::client::ConfigClient;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// How long the node may take to lead. It does so within a second, unless it is behind or does not answer.

@@ -1,8 +1,8 @@
 //! `eccfg subcluster retrieve`.
 
-use crate::commands::Context;
 use crate::commands::delegation::retrieve::retrieve;
 use crate::commands::delegation::{Selection, Timeout, Words};
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Print the kept answers of a subcluster's nodes to a command

@@ -1,6 +1,6 @@
 //! `eccfg subcluster slaves`.
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Print the followers, on one line

@@ -4,7 +4,8 @@ use cluster::api::TokenRequest;
 use cluster::units::HumanDuration;
 
 use crate::commands::user::Role;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Print a new API token of your account

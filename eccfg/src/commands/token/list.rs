@@ -2,7 +2,8 @@
 
 use cluster::columns::columns;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// List API tokens, without their secrets

@@ -4,7 +4,7 @@ pub mod create;
 pub mod list;
 pub mod revoke;
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Create, list and revoke API tokens, with which programs log in

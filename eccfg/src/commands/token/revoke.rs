@@ -1,6 +1,7 @@
 //! `eccfg token revoke`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Revoke API tokens, with immediate effect

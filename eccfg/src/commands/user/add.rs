@@ -4,7 +4,8 @@ use cluster::api::UserRequest;
 
 use super::{Limits, Role};
 use crate::commands::password::new_password;
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Create an account

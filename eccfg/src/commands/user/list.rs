@@ -3,7 +3,8 @@
 use cluster::columns::columns;
 
 use super::{limits_of, role_name};
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// List accounts with what they may do

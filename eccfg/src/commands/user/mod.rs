@@ -7,7 +7,7 @@ pub mod set;
 
 use cluster::api::{AccountRole, Grant};
 
-use crate::commands::Context;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Create, change, list and remove accounts

@@ -1,6 +1,7 @@
 //! `eccfg user remove`.
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 use crate::error::CommandError;
 
 /// Remove accounts with their tokens, with immediate effect

@@ -12,12 +12,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
-use super::install::Installer;
+use crate::agent::install::Installer;
 use crate::local_agent::RevertedFiles;
 
 /// Dropped once the loop has tried to install the files.
-pub(super) type Reverted = oneshot::Sender<()>;
-pub(super) type Reverts = mpsc::Receiver<Reverted>;
+pub(crate) type Reverted = oneshot::Sender<()>;
+pub(crate) type Reverts = mpsc::Receiver<Reverted>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -28,7 +28,7 @@ struct Arguments {
 
 /// Adds the commands. `revert` answers with the `reverted` paths, and with those that are `left` as they were
 /// edited.
-pub(super) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> (Router, Reverts) {
+pub(crate) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> (Router, Reverts) {
     let of_edited = Arc::clone(&installer);
     let router = router.command("edited", "list installed files that were edited by hand", move |_, _| {
         let installer = Arc::clone(&of_edited);

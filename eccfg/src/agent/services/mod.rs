@@ -1,5 +1,13 @@
 //! The services of `agent.toml`: which of them a change affects, and what is run for each.
 
+pub(super) mod activated;
+pub(super) mod debounce;
+pub mod isolate;
+pub(super) mod running;
+pub(super) mod step;
+pub(super) mod systemd;
+pub(super) mod verify;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -4,7 +4,6 @@
 //! other one, as one `error:` line and one `hint:`, with exit status 2.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser};
@@ -12,6 +11,8 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 use crate::commands::Command;
 use crate::error::{self, CommandError};
 use crate::one_hyphen;
+#[doc(hidden)]
+pub use crate::options::CommonOptions;
 use crate::output::Ui;
 
 /// Change, follow and inspect the configuration of a cluster.
@@ -38,47 +39,6 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Options that every command takes, before or after its name.
-#[derive(clap::Args, Debug, Clone, Default)]
-#[command(next_help_heading = "Common options")]
-pub struct CommonOptions {
-    /// A server of the cluster; repeat it for more, tried in order [env: ECCFG_SERVER, comma-separated]
-    #[arg(long, value_name = "URL", global = true)]
-    pub server: Vec<String>,
-    /// The certificate of the cluster's CA [env: ECCFG_CA]
-    #[arg(long, alias = "c", value_name = "FILE", global = true)]
-    pub ca: Option<PathBuf>,
-    /// The user name [env: ECCFG_USERNAME]
-    #[arg(long, value_name = "NAME", global = true)]
-    pub username: Option<String>,
-    /// The password; other users of this machine can see it here, prefer --password-file [env:
-    /// ECCFG_PASSWORD]
-    #[arg(long, value_name = "PASSWORD", global = true)]
-    pub password: Option<String>,
-    /// A file whose first line is the password
-    #[arg(long, value_name = "FILE", global = true, conflicts_with = "password")]
-    pub password_file: Option<PathBuf>,
-    /// A token; other users of this machine can see it here, prefer --token-file [env: ECCFG_TOKEN]
-    #[arg(long, value_name = "TOKEN", global = true)]
-    pub token: Option<String>,
-    /// A file whose first line is the token
-    #[arg(long, value_name = "FILE", global = true, conflicts_with = "token")]
-    pub token_file: Option<PathBuf>,
-    /// The working copy, or a directory in it, which limits `commit`, `status` and `diff` [env: ECCFG_WC]
-    /// [default: the one around the current directory, else /etc/eccluster/conf]
-    #[arg(long, aliases = ["working-copy", "w"], value_name = "DIR", global = true)]
-    pub wc: Option<PathBuf>,
-    /// Leave out notes and progress
-    #[arg(long, short, global = true)]
-    pub quiet: bool,
-    /// Log what the command does
-    #[arg(long, global = true)]
-    pub debug: bool,
-    /// Print results as JSON
-    #[arg(long, global = true)]
-    pub json: bool,
-}
-
 /// The whole command line as clap sees it, for completions and manual pages.
 pub fn command() -> clap::Command {
     Cli::command()
@@ -92,11 +52,11 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, ui: &mut Ui) -> Result<Cl
     let args = one_hyphen::with_two_hyphens(&command, args.into_iter().collect());
     let args: Vec<OsString> = std::iter::once(OsString::from("eccfg")).chain(args).collect();
     let parsed = command.try_get_matches_from(&args).and_then(|matches| Cli::from_arg_matches(&matches));
-    parsed.map_err(|refusal| tell(&refusal, &args, ui))
+    parsed.map_err(|refusal| report_refusal(&refusal, &args, ui))
 }
 
 /// Help and version are results; everything else is a usage error.
-fn tell(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
+fn report_refusal(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
     match refusal.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             let text = refusal.render();

@@ -13,7 +13,8 @@ use cluster::plan::gate::RegisteredNode;
 use cluster::plan::templates::{LayerFile, Renderer, rendered_name};
 use repos::worktree::WorkingCopy;
 
-use crate::commands::{Access, Context};
+use crate::connect::Access;
+use crate::context::Context;
 
 /// A command that can do without a server does not wait longer for one.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);

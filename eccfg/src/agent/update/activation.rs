@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use cluster::api::{StepReport, Target};
 use cluster::os::service_manager;
 
-use super::command::{Step, StepKind};
-use super::isolate::{self, View};
-use super::running::Units;
-use super::services::Service;
-use super::stop::Stop;
-use super::systemd::{self, Past};
 use super::updater::Updater;
 use super::uplink::Reached;
-use super::{fault, settle};
+use crate::agent::fault;
+use crate::agent::services::isolate::{self, View};
+use crate::agent::services::running::Units;
+use crate::agent::services::step::{Step, StepKind};
+use crate::agent::services::systemd::{self, Past};
+use crate::agent::services::{Service, verify};
+use crate::agent::stop::Stop;
 
 /// Whether the services after a failed one are activated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) struct Interrupted;
 
 impl Updater {
     /// Runs every check on the staged tree, until `stop`. Returns why the first one failed that did.
-    pub(super) async fn check(
+    pub(crate) async fn check(
         &self,
         services: &[Service],
         view: View<'_>,
@@ -47,7 +47,7 @@ impl Updater {
             // The working copy itself is entered only after the staged tree has been bound over it.
             step.cwd = PathBuf::from("/");
             let report = step.run(stop).await;
-            if let Some(why) = self.judge(report, steps).await? {
+            if let Some(why) = self.record_step(report, steps).await? {
                 return Ok(Some(why));
             }
         }
@@ -55,7 +55,7 @@ impl Updater {
     }
 
     /// Reloads and verifies service by service. Returns what failed.
-    pub(super) async fn activate(
+    pub(crate) async fn activate(
         &self,
         services: &[Service],
         target: &Target,
@@ -108,13 +108,13 @@ impl Updater {
         if !service.verify.is_empty() {
             let mut step = self.step(service, StepKind::Verify, &service.verify, target);
             step.env.push(("EC_RELOADED".into(), begun.into()));
-            let report = settle::hold(&step, service.settle, units, &self.stop).await;
-            failure = self.judge(report, steps).await?;
+            let report = verify::hold(&step, service.settle, units, &self.stop).await;
+            failure = self.record_step(report, steps).await?;
         }
         if let Some(reached) = reached.filter(|_| service.stay_connected && failure.is_none())
             && let Some(report) = reached.verify(service, &self.stop).await
         {
-            failure = self.judge(report, steps).await?;
+            failure = self.record_step(report, steps).await?;
         }
         fault::point("agent.verified");
         Ok(failure)
@@ -130,7 +130,7 @@ impl Updater {
         let mut earlier =
             steps.iter().filter(|earlier| earlier.service == service.name && is_reload(earlier)).peekable();
         let was_reloaded = earlier.peek().is_some() && earlier.all(|earlier| remark(earlier).is_none());
-        let past = Past { is_new: !self.installed.contains(&service.name), was_reloaded };
+        let past = Past { is_new: !self.activated.contains(&service.name), was_reloaded };
         let plan = systemd::plan(&service.reload, past).await;
         if !plan.left_alone.is_empty() {
             // A shutdown stops services before the agent, which no operator has chosen.
@@ -147,7 +147,7 @@ impl Updater {
         }
         for command in &plan.commands {
             let report = step(command).run(&self.stop).await;
-            if let Some(why) = self.judge(report, steps).await? {
+            if let Some(why) = self.record_step(report, steps).await? {
                 return Ok(Reloaded::Failed(why));
             }
         }
@@ -182,7 +182,11 @@ impl Updater {
 
     /// Adds the report of a step to `steps`. Returns why the step failed, if it did. A failure does not count
     /// while the agent or the machine stops.
-    async fn judge(&self, report: StepReport, steps: &mut Vec<StepReport>) -> Result<Option<String>, Interrupted> {
+    async fn record_step(
+        &self,
+        report: StepReport,
+        steps: &mut Vec<StepReport>,
+    ) -> Result<Option<String>, Interrupted> {
         tracing::info!(
             service = report.service,
             step = report.step,
@@ -255,12 +259,12 @@ fn is_reload(step: &StepReport) -> bool {
 }
 
 /// What a healthy update has to say: which services were left alone.
-pub(super) fn remarks(steps: &[StepReport]) -> Vec<String> {
+pub(crate) fn remarks(steps: &[StepReport]) -> Vec<String> {
     steps.iter().filter_map(remark).map(str::to_owned).collect()
 }
 
 /// The services that these steps belong to, if they were activated.
-pub(super) fn activated(steps: &[StepReport]) -> impl Iterator<Item = String> + '_ {
+pub(crate) fn activated(steps: &[StepReport]) -> impl Iterator<Item = String> + '_ {
     steps.iter().filter(|step| is_reload(step)).map(|step| step.service.clone())
 }
 

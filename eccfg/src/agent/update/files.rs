@@ -7,11 +7,11 @@ use std::sync::Arc;
 use cluster::api::Target;
 use cluster::sync::{blocking, locked};
 
-use super::debounce::Debounce;
-use super::install::{Installer, Planned, Refusal};
 use super::updater::{Outcome, Updater, UpdaterError, commit_of};
+use crate::agent::install::{Installer, Planned, Refusal};
+use crate::agent::services::debounce::Debounce;
+use crate::error::UpdateError;
 use crate::trees::CommittedFiles;
-use crate::update::UpdateError;
 
 impl Updater {
     /// Lets the next attempt compare the installed files with what the working copy gives.
@@ -47,7 +47,7 @@ impl Updater {
 
     /// Plans what is installed from the target's revisions. Local edits are none of it: a user who may write
     /// to the working copy must not write to other directories.
-    pub(super) async fn plan_installation(&self, target: &Target) -> Result<Result<Planned, Refusal>, UpdaterError> {
+    pub(crate) async fn plan_installation(&self, target: &Target) -> Result<Result<Planned, Refusal>, UpdaterError> {
         let (wc, node, subcluster) = (self.wc.clone(), self.node.clone(), self.subcluster.clone());
         let targets = self.services.install_targets();
         let mut commits = BTreeMap::new();
@@ -62,7 +62,7 @@ impl Updater {
     }
 
     /// Runs a step that reads or changes installed files.
-    pub(super) async fn with_installer<T: Send + 'static>(
+    pub(crate) async fn with_installer<T: Send + 'static>(
         &self,
         step: impl FnOnce(&mut Installer) -> T + Send + 'static,
     ) -> Result<T, UpdaterError> {

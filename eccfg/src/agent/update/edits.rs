@@ -13,8 +13,8 @@ use cluster::api::{EDITS_STEP, INSTALLS_STEP, MANUAL_STEP, NodeReport, ReportSta
 use repos::worktree::{ChangeKind, Scan, Status, WorkingCopy};
 use tokio::time::Instant;
 
-use super::install::Installer;
 use super::updater::{Updater, UpdaterError};
+use crate::agent::install::Installer;
 use crate::update;
 
 /// Shown like a command that has failed.
@@ -69,7 +69,7 @@ impl Updater {
     }
 
     /// The step that says which directories of the layers are installed here.
-    pub(super) fn installs(&self) -> Option<StepReport> {
+    pub(crate) fn installs(&self) -> Option<StepReport> {
         let directories = |only_marked: bool| {
             let services = self.services.0.iter().filter(move |service| !only_marked || service.runs_commands);
             services.flat_map(|service| &service.install).map(|entry| entry.from.as_str())

@@ -9,11 +9,11 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::follow::Outage;
+use crate::agent::follow::Outage;
 use crate::local_agent::AgentStatus;
 
 #[derive(Clone)]
-pub(super) struct Metrics {
+pub(crate) struct Metrics {
     registry: telemetry::Metrics,
     status: Arc<Mutex<AgentStatus>>,
     outage: Outage,
@@ -29,7 +29,7 @@ struct Repo {
 }
 
 impl Metrics {
-    pub(super) fn new(node: &str, status: Arc<Mutex<AgentStatus>>, outage: Outage) -> Self {
+    pub(crate) fn new(node: &str, status: Arc<Mutex<AgentStatus>>, outage: Outage) -> Self {
         let (connected, healthy) = (Gauge::default(), Gauge::default());
         let (target, reported) = (Family::<Repo, Gauge>::default(), Family::<Repo, Gauge>::default());
         let registry = telemetry::Metrics::new("agent", node);
@@ -50,7 +50,7 @@ impl Metrics {
         Self { registry, status, outage, connected, healthy, target, reported }
     }
 
-    pub(super) fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         let status = locked(&self.status).clone();
         self.connected.set(self.outage.borrow().is_none().into());
         let is_healthy = match (&status.target, &status.report) {

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use cluster::api::StepReport;
 
-use super::command::Step;
 use super::running::{Event, Units};
-use super::stop::Stop;
+use super::step::Step;
+use crate::agent::stop::Stop;
 
 /// The bounds of the pause between two runs; it is a tenth of `settle`.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -119,7 +119,7 @@ fn with_duration(report: StepReport, begun: Instant) -> StepReport {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::agent::command::StepKind;
+    use crate::agent::services::step::StepKind;
 
     /// Runs a script with a scratch directory as `$D`. Returns the report and the number of runs.
     async fn verify(script: &str, settle_ms: u64, timeout_ms: u64) -> (StepReport, usize) {

@@ -6,27 +6,27 @@ use cluster::api::{ReportState, StepReport, Target};
 use cluster::error::Chain;
 
 use super::activation::{Interrupted, OnFailure};
-use super::fault;
-use super::install::{InstallError, Installer};
 use super::record::{Failure, Heads, PendingUpdate, RejectedTarget};
-use super::services::Service;
 use super::updater::{Outcome, Updater, UpdaterError, log_settled, with_hint};
+use crate::agent::fault;
+use crate::agent::install::{InstallError, Installer};
+use crate::agent::services::Service;
 use crate::update;
 
 /// Where a rejected target leaves the working copy, and whether it is worth another try.
-pub(super) struct Rejection {
+pub(crate) struct Rejection {
     left_at: Heads,
     local_edits: bool,
 }
 
 impl Rejection {
     /// Local edits block the target. They may be reverted, so it is retried from time to time.
-    pub(super) fn blocked(left_at: Heads) -> Rejection {
+    pub(crate) fn blocked(left_at: Heads) -> Rejection {
         Rejection { left_at, local_edits: true }
     }
 
     /// A command failed, and it would fail again.
-    pub(super) fn failed(left_at: Heads) -> Rejection {
+    pub(crate) fn failed(left_at: Heads) -> Rejection {
         Rejection { left_at, local_edits: false }
     }
 }
@@ -84,7 +84,7 @@ impl Updater {
 
     /// Rolls an update back that a service did not accept. The failure is recorded first, so that an agent
     /// which is killed meanwhile goes on with the rollback and does not try the target once more.
-    pub(super) async fn fail(
+    pub(crate) async fn fail(
         &mut self,
         target: &Target,
         why: String,
@@ -106,7 +106,7 @@ impl Updater {
     /// Restores the old tree, unless it is in place already, reloads the services that may have seen the new
     /// one, and rejects the target. A failed update must be pending. Idempotent: a rollback that was
     /// interrupted starts over.
-    pub(super) async fn roll_back(&mut self) -> Result<Outcome, UpdaterError> {
+    pub(crate) async fn roll_back(&mut self) -> Result<Outcome, UpdaterError> {
         let Some(PendingUpdate { serial, to, from, services, failure: Some(failure) }) =
             self.record.get().pending.clone()
         else {
@@ -167,7 +167,7 @@ impl Updater {
     }
 
     /// Ends the update: the target is not tried again until it changes.
-    pub(super) fn reject(
+    pub(crate) fn reject(
         &mut self,
         target: &Target,
         state: ReportState,

@@ -1,27 +1,27 @@
-//! Says once why the node does not reach its target, and once that it can again.
+//! Logs and reports an error that recurs at every attempt only once, and once more when it is gone.
 
 /// An error that keeps the node from its target, attempt after attempt.
 #[derive(Debug, Default)]
-pub(super) struct Stuck {
+pub(crate) struct PersistentError {
     /// The last reason in the log.
     logged: Option<String>,
     /// The last reason that was reported to the servers.
     reported: Option<String>,
 }
 
-impl Stuck {
+impl PersistentError {
     /// True if the log has not said this yet.
-    pub(super) fn is_news(&mut self, why: &str) -> bool {
+    pub(crate) fn has_to_log(&mut self, why: &str) -> bool {
         is_other(&mut self.logged, why)
     }
 
-    pub(super) fn has_to_report(&mut self, why: &str) -> bool {
+    pub(crate) fn has_to_report(&mut self, why: &str) -> bool {
         is_other(&mut self.reported, why)
     }
 
     /// An attempt has succeeded. Returns true if the servers have to learn it.
-    pub(super) fn end(&mut self) -> bool {
-        let Stuck { logged, reported } = std::mem::take(self);
+    pub(crate) fn end(&mut self) -> bool {
+        let PersistentError { logged, reported } = std::mem::take(self);
         if let Some(error) = logged {
             tracing::info!(error, "the error is gone");
         }

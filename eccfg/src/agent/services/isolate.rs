@@ -19,9 +19,9 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getgid, getuid};
 
-use super::install::Preview;
-use super::install::preview::{self, PreviewError};
-use super::install::sealed::{self, Tree};
+use crate::agent::install::Preview;
+use crate::agent::install::preview::{self, PreviewError};
+use crate::agent::install::sealed::{self, Tree};
 
 /// The hidden command of `eccfg` that runs this module.
 pub const NAME: &str = "agent-isolate";

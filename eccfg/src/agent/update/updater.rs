@@ -28,18 +28,18 @@ use repos::{Oid, RepoPath};
 use tokio::task::JoinHandle;
 
 use super::activation::{self, Interrupted, OnFailure};
-use super::debounce::Debounce;
 use super::edits::{self, Writes};
-use super::fault;
-use super::install::{InstallError, Installer, Planned};
-use super::installed::Installed;
-use super::isolate::View;
 use super::record::{Failure, Heads, PendingUpdate, RecordError, RecordFile, RejectedTarget};
-use super::report::Reporter;
 use super::rollback::Rejection;
-use super::services::{Service, Services};
-use super::stop::Stop;
 use super::uplink::Uplink;
+use crate::agent::fault;
+use crate::agent::install::{InstallError, Installer, Planned};
+use crate::agent::report::Reporter;
+use crate::agent::services::activated::ActivatedServices;
+use crate::agent::services::debounce::Debounce;
+use crate::agent::services::isolate::View;
+use crate::agent::services::{Service, Services};
+use crate::agent::stop::Stop;
 use crate::update;
 
 /// The timeout for the lock of a git process. It is short because the log shall soon say what the agent waits
@@ -95,7 +95,7 @@ pub(crate) struct Updater {
     /// False when files are updated and checked, but no service is reloaded (`reload_config_on_update =
     /// false`).
     pub(crate) reload: bool,
-    pub(crate) installed: Installed,
+    pub(crate) activated: ActivatedServices,
     pub(crate) installer: Arc<Mutex<Installer>>,
     /// The services that the last update affected.
     pub(crate) affected: Vec<Service>,
@@ -358,7 +358,7 @@ impl Updater {
         }
     }
 
-    pub(super) async fn is_clean(&self) -> Result<bool, UpdaterError> {
+    pub(crate) async fn is_clean(&self) -> Result<bool, UpdaterError> {
         Ok(update::status(&self.wc).await.map_err(|error| self.failed(error))?.is_clean())
     }
 
@@ -382,7 +382,7 @@ impl Updater {
         Ok(changed)
     }
 
-    pub(super) async fn stage(&self, heads: &Heads, reason: &str) -> Result<Staged, UpdaterError> {
+    pub(crate) async fn stage(&self, heads: &Heads, reason: &str) -> Result<Staged, UpdaterError> {
         let mut targets = Targets::new();
         for (repo, head) in heads {
             let target = repos::worktree::Target { revision: head.revision, commit: commit_of(head)? };
@@ -423,7 +423,7 @@ impl Updater {
 
     /// Records a pending update of these services; a crash from here on is followed by
     /// [`resume`](Self::resume).
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         target: &Target,
         services: Vec<String>,
@@ -437,7 +437,7 @@ impl Updater {
         Ok(self.record.update(|record| record.pending = Some(pending))?)
     }
 
-    pub(super) async fn complete(&mut self, target: &Target, steps: Vec<StepReport>) -> Result<Outcome, UpdaterError> {
+    pub(crate) async fn complete(&mut self, target: &Target, steps: Vec<StepReport>) -> Result<Outcome, UpdaterError> {
         let replaced = self.with_installer(|installer| installer.replaced()).await?;
         if let Err(error) = self.with_installer(Installer::finish).await? {
             // The files are in place and accepted. Before the next update it is tried again.
@@ -455,7 +455,7 @@ impl Updater {
             record.report = Some(report.clone());
         });
         fault::point("agent.recorded");
-        self.installed.add(activated);
+        self.activated.add(activated);
         // After the record is durable: a client that waits for "healthy" finds an agent that has finished.
         self.reporter.send(report);
         Ok(Outcome::Healthy)
@@ -468,7 +468,7 @@ impl Updater {
         }
     }
 
-    pub(super) fn new_report(
+    pub(crate) fn new_report(
         &self,
         target: &Target,
         state: ReportState,
@@ -495,7 +495,7 @@ impl Updater {
     }
 
     /// Adds the working copy's path to an error of the working copy.
-    pub(super) fn failed(&self, error: impl Into<update::UpdateError>) -> UpdaterError {
+    pub(crate) fn failed(&self, error: impl Into<update::UpdateError>) -> UpdaterError {
         match error.into() {
             update::UpdateError::Worktree(error) => UpdaterError::Worktree(self.wc.root().to_owned(), error),
             other => UpdaterError::Update(other),
@@ -507,7 +507,7 @@ impl Updater {
 type Maintenance = JoinHandle<Result<Settled, WorktreeError>>;
 
 /// Logs what became of edits that were made during an update, or later through file handles from before it.
-pub(super) fn log_settled(settled: &Settled) {
+pub(crate) fn log_settled(settled: &Settled) {
     for path in &settled.carried {
         tracing::info!(%path, "carried over an edit that was made during the update");
     }
@@ -522,7 +522,7 @@ fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
     causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|error| full.contains(&error.kind())))
 }
 
-pub(super) fn with_hint(error: &WorktreeError) -> String {
+pub(crate) fn with_hint(error: &WorktreeError) -> String {
     let mut text = error.to_string();
     if let Some(hint) = error.hint() {
         text.push_str("; ");
@@ -531,7 +531,7 @@ pub(super) fn with_hint(error: &WorktreeError) -> String {
     text
 }
 
-pub(super) fn commit_of(head: &Head) -> Result<Oid, UpdaterError> {
+pub(crate) fn commit_of(head: &Head) -> Result<Oid, UpdaterError> {
     head.commit.parse().map_err(|_| UpdaterError::BadCommit(head.commit.clone()))
 }
 

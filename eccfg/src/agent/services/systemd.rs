@@ -76,7 +76,7 @@ pub(crate) struct UnitCommand {
     /// `systemctl`, perhaps after `sudo`, with the options.
     program: Vec<String>,
     verb: String,
-    pub(super) units: Vec<String>,
+    pub(crate) units: Vec<String>,
 }
 
 impl UnitCommand {
@@ -106,7 +106,7 @@ impl UnitCommand {
     }
 
     /// The present state of each unit. `None` where systemd does not answer.
-    pub(super) async fn show(&self) -> Option<Vec<Unit>> {
+    pub(crate) async fn show(&self) -> Option<Vec<Unit>> {
         let mut show = self.with_verb("show", &self.units);
         show.push(format!("--property={}", PROPERTIES.join(",")));
         let units: Vec<Unit> = output(&show).await?.split("\n\n").map(Unit::parse).collect();
@@ -170,7 +170,7 @@ const PROPERTIES: &[&str] = &[
 ];
 
 /// The properties of a unit.
-pub(super) struct Unit(BTreeMap<String, String>);
+pub(crate) struct Unit(BTreeMap<String, String>);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Action {
@@ -187,7 +187,7 @@ impl Unit {
         Unit(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
-    pub(super) fn get(&self, name: &str) -> &str {
+    pub(crate) fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
@@ -228,12 +228,12 @@ impl Unit {
     }
 
     /// True if it has ended with an error, and not because it was stopped.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.get("ActiveState") == "failed" && !self.ended_by_stop()
     }
 
     /// True while a service starts, stops or waits for its next start.
-    pub(super) fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         matches!(self.get("ActiveState"), "activating" | "deactivating") && !self.is_oneshot()
     }
 

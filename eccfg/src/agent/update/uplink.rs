@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::command::StepKind;
-use super::services::Service;
-use super::stop::Stop;
+use crate::agent::services::Service;
+use crate::agent::services::step::StepKind;
+use crate::agent::stop::Stop;
 
 /// For one attempt to connect. A dropped packet is sent again after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

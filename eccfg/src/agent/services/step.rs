@@ -19,7 +19,7 @@ use cluster::os::process_group::ProcessGroup;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 
-use super::stop::Stop;
+use crate::agent::stop::Stop;
 
 /// How much of a command's output is kept: some hundred lines, small enough to be part of every report.
 pub(crate) const OUTPUT_LIMIT_BYTES: usize = 16 * 1024;

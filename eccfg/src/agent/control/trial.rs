@@ -1,7 +1,7 @@
 //! Trial runs: what this node says about revisions that `main` does not have.
 //!
 //! The same steps as in an update, up to its checks: fetch, stage, plan the installed files, check. Then all of it is
-//! discarded. The checks are sealed off from the machine ([`super::install::sealed`]).
+//! discarded. The checks are sealed off from the machine ([`crate::agent::install::sealed`]).
 //!
 //! Both need the working copy, so a trial run waits for the running update, and the next update for the trial
 //! run. One that is cancelled ends its checks at once.
@@ -18,23 +18,24 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
-use super::Agent;
-use super::install::Installer;
-use super::isolate::View;
-use super::record::Heads;
-use super::stop::Stop;
-use super::updater::{Updater, UpdaterError, with_hint};
-use crate::update::{self, UpdateError};
+use crate::agent::Agent;
+use crate::agent::install::Installer;
+use crate::agent::services::isolate::View;
+use crate::agent::stop::Stop;
+use crate::agent::update::record::Heads;
+use crate::agent::update::updater::{Updater, UpdaterError, with_hint};
+use crate::error::UpdateError;
+use crate::update;
 
 /// A request that waits for the agent's loop.
-pub(super) struct Trial {
+pub(crate) struct Trial {
     revisions: Revisions,
     /// Gets the report of each check.
     parts: Parts,
     answer: oneshot::Sender<Answer>,
 }
 
-pub(super) type Trials = mpsc::Receiver<Trial>;
+pub(crate) type Trials = mpsc::Receiver<Trial>;
 type Answer = Result<Value, Failure>;
 
 #[derive(Deserialize)]
@@ -44,7 +45,7 @@ struct Arguments {
 }
 
 /// Adds the command.
-pub(super) fn add_command(router: Router) -> (Router, Trials) {
+pub(crate) fn add_command(router: Router) -> (Router, Trials) {
     // One at a time: the others wait here.
     let (requests, trials) = mpsc::channel(1);
     let router = router.declare(&programs::agent::TRY, move |arguments, parts| {
@@ -66,7 +67,7 @@ fn stopping() -> Failure {
 }
 
 impl Agent {
-    pub(super) async fn try_revisions(&self, updater: &mut Updater, trial: Trial) {
+    pub(crate) async fn try_revisions(&self, updater: &mut Updater, trial: Trial) {
         let Trial { revisions, parts, mut answer } = trial;
         // The time for the answers is over, as after a long update.
         if answer.is_closed() {
@@ -148,7 +149,7 @@ impl Updater {
         };
         let affected = self.services.affected(changed, &planned.services);
         let scratch = self.with_installer(|installer| installer.scratch()).await?;
-        let scratch = scratch.map_err(super::install::InstallError::from)?;
+        let scratch = scratch.map_err(crate::agent::install::InstallError::from)?;
         let preview = planned.preview.as_ref();
         let view = View { staged: staged.path(), over: self.wc.root(), preview, sealed: Some(&scratch) };
         let mut refusals = Vec::new();

@@ -10,23 +10,23 @@ use std::path::{Path, PathBuf};
 use cluster::error::Chain;
 
 #[derive(Debug)]
-pub(crate) struct Installed {
+pub(crate) struct ActivatedServices {
     path: PathBuf,
     names: BTreeSet<String>,
 }
 
-impl Installed {
+impl ActivatedServices {
     /// Reads the file in `data`. If there is none, `running` are the services that an agent without this file
     /// has activated.
-    pub(crate) fn open(data: &Path, running: impl IntoIterator<Item = String>) -> Installed {
+    pub(crate) fn open(data: &Path, running: impl IntoIterator<Item = String>) -> ActivatedServices {
         let path = data.join("services.json");
         let stored = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice::<BTreeSet<String>>(&text).ok());
         match stored {
-            Some(names) => Installed { path, names },
+            Some(names) => ActivatedServices { path, names },
             None => {
-                let mut installed = Installed { path, names: BTreeSet::new() };
-                installed.add(running);
-                installed
+                let mut activated = ActivatedServices { path, names: BTreeSet::new() };
+                activated.add(running);
+                activated
             }
         }
     }
@@ -56,9 +56,9 @@ mod tests {
     #[test]
     fn known_services_survive_reopening() {
         let dir = tempfile::tempdir().unwrap();
-        let mut installed = Installed::open(dir.path(), ["old".to_owned()]);
-        installed.add(["new".to_owned()]);
-        let installed = Installed::open(dir.path(), ["later".to_owned()]);
-        assert!(installed.contains("old") && installed.contains("new") && !installed.contains("later"));
+        let mut activated = ActivatedServices::open(dir.path(), ["old".to_owned()]);
+        activated.add(["new".to_owned()]);
+        let activated = ActivatedServices::open(dir.path(), ["later".to_owned()]);
+        assert!(activated.contains("old") && activated.contains("new") && !activated.contains("later"));
     }
 }

@@ -1,6 +1,10 @@
 //! The commands of the agent's control socket, which `eccfg` on the same machine uses, and the servers as far
 //! as they are declared in [`cluster::delegation`].
 
+pub(super) mod metrics;
+pub(super) mod revert;
+pub(super) mod trial;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -18,19 +22,19 @@ use super::{PROGRAM, follow};
 use crate::local_agent::AgentStatus;
 
 /// What the commands read, and whom they notify.
-pub(super) struct Commands {
-    pub(super) status: Arc<Mutex<AgentStatus>>,
-    pub(super) outage: follow::Outage,
-    pub(super) updates: Arc<Notify>,
-    pub(super) retries: Arc<Notify>,
-    pub(super) shutdown: Shutdown,
+pub(crate) struct Commands {
+    pub(crate) status: Arc<Mutex<AgentStatus>>,
+    pub(crate) outage: follow::Outage,
+    pub(crate) updates: Arc<Notify>,
+    pub(crate) retries: Arc<Notify>,
+    pub(crate) shutdown: Shutdown,
     /// The root of the working copy.
-    pub(super) wc: PathBuf,
-    pub(super) subcluster: String,
+    pub(crate) wc: PathBuf,
+    pub(crate) subcluster: String,
 }
 
 impl Commands {
-    pub(super) fn router(self) -> Router {
+    pub(crate) fn router(self) -> Router {
         let Commands { status, outage, updates, retries, shutdown, wc, subcluster } = self;
         let (started, node) = (Instant::now(), locked(&status).node.clone());
         let now = move || {
