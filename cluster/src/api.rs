@@ -18,6 +18,7 @@ mod documents;
 pub mod epoch;
 mod nodes;
 mod problem;
+pub mod released_texts;
 mod repos;
 mod revision;
 mod rollouts;

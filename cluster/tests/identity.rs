@@ -215,6 +215,7 @@ async fn only_valid_certificates_of_own_ca_are_accepted() {
     let strange = ApiClient::new(vec![url.clone()], other.ca.certificate_pem(), Credentials::None).unwrap();
     let error = strange.get_json::<Who>("/whoami").await.unwrap_err();
     assert!(error.had_no_effect() && error.to_string().contains("UnknownIssuer"), "{error}");
+    assert!(error.is_about_certificate(), "{error}");
     trust.issue("n1", DAY, long_ago).store(&trust.dir_of("n1")).unwrap();
     assert!(server.identity.reload().unwrap());
     let late = ApiClient::new(vec![url], trust.ca.certificate_pem(), Credentials::None).unwrap();

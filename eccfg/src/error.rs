@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
+use cluster::api::released_texts::Unsupported;
 use cluster::api::{ApiError, ClientError, Problem};
 use cluster::documents::{Finding, Findings, LocalError};
 use cluster::error::Chain;
@@ -280,7 +281,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
     let Some(api) = error.api() else {
         let hint = if let ClientError::Certificate { .. } = error {
             "`eccfg node enroll --replace` makes a new identity with a token of `eccfg node token`"
-        } else if error.to_string().contains("certificate") {
+        } else if error.is_about_certificate() {
             "is --ca the CA of this cluster, and is the server named as in its certificate?"
         } else if error.is_temporary() {
             "is ecconfigd running there?"
@@ -292,7 +293,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
     if let Some(hint) = &api.problem.hint {
         return Some(hint.clone());
     }
-    if api.problem.detail.contains("unknown field") {
+    if let Some(Unsupported::Field(_)) = error.unsupported() {
         return Some("the server has an older release, which does not know this: upgrade it first".to_owned());
     }
     match api.status {

@@ -3,6 +3,7 @@
 
 use std::io::Write;
 
+use cluster::api::released_texts::{PushMessage, is_refused_with_others};
 use cluster::client::{Payload, upload_pipe};
 use repos::protocol::push::{PushReport, read_report, write_commands};
 use repos::protocol::receive_pack::RefCommand;
@@ -45,10 +46,10 @@ where
 
 /// An error with the reasons, unless every reference has changed.
 pub fn require_done(report: &PushReport) -> Result<(), CommandError> {
-    let Some((_, reason)) = report.refused.iter().find(|(_, reason)| !reason.starts_with("atomic")) else {
+    let Some((_, reason)) = report.refused.iter().find(|(_, reason)| !is_refused_with_others(reason)) else {
         return Ok(());
     };
-    let findings = report.messages.iter().filter(|line| !line.starts_with("note:")).cloned().collect();
+    let findings = report.messages.iter().filter(|line| !PushMessage::of(line).is_note()).cloned().collect();
     let message = format!("the change is refused, and nothing was committed: {reason}");
     Err(CommandError::Refused { message, findings, hint: None })
 }

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::io::Write;
 
 use bytes::Bytes;
+use cluster::api::released_texts::PushMessage;
 use cluster::units::HumanSize;
 use repos::protocol::push::{PushReport, TOO_LARGE};
 use repos::protocol::receive_pack::RefCommand;
@@ -111,9 +112,11 @@ fn parts(files: Vec<File>) -> VecDeque<Vec<File>> {
 }
 
 fn larger_than_a_push(files: &[File], report: &PushReport) -> CommandError {
-    // `the push has more than 1GiB; …`: the rest is advice for git.
-    let limit = report.messages.first().and_then(|line| line.split_once("more than ")?.1.split(';').next());
-    let limit = limit.map_or_else(|| "a push may have less".to_owned(), |limit| format!("a push may have {limit}"));
+    // The rest of the server's message is advice for git.
+    let limit = match report.messages.first().map(|line| PushMessage::of(line)) {
+        Some(PushMessage::OverLimit { limit }) => format!("a push may have {limit}"),
+        _ => "a push may have less".to_owned(),
+    };
     let line = |(path, data): &File| {
         format!(
             "{path}: the file has {}; {limit}; hint: keep it outside the repository, or raise push_size under \

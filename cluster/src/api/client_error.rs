@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::released_texts::Unsupported;
 use super::{Problem, ServerUrl};
 
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +55,9 @@ fn list(attempts: &[Attempt]) -> String {
 }
 
 impl ClientError {
+    /// The `what` of a [`Setup`](Self::Setup) error about the CA or the node's identity.
+    pub(crate) const TLS_SETUP: &'static str = "TLS";
+
     pub(crate) fn transport(server: &ServerUrl, error: reqwest::Error) -> Self {
         let (server, cause) = (server.clone(), Box::new(error.without_url()));
         if let Some(why) = refused_certificate(&*cause) {
@@ -82,6 +86,25 @@ impl ClientError {
             Self::Api(error) => Some(error),
             Self::Unreachable { attempts } => attempts.iter().rev().find_map(|attempt| attempt.error.api()),
             _ => None,
+        }
+    }
+
+    /// What the request needs and the server's release does not have, if that is why it was refused.
+    pub fn unsupported(&self) -> Option<Unsupported<'_>> {
+        Unsupported::of(&self.api()?.problem)
+    }
+
+    /// True when the CA is unusable, or when client or server does not accept the other's certificate.
+    pub fn is_about_certificate(&self) -> bool {
+        match self {
+            Self::Certificate { .. } => true,
+            Self::Setup { what, .. } => *what == Self::TLS_SETUP,
+            Self::Connect { cause, .. } | Self::Lost { cause, .. } => matches!(
+                tls_cause(&**cause),
+                Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)
+            ),
+            Self::Unreachable { attempts } => attempts.iter().any(|attempt| attempt.error.is_about_certificate()),
+            Self::TimedOut { .. } | Self::Api(_) | Self::Answer { .. } => false,
         }
     }
 
@@ -118,6 +141,18 @@ impl ClientError {
     #[deprecated(note = "use had_no_effect")]
     pub fn is_certainly_not_done(&self) -> bool {
         self.had_no_effect()
+    }
+}
+
+/// The error of TLS among the causes of `error`.
+fn tls_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
+    if let Some(tls) = error.downcast_ref() {
+        return Some(tls);
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<std::io::Error>() {
+        Some(io) => tls_cause(io.get_ref()?),
+        None => tls_cause(error.source()?),
     }
 }
 

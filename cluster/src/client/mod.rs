@@ -157,8 +157,10 @@ impl ApiClient {
             Credentials::Identity(identity) => Some(identity.clone()),
             _ => None,
         };
-        let tls = tls::client_config(ca_pem, identity)
-            .map_err(|error| ClientError::Setup { what: "TLS", why: crate::error::Chain(&error).to_string() })?;
+        let tls = tls::client_config(ca_pem, identity).map_err(|error| ClientError::Setup {
+            what: ClientError::TLS_SETUP,
+            why: crate::error::Chain(&error).to_string(),
+        })?;
         Self::with_tls(servers, tls, credentials)
     }
 
@@ -171,8 +173,10 @@ impl ApiClient {
     /// A client that trusts the CA with this fingerprint, for programs that do not have the CA's certificate
     /// yet. It has no credentials; the program logs in with another client once it has the certificate.
     pub fn pinned(servers: Vec<ServerUrl>, ca: Fingerprint) -> Result<(Self, Arc<PinnedCa>), ClientError> {
-        let (tls, pinned) = tls::pinned_by_fingerprint(ca)
-            .map_err(|error| ClientError::Setup { what: "TLS", why: crate::error::Chain(&error).to_string() })?;
+        let (tls, pinned) = tls::pinned_by_fingerprint(ca).map_err(|error| ClientError::Setup {
+            what: ClientError::TLS_SETUP,
+            why: crate::error::Chain(&error).to_string(),
+        })?;
         Ok((Self::with_tls(servers, tls, Credentials::None)?, pinned))
     }
 

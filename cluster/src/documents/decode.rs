@@ -31,7 +31,8 @@ pub fn decode<T: DeserializeOwned>(root: &Table, anchor: &Location) -> Result<T,
         // schema does not have the key is one.
         let about_absent = matches!(root.get(&path), Some(Item { value: Value::Absent, .. }));
         if mistake.in_key || !about_absent {
-            findings.push(with_quoted_name(mistake.finding(anchor), root, &path));
+            let finding = mistake.finding(anchor);
+            findings.push(if mistake.is_misspelt { finding } else { with_quoted_name(finding, root, &path) });
         }
         if findings.len() >= MAX_MISTAKES || !rest.remove(&path) {
             break;
@@ -64,8 +65,7 @@ fn with_quoted_name(finding: Finding, root: &Table, path: &KeyPath) -> Finding {
         name.push(key);
         inner = Some(&item.value);
     }
-    let is_misspelt = finding.hint.as_ref().is_some_and(|hint| hint.starts_with("did you mean"));
-    if is_misspelt || name.len() < 2 || !matches!(inner, Some(Value::Table(_))) {
+    if name.len() < 2 || !matches!(inner, Some(Value::Table(_))) {
         return finding;
     }
     finding.with_hint(format!("a name with dots needs quotes: \"{}\"", shortened(&name.join("."))))
@@ -112,11 +112,13 @@ struct Mistake {
     path: Vec<Segment>,
     /// The key is wrong, not its value.
     in_key: bool,
+    /// A known name is near the written one, and the hint has it.
+    is_misspelt: bool,
 }
 
 impl Mistake {
     fn new(message: impl Into<String>, hint: Option<String>) -> Self {
-        Self { message: message.into(), hint, location: None, path: Vec::new(), in_key: false }
+        Self { message: message.into(), hint, location: None, path: Vec::new(), in_key: false, is_misspelt: false }
     }
 
     fn inside(mut self, segment: Segment, location: Location) -> Self {
@@ -167,7 +169,8 @@ impl de::Error for Mistake {
     fn unknown_variant(found: &str, expected: &'static [&'static str]) -> Self {
         let names: Vec<String> = expected.iter().map(|name| format!("\"{name}\"")).collect();
         let hint = hint::nearest(found, expected.iter().copied()).map(|name| format!("did you mean \"{name}\"?"));
-        Self::new(format!("\"{}\" is not one of {}", shortened(found), names.join(", ")), hint)
+        let message = format!("\"{}\" is not one of {}", shortened(found), names.join(", "));
+        Self { is_misspelt: hint.is_some(), ..Self::new(message, hint) }
     }
 
     fn unknown_field(found: &str, expected: &'static [&'static str]) -> Self {
@@ -175,7 +178,8 @@ impl de::Error for Mistake {
             return Self::new("\"unset\" must be an array with the keys to remove", None);
         }
         let message = format!("unknown key \"{}\"", shortened(found));
-        Self::new(message, hint::for_unknown(found, expected))
+        let is_misspelt = hint::nearest(found, expected.iter().copied()).is_some();
+        Self { is_misspelt, ..Self::new(message, hint::for_unknown(found, expected)) }
     }
 
     fn missing_field(field: &'static str) -> Self {

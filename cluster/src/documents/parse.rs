@@ -47,35 +47,51 @@ impl Document {
 }
 
 fn syntax_findings(file: &str, lines: &Lines<'_>, errors: &[toml::de::Error]) -> Findings {
-    let mut findings: Vec<(Finding, usize)> = errors
+    let mut findings: Vec<(Finding, usize, &toml::de::Error)> = errors
         .iter()
         .map(|error| {
             let offset = error.span().map_or(0, |span| span.start);
             let message: Vec<&str> = error.message().lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-            (Finding::at(file, lines.position(offset), shortened_message(&message.join(", "))), offset)
+            (Finding::at(file, lines.position(offset), shortened_message(&message.join(", "))), offset, error)
         })
         .collect();
-    findings.sort();
-    findings.dedup_by_key(|(finding, _)| finding.line);
+    findings.sort_by(|one, other| (&one.0, one.1).cmp(&(&other.0, other.1)));
+    findings.dedup_by_key(|(finding, ..)| finding.line);
     findings.truncate(MAX_SYNTAX_FINDINGS);
     // Only for those that are reported: a hint may read the whole text.
-    let with_hint = |(finding, offset): (Finding, usize)| {
-        let hint = lookalike_hint(lines.text, offset).or_else(|| duplicate_hint(&finding, lines.text));
-        let hint = hint.or_else(|| leading_zero_hint(&finding));
+    let with_hint = |(finding, offset, error): (Finding, usize, _)| {
+        let hint = lookalike_hint(lines.text, offset).or_else(|| SyntaxKind::of(error)?.hint(lines.text));
         Finding { hint, ..finding }
     };
     findings.into_iter().map(with_hint).collect::<Vec<_>>().into()
 }
 
-/// A merge by git may leave a server's entry of a node beside an operator's.
-fn duplicate_hint(finding: &Finding, text: &str) -> Option<String> {
-    (finding.message == "duplicate key" && text.contains(ADDED_MARK))
-        .then(|| format!("an entry with \"{ADDED_MARK}\" is a server's: delete it, and yours counts"))
+/// The syntax errors that have a hint of their own.
+#[derive(Debug, Clone, Copy)]
+enum SyntaxKind {
+    DuplicateKey,
+    LeadingZero,
 }
 
-fn leading_zero_hint(finding: &Finding) -> Option<String> {
-    let has_zero = finding.message.starts_with("unexpected leading zero");
-    has_zero.then(|| "write it without the zero; a file mode is a string: \"0644\"".to_owned())
+impl SyntaxKind {
+    /// The parser's errors have no kind. An error is of ours if the parser says the same about an example, in
+    /// whichever words.
+    fn of(error: &toml::de::Error) -> Option<Self> {
+        const EXAMPLES: [(SyntaxKind, &str); 2] =
+            [(SyntaxKind::DuplicateKey, "a = 1\na = 2"), (SyntaxKind::LeadingZero, "a = 01")];
+        let is_alike = |example| DeTable::parse(example).is_err_and(|known| known.message() == error.message());
+        EXAMPLES.into_iter().find(|(_, example)| is_alike(example)).map(|(kind, _)| kind)
+    }
+
+    fn hint(self, text: &str) -> Option<String> {
+        match self {
+            // A merge by git may leave a server's entry of a node beside an operator's.
+            Self::DuplicateKey => text
+                .contains(ADDED_MARK)
+                .then(|| format!("an entry with \"{ADDED_MARK}\" is a server's: delete it, and yours counts")),
+            Self::LeadingZero => Some("write it without the zero; a file mode is a string: \"0644\"".to_owned()),
+        }
+    }
 }
 
 fn shortened_message(message: &str) -> String {

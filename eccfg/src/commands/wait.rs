@@ -1,5 +1,6 @@
 //! `eccfg wait`, and what `eccfg commit --wait` does after the commit.
 
+use cluster::api::released_texts::Unsupported;
 use cluster::api::{ClientError, NodeHealth, RevisionSpec, Rollout, RolloutStage, RolloutState};
 use cluster::client::Incoming;
 use cluster::units::HumanDuration;
@@ -84,11 +85,9 @@ pub async fn until_done(
 
 /// A server that does not know the route has a version from before it.
 fn refusal(error: ClientError) -> CommandError {
-    match error.api() {
-        Some(api) if api.status == 404 && api.problem.detail.starts_with("there is nothing at") => {
-            CommandError::failed("the server's version cannot follow a revision on the nodes")
-                .or_hint("upgrade the servers; `eccfg node list` shows what the nodes have reported")
-        }
+    match error.unsupported() {
+        Some(Unsupported::Route) => CommandError::failed("the server's version cannot follow a revision on the nodes")
+            .or_hint("upgrade the servers; `eccfg node list` shows what the nodes have reported"),
         _ => error.into(),
     }
 }

@@ -124,13 +124,15 @@ impl UnitCommand {
             match unit.action(past) {
                 Action::AsWritten => as_written.push(name.clone()),
                 Action::Start => started.push(name.clone()),
-                Action::LeaveAlone(why) => {
+                Action::LeaveAlone(state) => {
                     // A socket or timer of the unit is not the agent's business either.
                     let future = match unit.get("TriggeredBy") {
-                        trigger if !trigger.is_empty() && why == "stopped" => format!(", and {trigger} may start it"),
+                        trigger if !trigger.is_empty() && state == ChosenState::Stopped => {
+                            format!(", and {trigger} may start it")
+                        }
                         _ => " and stays so".to_owned(),
                     };
-                    plan.left_alone.push(format!("{name} is {why}{future}"));
+                    plan.left_alone.push(format!("{name} is {}{future}", state.name()));
                 }
             }
         }
@@ -177,8 +179,25 @@ enum Action {
     /// The command fits, or fails with a reason that concerns the configuration.
     AsWritten,
     Start,
-    /// With the state that an operator has chosen.
-    LeaveAlone(&'static str),
+    LeaveAlone(ChosenState),
+}
+
+/// Why a unit does not run, where an operator has chosen that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChosenState {
+    Stopped,
+    Disabled,
+    Masked,
+}
+
+impl ChosenState {
+    fn name(self) -> &'static str {
+        match self {
+            ChosenState::Stopped => "stopped",
+            ChosenState::Disabled => "disabled",
+            ChosenState::Masked => "masked",
+        }
+    }
 }
 
 impl Unit {
@@ -193,7 +212,7 @@ impl Unit {
 
     fn action(&self, past: Past) -> Action {
         if self.get("LoadState") == "masked" {
-            return Action::LeaveAlone("masked");
+            return Action::LeaveAlone(ChosenState::Masked);
         }
         // A oneshot unit is inactive between its runs, unless it remains, as nftables does. One that is not found
         // is a mistake in agent.toml.
@@ -213,13 +232,13 @@ impl Unit {
         };
         // The unit file may have been masked after systemd read it.
         if self.get("UnitFileState").starts_with("masked") {
-            return Action::LeaveAlone("masked");
+            return Action::LeaveAlone(ChosenState::Masked);
         }
         let is_disabled = self.is_disabled_on_purpose();
         if past.was_reloaded || (!is_disabled && (has_failed || past.is_new)) {
             Action::Start
         } else {
-            Action::LeaveAlone(if is_disabled { "disabled" } else { "stopped" })
+            Action::LeaveAlone(if is_disabled { ChosenState::Disabled } else { ChosenState::Stopped })
         }
     }
 
@@ -308,23 +327,23 @@ mod tests {
         let disabled = "UnitFileState=disabled\nUnitFilePreset=enabled";
         for (unit, past, action) in [
             (unit("active", disabled), known, Action::AsWritten),
-            (unit("inactive", ""), known, Action::LeaveAlone("stopped")),
+            (unit("inactive", ""), known, Action::LeaveAlone(ChosenState::Stopped)),
             (unit("inactive", ""), new, Action::Start),
-            (unit("inactive", disabled), new, Action::LeaveAlone("disabled")),
+            (unit("inactive", disabled), new, Action::LeaveAlone(ChosenState::Disabled)),
             (unit("inactive", "UnitFileState=disabled\nUnitFilePreset=disabled"), new, Action::Start),
             (unit("inactive", "Type=oneshot"), known, Action::AsWritten),
-            (unit("inactive", "Type=oneshot\nRemainAfterExit=yes"), known, Action::LeaveAlone("stopped")),
+            (unit("inactive", "Type=oneshot\nRemainAfterExit=yes"), known, Action::LeaveAlone(ChosenState::Stopped)),
             (unit("inactive", "Job=123"), known, Action::AsWritten),
             (unit("failed", ""), known, Action::Start),
-            (unit("failed", disabled), known, Action::LeaveAlone("disabled")),
+            (unit("failed", disabled), known, Action::LeaveAlone(ChosenState::Disabled)),
             (unit("failed", disabled), reloaded, Action::Start),
-            (ended("timeout", 9, 30, 20), known, Action::LeaveAlone("stopped")),
+            (ended("timeout", 9, 30, 20), known, Action::LeaveAlone(ChosenState::Stopped)),
             (ended("signal", 9, 10, 20), known, Action::Start),
-            (ended("exit-code", 0, 10, 20), known, Action::LeaveAlone("stopped")),
+            (ended("exit-code", 0, 10, 20), known, Action::LeaveAlone(ChosenState::Stopped)),
             (ended("watchdog", 6, 30, 20), known, Action::Start),
             (ended("exit-code", 1, 7, 4), known, Action::Start),
             (unit("activating", "SubState=auto-restart"), known, Action::Start),
-            (Unit::parse("LoadState=masked\nActiveState=failed"), reloaded, Action::LeaveAlone("masked")),
+            (Unit::parse("LoadState=masked\nActiveState=failed"), reloaded, Action::LeaveAlone(ChosenState::Masked)),
             (Unit::parse("LoadState=not-found\nActiveState=inactive"), known, Action::AsWritten),
         ] {
             assert_eq!(unit.action(past), action, "{:?} {past:?}", unit.0);

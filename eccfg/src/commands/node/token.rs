@@ -1,5 +1,6 @@
 //! `eccfg node token`.
 
+use cluster::api::released_texts::Unsupported;
 use cluster::api::{ClientError, NodeTokenRequest, NodeTokenResponse};
 use cluster::identity::JoinToken;
 use cluster::units::HumanDuration;
@@ -51,7 +52,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 /// A server of an earlier version refuses the field instead of ignoring it.
 fn refused(args: &Args, error: ClientError) -> CommandError {
-    if args.node.is_some() && error.to_string().contains("unknown field `node`") {
+    if args.node.is_some() && error.unsupported() == Some(Unsupported::Field(Some("node"))) {
         return CommandError::failed("this server cannot bind a token to a node yet")
             .or_hint("upgrade the servers, or leave out --node");
     }

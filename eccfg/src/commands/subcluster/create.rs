@@ -1,6 +1,7 @@
 //! `eccfg subcluster create`.
 
 use cluster::api::RepoInfo;
+use cluster::api::released_texts::PushMessage;
 
 use super::source::{RefKind, Source, has_password};
 use crate::connect::Access;
@@ -46,9 +47,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let again = format!("{} exists and is empty; correct this, then run the command again", args.name);
         error.or_hint(&again)
     })?;
-    let notes = report.messages.iter().filter_map(|line| line.strip_prefix("note: "));
-    for note in notes.filter(|note| !note.starts_with("no node follows the branch")) {
-        cx.ui.note(note);
+    for line in &report.messages {
+        // The note about branches that no node follows is left out: an import is meant to bring them.
+        if let PushMessage::Note(note) = PushMessage::of(line) {
+            cx.ui.note(note);
+        }
     }
     let head = client.head(&args.name).await?;
     let info = RepoInfo { name: args.name.clone(), revision: head.revision, commit: head.commit, frozen: false };
