@@ -1,4 +1,5 @@
 //! The JSON of ecconfigd's HTTP API, shared by the server and its clients so that the two cannot drift apart.
+//! With it come the address of a server and the error of a request.
 //!
 //! Invariants: field names are the public contract (`docs/openapi.json` is generated from these types).
 //! Requests refuse unknown fields, because a misspelt `delete` must not become a commit; responses may get

@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http::HeaderValue;
 use http::header::{AUTHORIZATION, RETRY_AFTER};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
@@ -421,25 +422,16 @@ fn excerpt(body: &[u8]) -> String {
     printable_with(&text, ' ').trim().to_owned()
 }
 
+/// All but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED.remove(b'/');
+
 /// Percent-encodes a path segment or query value, except for letters, digits and `-._~`.
 pub fn escape(text: &str) -> String {
-    escape_bytes(text.as_bytes(), false)
+    percent_encode(text.as_bytes(), ESCAPED).to_string()
 }
 
 /// Percent-encodes a path except for its slashes. Takes bytes, because paths in git need not be UTF-8.
 pub fn escape_path(path: &[u8]) -> String {
-    escape_bytes(path, true)
-}
-
-fn escape_bytes(bytes: &[u8], keep_slash: bool) -> String {
-    use std::fmt::Write as _;
-    let mut escaped = String::with_capacity(bytes.len());
-    for byte in bytes {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => escaped.push(char::from(*byte)),
-            b'/' if keep_slash => escaped.push('/'),
-            _ => write!(escaped, "%{byte:02X}").expect("writing to a string cannot fail"),
-        }
-    }
-    escaped
+    percent_encode(path, ESCAPED_IN_PATH).to_string()
 }
