@@ -188,7 +188,7 @@ fn alerts_page_lists_every_metric() {
         ("ecconfigd/api/src/metrics.rs", "ecconfigd_"),
         ("ecconfigd/replica/src/core/metrics.rs", "ecconfigd_"),
         ("eccfg/src/agent/control/metrics.rs", "eccfg_agent_"),
-        ("duravip/src/daemon/metrics.rs", "duravip_"),
+        ("duravip/src/daemon/status/metrics.rs", "duravip_"),
         ("logd/src/control/metrics.rs", "logd_"),
         ("cidr/src/metrics.rs", "cidr_"),
     ] {

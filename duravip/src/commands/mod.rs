@@ -18,7 +18,8 @@ use cluster::subscription::DaemonOptions;
 use cluster::telemetry::{self, TelemetryOptions};
 use serde_json::{Value, json};
 
-use crate::daemon::{self, PROGRAM, guard};
+use crate::daemon::addresses::guard;
+use crate::daemon::{self, PROGRAM};
 use crate::import;
 
 /// Virtual addresses that always have exactly one living owner

@@ -13,7 +13,7 @@ use duravip_core::{AdminCommand, AdminReply, Event, Member, MemberId};
 use tokio::sync::oneshot;
 
 use super::node_config::NodeConfig;
-use super::transport::Contact;
+use super::peers::transport::Contact;
 
 /// An input of the event loop.
 #[derive(Debug)]

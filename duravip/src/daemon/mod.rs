@@ -13,40 +13,31 @@
 //! | `vip-history` | writes the history to disk | blocks a caller |
 //! | tokio | configuration, commands, checks, hooks | is needed for a failover |
 //!
+//! `engine` is the event loop. `peers` connects it to the other members, `health` reports what this node can serve,
+//! `addresses` carries out its decisions, and `status` answers operators.
+//!
 //! Before the first packet is sent, the addresses of earlier processes are removed and the fence is closed.
 //! After the last one, all addresses have been handed over, or the guard removes them.
 
-pub mod announcer;
-pub mod check_tls;
-pub mod checks;
-pub mod claimants;
+pub mod addresses;
 pub mod command;
-pub mod control;
-pub mod endpoint;
 pub mod engine;
-pub mod fault;
-pub mod fragments;
-pub mod guard;
-pub mod history;
-pub mod hooks;
+pub mod health;
 pub mod inbox;
-pub mod installer;
-pub mod key_exchange;
-pub mod lease;
-pub mod local;
-pub mod members;
-pub mod metrics;
 pub mod node_config;
-pub mod prober;
-pub mod reach;
-pub mod readiness;
-pub mod reasons;
-pub mod resolver;
-pub mod source_check;
+pub mod peers;
 pub mod status;
 pub mod store;
-pub mod transport;
-pub mod watcher;
+
+// The paths that released versions have.
+#[doc(hidden)]
+pub use self::addresses::{announcer, guard, hooks, installer, lease, prober, watcher};
+#[doc(hidden)]
+pub use self::health::{check_tls, checks, fault, reach, source_check};
+#[doc(hidden)]
+pub use self::peers::{endpoint, fragments, key_exchange, members, resolver, transport};
+#[doc(hidden)]
+pub use self::status::{claimants, control, history, local, metrics, readiness, reasons};
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -65,27 +56,27 @@ use time::OffsetDateTime;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::announcer::Announcer;
-use self::checks::Checks;
-use self::control::ControlService;
+use self::addresses::announcer::Announcer;
+use self::addresses::guard::Guard;
+use self::addresses::hooks::Hooks;
+use self::addresses::installer::{InstalledAddresses, Installer, InstallerContext};
+use self::addresses::lease::Lease;
+use self::addresses::prober::Prober;
+use self::addresses::watcher::{Watcher, WatcherInput};
 use self::engine::{Engine, Pending, StableSince, Workers};
-use self::guard::Guard;
-use self::history::History;
-use self::hooks::Hooks;
+use self::health::checks::Checks;
+use self::health::reach::Reach;
 use self::inbox::{Inbox, Input, inbox};
-use self::installer::{InstalledAddresses, Installer, InstallerContext};
-use self::key_exchange::KeyExchange;
-use self::lease::Lease;
-use self::members::Endpoints;
-use self::metrics::Metrics;
 use self::node_config::{NodeConfig, NodeConfigError};
-use self::prober::Prober;
-use self::reach::Reach;
-use self::readiness::Readiness;
-use self::resolver::{PeerResolver, Resolved};
+use self::peers::key_exchange::KeyExchange;
+use self::peers::members::Endpoints;
+use self::peers::resolver::{PeerResolver, Resolved};
+use self::peers::transport::Transport;
+use self::status::control::ControlService;
+use self::status::history::History;
+use self::status::metrics::Metrics;
+use self::status::readiness::Readiness;
 use self::store::Store;
-use self::transport::Transport;
-use self::watcher::{Watcher, WatcherInput};
 use crate::effects::address_manager::AddressManager;
 use crate::effects::fence::Fence;
 use crate::sys;

@@ -23,19 +23,19 @@ use nix::sys::time::{TimeSpec, TimeValLike as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::announcer::Announcer;
-use super::guard::Guard;
-use super::history::History;
-use super::hooks::Hooks;
-use super::inbox::{Input, Inputs, Snapshot};
-use super::installer::Installer;
-use super::lease::Lease;
-use super::metrics::Metrics;
-use super::prober::Prober;
-use super::reasons::{self, Moves};
-use super::store::Store;
-use super::transport::{Incoming, LongMessage, Transport};
-use super::watcher::list;
+use crate::daemon::addresses::announcer::Announcer;
+use crate::daemon::addresses::guard::Guard;
+use crate::daemon::addresses::hooks::Hooks;
+use crate::daemon::addresses::installer::Installer;
+use crate::daemon::addresses::lease::Lease;
+use crate::daemon::addresses::prober::Prober;
+use crate::daemon::addresses::watcher::list;
+use crate::daemon::inbox::{Input, Inputs, Snapshot};
+use crate::daemon::peers::transport::{Incoming, LongMessage, Transport};
+use crate::daemon::status::history::History;
+use crate::daemon::status::metrics::Metrics;
+use crate::daemon::status::reasons::{self, Moves};
+use crate::daemon::store::Store;
 use crate::sys;
 
 /// Number of datagrams and inputs that are handled before timers are checked again.

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 
 use duravip_core::{MemberId, Time};
 
-use super::super::reasons::{self, Description};
-use super::super::status::state_text;
-use super::super::transport::LongMessage;
 use super::Engine;
+use crate::daemon::peers::transport::LongMessage;
+use crate::daemon::status::reasons::{self, Description};
+use crate::daemon::status::state_text;
 
 /// A member with this many wrong keys in a row has another key. A few are normal while keys are exchanged.
 const WRONG_KEYS: u64 = 20;

@@ -387,7 +387,7 @@ fn traits(view: &View, name: &RepoName, heads: &BTreeMap<RepoName, Head>) -> Res
 
 /// The members of DuraVIP, if `duravip.toml` changes or the members do: they agree on one configuration. A
 /// witness of another subcluster reads no `duravip.toml` of this one, and asks the members who they are
-/// (`duravip/src/daemon/members.rs`). So it follows the rings of its own: rings across subclusters could wait for each
+/// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for each
 /// other for ever.
 fn changed_members(
     view: &View,

@@ -25,8 +25,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::inbox::{Inbox, Input};
-use super::node_config::NodeConfig;
+use crate::daemon::inbox::{Inbox, Input};
+use crate::daemon::node_config::NodeConfig;
 
 /// Label of the exported key; other labels yield other keys from the same session.
 const LABEL: &[u8] = b"EXPORTER-eccluster-duravip-1";

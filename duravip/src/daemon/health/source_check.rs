@@ -13,8 +13,8 @@ use std::ops::Bound;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
-use super::announcer::Announcer;
-use super::installer::InstalledAddresses;
+use crate::daemon::addresses::announcer::Announcer;
+use crate::daemon::addresses::installer::InstalledAddresses;
 use crate::effects::interfaces::{Interface, share_network};
 use crate::effects::probe::ClaimListener;
 

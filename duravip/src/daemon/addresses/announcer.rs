@@ -12,8 +12,8 @@ use nix::sys::socket::SockProtocol;
 
 use super::installer::InstalledAddresses;
 use super::lease::Lease;
-use super::metrics::Metrics;
-use super::node_config::NodeConfig;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::status::metrics::Metrics;
 use crate::effects::address_manager::InstalledAddress;
 use crate::effects::announce::{Arp, Neighbour, Sender, frames};
 use crate::effects::neighbours;

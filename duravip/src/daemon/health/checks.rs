@@ -20,8 +20,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use super::check_tls::{self, TrustError};
-use super::command;
-use super::inbox::Inbox;
+use crate::daemon::command;
+use crate::daemon::inbox::Inbox;
 
 /// Why a check fails.
 #[derive(Debug, thiserror::Error)]

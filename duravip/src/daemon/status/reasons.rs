@@ -9,8 +9,8 @@ use duravip_core::assign::Eligibility;
 use duravip_core::{Impairment, Member, MemberId, Placement, Problem, Time};
 use serde::{Deserialize, Serialize};
 
-use super::status::{name, state_text};
-use super::watcher::list;
+use crate::daemon::addresses::watcher::list;
+use crate::daemon::status::{name, state_text};
 
 /// How long a member waits for the leader's description of a change.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@
 //! Twice per second one host per interface has to answer. Gateways come first, then the other members,
 //! neighbours that the kernel knows, and hosts whose ARP packets were heard, such as the probes of other
 //! members. Where none is known, members make themselves known to each other. An interface on which none is
-//! found is not judged.
+//! found is not checked.
 //!
 //! An outage that all members share moves no address: see `fault`.
 
@@ -19,13 +19,13 @@ use cluster::documents::schema::values::{Host, Network};
 use duravip_core::{Event, Impairment};
 use nix::sys::socket::SockProtocol;
 
-use super::announcer::Announcer;
 use super::fault::Fault;
-use super::history::History;
-use super::inbox::Inbox;
-use super::installer::InstalledAddresses;
-use super::node_config::{NodeConfig, Segment};
 use super::source_check::SourceCheck;
+use crate::daemon::addresses::announcer::Announcer;
+use crate::daemon::addresses::installer::InstalledAddresses;
+use crate::daemon::inbox::Inbox;
+use crate::daemon::node_config::{NodeConfig, Segment};
+use crate::daemon::status::history::History;
 use crate::effects::interfaces::{Interface, share_network};
 use crate::effects::netlink::Socket;
 use crate::effects::probe::{any_host_answers, find_host, introduce};
@@ -312,7 +312,7 @@ impl Prober {
                     .and_then(|answer| self.ask_from_here(&way, interface, &config, answer))
                 {
                     Ok(answer) => drop(answers.insert(way, answer)),
-                    // It may have just gone. The other interfaces are judged nevertheless.
+                    // It may have just gone. The other interfaces are checked nevertheless.
                     Err(error) => tracing::debug!(%error, interface = way.0, "the interface cannot be probed"),
                 }
             }
@@ -430,8 +430,8 @@ impl Prober {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::node_config::tests::node_config_for;
     use super::*;
+    use crate::daemon::node_config::tests::node_config_for;
 
     fn interface(own: &[(&str, u8)]) -> Interface {
         Interface {

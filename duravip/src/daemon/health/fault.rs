@@ -1,7 +1,7 @@
 //! How long a fault of the network has to last before this member reports it, and for which addresses.
 //!
 //! When a gateway fails, all members notice it, at slightly different times. An address must not move because
-//! its owner was the first, nor because another member saw the recovery first. So each member judges the
+//! its owner was the first, nor because another member saw the recovery first. So each member assesses the
 //! addresses that it holds more leniently than the others: it reports a fault later, and its end earlier.
 
 use std::time::{Duration, Instant};

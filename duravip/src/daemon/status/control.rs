@@ -17,19 +17,19 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::checks::Checks;
 use super::claimants::{claimants, name_claimant};
-use super::engine::{self, StableSince};
 use super::history::History;
-use super::inbox::{Inbox, Input, Snapshot};
-use super::lease::Lease;
 use super::local;
 use super::metrics::Metrics;
-use super::node_config::NodeConfig;
 use super::readiness::Readiness;
-use super::status::{self, StatusQuery};
-use super::transport::Contact;
-use super::watcher::mac_text;
+use crate::daemon::addresses::lease::Lease;
+use crate::daemon::addresses::watcher::mac_text;
+use crate::daemon::engine::{self, StableSince};
+use crate::daemon::health::checks::Checks;
+use crate::daemon::inbox::{Inbox, Input, Snapshot};
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::peers::transport::Contact;
+use crate::daemon::status::{self, StatusQuery};
 use crate::effects::address_manager::Mode;
 use crate::effects::{interfaces, neighbours, netlink};
 use crate::sys;
@@ -134,7 +134,7 @@ impl ControlService {
     }
 
     /// The leader that this member knows.
-    pub(super) async fn leader(&self) -> Option<MemberId> {
+    pub(in crate::daemon) async fn leader(&self) -> Option<MemberId> {
         let Snapshot { member, .. } = self.snapshot().await.ok()?;
         Some(member.leadership()?.leader)
     }
@@ -148,7 +148,7 @@ impl ControlService {
     }
 
     /// The reply of another member; `None` if it has none.
-    pub(super) async fn query(&self, member: MemberId, query: &StatusQuery) -> Option<Value> {
+    pub(in crate::daemon) async fn query(&self, member: MemberId, query: &StatusQuery) -> Option<Value> {
         let query = postcard::to_allocvec(query).ok()?;
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Query(member, query, sender));

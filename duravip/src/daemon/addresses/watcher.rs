@@ -13,13 +13,13 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::announcer::Announcer;
-use super::history::History;
-use super::inbox::{Inbox, Input};
 use super::installer::{InstalledAddresses, Installer};
 use super::lease::Lease;
-use super::metrics::Metrics;
-use super::node_config::NodeConfig;
-use super::reach::Reach;
+use crate::daemon::health::reach::Reach;
+use crate::daemon::inbox::{Inbox, Input};
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::status::history::History;
+use crate::daemon::status::metrics::Metrics;
 use crate::effects::address_manager::{AddressManager, InstalledAddress};
 use crate::effects::events::Events;
 use crate::effects::fence::Fence;

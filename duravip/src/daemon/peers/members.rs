@@ -18,9 +18,9 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::control::ControlService;
-use super::node_config::NodeConfig;
-use super::status::StatusQuery;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::status::StatusQuery;
+use crate::daemon::status::control::ControlService;
 
 /// Until then a new member lacks this vote. An answer is one datagram.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -82,8 +82,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use serde_json::json;
 
-    use super::super::node_config::tests::node_config_for;
     use super::*;
+    use crate::daemon::node_config::tests::node_config_for;
 
     #[test]
     fn endpoints_of_the_leader_replace_those_of_the_file() {

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use duravip_core::{Event, NoQuorum};
 
-use super::history::History;
-use super::inbox::Inbox;
 use super::lease::Lease;
-use super::node_config::NodeConfig;
 use super::watcher::mac_text;
+use crate::daemon::inbox::Inbox;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::status::history::History;
 use crate::effects::address_manager::AddressManager;
 use crate::effects::interfaces::Interface;
 use crate::effects::neighbours;

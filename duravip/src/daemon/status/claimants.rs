@@ -9,9 +9,9 @@ use duravip_core::MemberId;
 use nix::sys::socket::SockProtocol;
 use serde_json::{Value, json};
 
-use super::node_config::NodeConfig;
-use super::transport::Contact;
-use super::watcher::mac_text;
+use crate::daemon::addresses::watcher::mac_text;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::peers::transport::Contact;
 use crate::effects::netlink::Socket;
 use crate::effects::probe::probe;
 use crate::effects::{interfaces, neighbours};

@@ -23,7 +23,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 
 use super::fragments::{FragmentSize, Incomplete, Link, split};
-use super::reasons::Description;
+use crate::daemon::status::reasons::Description;
 
 /// A table with more addresses than this exceeds a datagram.
 const LONG: usize = 150;

@@ -11,10 +11,10 @@ use duravip_core::{ConfigId, MemberSpec, Time};
 use nix::sys::statvfs::statvfs;
 use serde_json::{Value, json};
 
-use super::inbox::Snapshot;
-use super::node_config::NodeConfig;
-use super::status;
-use super::transport::Contact;
+use crate::daemon::inbox::Snapshot;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::peers::transport::Contact;
+use crate::daemon::status;
 
 /// A member that should send something and has not for so long is missing. Candidates ask each other for
 /// votes several times per second.

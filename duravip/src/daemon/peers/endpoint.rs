@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use cluster::shutdown::Shutdown;
 
-use super::history::History;
-use super::node_config::NodeConfig;
-use super::readiness::Readiness;
 use super::resolver::PeerResolver;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::status::history::History;
+use crate::daemon::status::readiness::Readiness;
 
 /// Pause before the next attempt to bind this node's endpoint.
 const BIND_RETRY: Duration = Duration::from_millis(200);

@@ -11,11 +11,11 @@ use duravip_core::{Event, Time};
 use nix::errno::Errno;
 
 use super::announcer::Announcer;
-use super::history::History;
 use super::hooks::Hooks;
-use super::inbox::Inbox;
-use super::metrics::Metrics;
-use super::node_config::NodeConfig;
+use crate::daemon::inbox::Inbox;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::status::history::History;
+use crate::daemon::status::metrics::Metrics;
 use crate::effects::address_manager::{AddressManager, Attachment, InstalledAddress};
 use crate::sys;
 

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::inbox::{Inbox, Input};
-use super::node_config::NodeConfig;
+use crate::daemon::inbox::{Inbox, Input};
+use crate::daemon::node_config::NodeConfig;
 
 /// Timeout of a lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -237,8 +237,8 @@ async fn lookup(endpoint: String) -> io::Result<Vec<SocketAddr>> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::node_config::tests::node_config_for;
     use super::*;
+    use crate::daemon::node_config::tests::node_config_for;
 
     #[test]
     fn a_name_for_the_loopback_interface_means_all_addresses() {

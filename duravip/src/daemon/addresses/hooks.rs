@@ -11,8 +11,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
-use super::command;
-use super::node_config::NodeConfig;
+use crate::daemon::command;
+use crate::daemon::node_config::NodeConfig;
 
 /// Limit of concurrent hooks: enough for a node that takes over thousands of addresses, and few enough for
 /// its processors.
@@ -194,8 +194,8 @@ async fn run(job: Job) {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::node_config::tests::node_config_for;
     use super::*;
+    use crate::daemon::node_config::tests::node_config_for;
     use std::time::Instant;
 
     /// What the hooks wrote, once there are this many lines.

@@ -1,0 +1,8 @@
+//! The way to the other members: where they are, the keys shared with them, and the datagrams between them.
+
+pub mod endpoint;
+pub mod fragments;
+pub mod key_exchange;
+pub mod members;
+pub mod resolver;
+pub mod transport;

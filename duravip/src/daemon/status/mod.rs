@@ -1,0 +1,13 @@
+//! What the daemon reports to operators: the commands of the control socket, the history and the metrics. No failover
+//! waits for any of it.
+
+pub mod claimants;
+pub mod control;
+pub mod history;
+pub mod local;
+pub mod metrics;
+mod queries;
+pub mod readiness;
+pub mod reasons;
+
+pub use queries::*;
