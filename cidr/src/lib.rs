@@ -9,11 +9,12 @@
 //!   `daemon/windows`.
 //! * `outbox`, `delivery`: finished windows as records of a journal, and their merge into a store, exactly
 //!   once.
-//! * `positions`: how far logs are counted. `saved`: recent counts and alarms over a restart.
-//! * `finished`: the queue between them. `store_dir`: where a server stores windows, and how they move;
-//!   `mounts`: what is not mounted.
-//! * `service`: the shared state and every operation of the daemon. `http/`, `daemon/control` and
+//! * `finished`: the queue between the counters and the outbox.
+//! * `positions`: how far logs are counted. `mounts`: what is not mounted.
+//! * `service/`: the shared state and every operation of the daemon. `daemon/http/`, `daemon/control` and
 //!   `daemon/inputs` only translate.
+//! * `service/saved`: recent counts and alarms over a restart. `service/store_dir`: where a server stores
+//!   windows, and how they move.
 //! * `peers`: the other nodes' daemons. `cli/`: commands and shell,
 //!   which use the daemon's control socket.
 
@@ -23,11 +24,9 @@ mod cli;
 mod clock;
 mod counters;
 mod daemon;
-mod default_retention;
 mod delivery;
 mod export;
 mod finished;
-mod http;
 mod log_reports;
 mod metrics;
 mod mounts;
@@ -35,12 +34,10 @@ mod networks;
 mod outbox;
 mod peers;
 mod positions;
-mod saved;
 mod service;
 mod settings;
 #[cfg(test)]
 mod simulation;
-mod store_dir;
 mod working_copy;
 
 pub use cli::{command, main};

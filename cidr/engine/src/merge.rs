@@ -3,6 +3,7 @@
 //! A cursor can shorten keys while it reads, so that the address table of a small window also serves as its
 //! /24 table. A merge adds the counts of equal keys per column; a column is a series, or a union of several.
 
+mod parts;
 mod sums;
 
 use std::cell::RefCell;
@@ -15,6 +16,7 @@ use crate::error::Result;
 use crate::key::Key;
 use crate::segment::{DictionaryCache, Ranks, Rows, Table, TableKey};
 
+pub(crate) use parts::{Part, address_cursors, sum_all};
 pub(crate) use sums::SortedSums;
 
 /// Whether the counts of a table are added or subtracted.

@@ -19,8 +19,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::alarms::nftables_script;
-use crate::saved;
-use crate::service::Service;
+use crate::service::{Service, saved};
 
 /// In the directory of the sockets: the list for other programs.
 const LIST_FILE: &str = "cidr-blocked";

@@ -17,13 +17,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::http::lookup_lines;
 use super::{inputs, maintenance, queries};
 use crate::alarms;
 use crate::block_lists::ListSummary;
 use crate::export;
-use crate::http::lookup_lines;
-use crate::saved;
-use crate::service::{Service, blocking_command};
+use crate::service::{Service, blocking_command, saved};
 
 /// The name of the control socket for users other than root.
 pub const PUBLIC: &str = "cidr-public";

@@ -8,8 +8,7 @@ use cluster::error::Chain;
 use cluster::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::default_retention;
-use crate::service::Service;
+use crate::service::{Service, default_retention};
 
 /// A round without work takes microseconds, and a day is built at most this long after its end.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(900);

@@ -3,6 +3,7 @@
 mod alarms;
 pub mod control;
 pub mod deliver;
+mod http;
 pub mod inputs;
 mod line_clocks;
 mod line_order;
@@ -34,12 +35,10 @@ use cluster::sync::blocking;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::http;
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::peers::Peers;
-use crate::saved;
-use crate::service::{ApplyError, QueryLimits, Service};
+use crate::service::{ApplyError, QueryLimits, Service, saved};
 use crate::settings::{self, Settings};
 
 const PROGRAM: &str = "cidr";

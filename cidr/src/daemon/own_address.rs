@@ -14,7 +14,7 @@ use cluster::identity::ReloadingIdentity;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::http::Listener;
+use super::http::Listener;
 use crate::service::Service;
 
 /// How often a missing address is tried again.

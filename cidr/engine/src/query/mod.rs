@@ -20,6 +20,7 @@ use crate::context::ExecContext;
 use crate::error::Error;
 use crate::language::{Aggregate, CountQuery, HELP, Order, ParseError, SERIES, Statement, parse};
 use crate::lists::Lists;
+use crate::merge::Part;
 use crate::merge::RangeSums;
 use crate::segment::{Segment, TableKey};
 use crate::store::Store;
@@ -33,8 +34,7 @@ pub use output::Format;
 use output::Output;
 use plan::{Columns, Period, Source, selects};
 use run::{Candidate, RowSpec, TopRows};
-pub(crate) use sources::sum_all;
-use sources::{Part, Sources};
+use sources::Sources;
 
 /// Fewer rows are merged in milliseconds, and the next query reuses the result.
 const MIN_UNMERGED_ROWS: u64 = 200_000;

@@ -8,33 +8,12 @@ use cidr_blocks::Block;
 
 use super::QueryError;
 use crate::context::ExecContext;
-use crate::merge::{Cursor, Merge, RangeSums, Sign, SortedSums, cursor_bytes};
+use crate::merge::{Cursor, Merge, Part, RangeSums, Sign, address_cursors, cursor_bytes};
 use crate::segment::{DictionaryCache, LEVELS_V4, LEVELS_V6, Segment, Table, TableKey};
 use crate::store::build_in_memory;
 
-/// An open segment and the index of the part to read.
-pub(crate) type Part = (Arc<Segment>, u16);
-
 /// A column with more sources is merged in memory first: each cursor holds up to 7 KiB.
 const MAX_CURSORS: usize = 256;
-
-/// Adds up the address tables of all sources, and the sorted rows of windows in memory.
-pub(crate) fn sum_all<'a, K: TableKey>(
-    sources: &[Part],
-    windows: Vec<&'a [(K, i64)]>,
-    context: &'a ExecContext<'a>,
-) -> crate::error::Result<SortedSums<'a, K>> {
-    SortedSums::new(address_cursors(sources, context).collect(), windows)
-}
-
-fn address_cursors<'a, K: TableKey>(
-    sources: &[Part],
-    context: &'a ExecContext<'a>,
-) -> impl Iterator<Item = Cursor<'a, K>> {
-    let dictionary = Rc::default();
-    let tables = sources.iter().filter_map(|(segment, part)| segment.table::<K>(*part, K::BITS));
-    tables.map(move |table| Cursor::new(table, K::BITS, Sign::Plus, &dictionary, context))
-}
 
 /// The sources of all columns, for one address family.
 pub(crate) struct Sources<'a, K> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Counts, DeliveryId, Window};
 use crate::context::ExecContext;
 use crate::error::{Error, Result};
-use crate::query::sum_all;
+use crate::merge::sum_all;
 use crate::segment::{Meta, Part, Segment, SegmentKind, SegmentWriter, WriteError};
 use crate::time::compact_timestamp;
 

@@ -7,7 +7,7 @@ use cidr_blocks::Address;
 use super::Store;
 use crate::context::ExecContext;
 use crate::error::Result;
-use crate::query::sum_all;
+use crate::merge::sum_all;
 use crate::segment::{Part, Segment};
 use crate::time::{Day, Timestamp};
 

@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::daemon::windows;
 use crate::delivery::SeriesWindow;
-use crate::saved;
 use crate::service::QueryLimits;
+use crate::service::saved;
 
 /// So many lines with an address block it.
 const ALARM: i64 = 5;

@@ -3,6 +3,10 @@
 //! Every operation of the daemon is a method here, or in a module that extends it. HTTP, the control socket
 //! and the inputs only translate.
 
+pub mod default_retention;
+pub mod saved;
+pub mod store_dir;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,10 +25,10 @@ use logd_journal::JournalError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 
+use self::store_dir::StoreDirError;
 use crate::alarms::{self, Alarms, BlockedEntry};
 use crate::clock::Clock;
 use crate::counters::{Counters, LineEvent, Now};
-use crate::default_retention;
 use crate::finished::{FinishedWindows, Overloaded};
 use crate::log_reports::LogReports;
 use crate::metrics::Metrics;
@@ -32,9 +36,7 @@ use crate::networks::Databases;
 use crate::outbox::Outbox;
 use crate::peers::{PeerCounts, Peers};
 use crate::positions::{LogPosition, LogPositions};
-use crate::saved;
 use crate::settings::Settings;
-use crate::store_dir::{self, StoreDirError};
 
 /// How long a request waits for the disk before its events are refused.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);

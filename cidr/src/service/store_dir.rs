@@ -22,8 +22,8 @@ use cluster::files::{self, FileError};
 use cluster::lock::{DirLock, LOCK_FILE, LockError};
 use cluster::program_error::{ProgramError, succeeded};
 
+use super::Service;
 use crate::mounts;
-use crate::service::Service;
 use crate::settings::Settings;
 
 /// In the daemon's data directory: the path of the store in use.

@@ -27,11 +27,11 @@ use cluster::files::{self, FileError};
 use cluster::sync::{blocking, locked};
 use tokio_util::sync::CancellationToken;
 
+use super::Service;
 use crate::alarms::{BlockedEntry, SavedAlarms};
 use crate::counters::Now;
 use crate::delivery::{Delivery, SeriesWindow};
 use crate::positions::LogPositions;
-use crate::service::Service;
 use crate::settings::Settings;
 
 /// A restart reads the lines since the last save again, and logd keeps them so long.

@@ -13,7 +13,7 @@ use cluster::error::Chain;
 use cluster::files::{self, FileError};
 use serde::{Deserialize, Serialize};
 
-use crate::service::Service;
+use super::Service;
 use crate::settings::Settings;
 
 /// In the daemon's data directory, for as long as the default is in force.
