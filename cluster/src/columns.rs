@@ -5,10 +5,21 @@ const WIDEST_CHARS: usize = 200;
 
 /// Formats rows as columns with two spaces between them.
 pub fn columns(rows: &[Vec<String>]) -> Vec<String> {
+    aligned(rows, WIDEST_CHARS)
+}
+
+/// Formats titles and rows as lines of text, with each column as wide as its longest cell.
+pub fn table(titles: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let mut all = vec![titles.iter().map(|title| (*title).to_owned()).collect()];
+    all.extend(rows);
+    aligned(&all, usize::MAX).into_iter().map(|line| line + "\n").collect()
+}
+
+fn aligned(rows: &[Vec<String>], widest_chars: usize) -> Vec<String> {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |i: usize| {
         let lengths = rows.iter().filter_map(|row| row.get(i)).map(|cell| cell.chars().count());
-        lengths.filter(|length| *length <= WIDEST_CHARS).max().unwrap_or(0)
+        lengths.filter(|length| *length <= widest_chars).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..count).map(width).collect();
     rows.iter().map(|row| lay_out(row, &widths)).collect()
@@ -38,5 +49,11 @@ mod tests {
         assert_eq!(columns(&rows), ["a     long cell  x", "bbbb  c"]);
         let rows = [vec!["a".repeat(1000), "b".to_owned()], vec!["c".to_owned(), "d".to_owned()]];
         assert_eq!(columns(&rows)[1], "c  d", "as long as needed");
+    }
+
+    #[test]
+    fn tables_have_titles_and_no_trailing_blanks() {
+        let rows = [vec!["n1".to_owned(), "leads".to_owned()], vec!["node2".to_owned(), String::new()]];
+        assert_eq!(table(&["NODE", ""], rows), "NODE\nn1     leads\nnode2\n");
     }
 }

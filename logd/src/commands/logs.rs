@@ -1,6 +1,7 @@
 //! `logd logs`: the content of the journals and the lag of their subscribers.
 
 use clap::Args;
+use cluster::columns::table;
 use cluster::control::call;
 use cluster::units::HumanSize;
 use serde_json::Value;
@@ -29,9 +30,7 @@ impl Logs {
             let text = serde_json::to_string(&nodes).map_err(|error| Failure::new(error.to_string()))?;
             return print(&format!("{text}\n"));
         }
-        let mut rows = vec![
-            ["NODE", "LOG", "SIZE", "SUBSCRIBER", "RECORDS", "BYTES", "SECONDS", "DROPPED", "READER"].map(String::from),
-        ];
+        let mut rows = Vec::new();
         let mut notes = String::new();
         for node in &nodes {
             if let Some(error) = &node.error {
@@ -61,7 +60,8 @@ impl Logs {
                 }
             }
         }
-        print(&table(&rows))?;
+        let titles = ["NODE", "LOG", "SIZE", "SUBSCRIBER", "RECORDS", "BYTES", "SECONDS", "DROPPED", "READER"];
+        print(&table(&titles, rows.into_iter().map(Vec::from)))?;
         print(&notes)?;
         match nodes.iter().any(|node| node.error.is_some()) {
             true => Err(Failure::new("some nodes could not be queried")),
@@ -108,23 +108,6 @@ fn size(bytes: u64) -> String {
         unit *= 1024;
     }
     HumanSize::from_bytes(rounded * unit).to_string()
-}
-
-/// Formats a table with aligned columns.
-fn table(rows: &[[String; 9]]) -> String {
-    let mut widths = [0; 9];
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.len());
-        }
-    }
-    let mut out = String::new();
-    for row in rows {
-        let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        out.push_str(cells.join("  ").trim_end());
-        out.push('\n');
-    }
-    out
 }
 
 /// `logd metrics`.
