@@ -14,6 +14,7 @@ mod backup;
 mod client_error;
 mod commands;
 mod commits;
+pub mod daemons;
 mod doctor;
 mod documents;
 pub mod epoch;

@@ -32,6 +32,7 @@ use crate::manager::writer::WriterError;
 use crate::manager::{Home, Manager};
 use crate::mount;
 use crate::node::Logs;
+use crate::notes::CONFIGURATION;
 use crate::path::Names;
 use crate::server::Server;
 use crate::sink::{self, Sinks};
@@ -42,9 +43,6 @@ use crate::wire::Credentials;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a shutdown, which includes the last syncs on a busy disk.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// What the note about a refused configuration is about.
-const CONFIGURATION: &str = "the configuration";
 
 /// Run the log daemon of a node until it is stopped.
 ///

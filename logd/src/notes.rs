@@ -7,6 +7,9 @@ use std::sync::{Arc, Mutex};
 
 use cluster::sync::locked;
 
+/// What the note about a refused configuration is about.
+pub(crate) const CONFIGURATION: &str = "the configuration";
+
 /// The present notes.
 #[derive(Debug, Clone, Default)]
 pub struct Notes {
@@ -40,6 +43,11 @@ impl Notes {
     /// Keeps the notes from now on: when the daemon stops, its tasks end, but their problems do not.
     pub fn freeze(&self) {
         self.is_frozen.store(true, Ordering::Relaxed);
+    }
+
+    /// The present note about a thing.
+    pub(crate) fn text_about(&self, about: &str) -> Option<String> {
+        locked(&self.present).iter().find(|(_, things)| things.contains(about)).map(|(text, _)| text.clone())
     }
 
     pub fn texts(&self) -> Vec<String> {

@@ -4,9 +4,11 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
 
 use cidr_blocks::{Block, find_address};
 use clap::Args;
+use cluster::api::daemons::cidr as answers;
 use cluster::command_line::Failure;
 use cluster::control;
 use cluster::units::HumanDuration;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::client::{Client, ClientOptions};
@@ -258,9 +260,10 @@ impl Series {
             return print_json(&series);
         }
         let mut out = std::io::stdout().lock();
-        for row in series.as_array().into_iter().flatten() {
-            let text = |key: &str| row[key].as_str().unwrap_or("-").to_owned();
-            writeln!(out, "{:<24} {} {} {}", text("series"), text("first"), text("last"), text("monitor"))?;
+        for row in Vec::<answers::Series>::deserialize(series).map_err(|error| Failure::of(&error))? {
+            let [first, last, monitor] =
+                [row.first, row.last, row.monitor].map(|cell| cell.unwrap_or_else(|| "-".into()));
+            writeln!(out, "{:<24} {first} {last} {monitor}", row.series)?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::io::{BufRead as _, Write as _};
 
 use clap::Args;
+use cluster::api::daemons::cidr as answers;
 use cluster::command_line::Failure;
 use cluster::control;
 use serde_json::Value;
@@ -53,26 +54,19 @@ pub async fn lookup(client: &Client, addresses: String, list: Option<&str>, json
     if json {
         return Ok(out.write_all(rows.as_bytes())?);
     }
-    let rows: Result<Vec<Value>, _> = rows.lines().map(serde_json::from_str).collect();
+    let rows: Result<Vec<answers::Lookup>, _> = rows.lines().map(serde_json::from_str).collect();
     let rows = rows.map_err(|error| Failure::of(&error))?;
-    let names = rows.iter().filter_map(|row| row["found"].as_array()).flatten();
-    let width = names.filter_map(|found| found["list"].as_str()).map(str::len).fold(16, usize::max);
-    for row in rows {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let address = text(&row["address"]);
-        let found = row["found"].as_array().map(Vec::as_slice).unwrap_or_default();
-        if let Some(error) = row["error"].as_str() {
+    let all_found = rows.iter().flat_map(|row| row.found.iter().flatten());
+    let width = all_found.map(|listed| listed.list.len()).fold(16, usize::max);
+    for answers::Lookup { address, found, error } in rows {
+        let found = found.unwrap_or_default();
+        if let Some(error) = error {
             writeln!(out, "{address:<20} {error}")?;
         } else if found.is_empty() {
             writeln!(out, "{address:<20} -")?;
         }
-        for block in found {
-            let line = format!(
-                "{address:<20} {:<width$} {:<20} {}",
-                text(&block["list"]),
-                text(&block["block"]),
-                text(&block["text"])
-            );
+        for answers::Listed { list, block, text } in found {
+            let line = format!("{address:<20} {list:<width$} {block:<20} {text}");
             writeln!(out, "{}", line.trim_end())?;
         }
     }

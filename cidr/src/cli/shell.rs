@@ -5,6 +5,7 @@
 
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 
+use cluster::api::daemons::cidr::Series;
 use cluster::command_line::{Failure, history_file};
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
@@ -143,8 +144,8 @@ impl Shell<'_> {
     /// The names of the series for completion. Empty if the daemon does not respond.
     fn series(&self) -> Vec<String> {
         let series = self.runtime.block_on(self.client.series()).unwrap_or_default();
-        let rows = series.as_array().into_iter().flatten();
-        rows.filter_map(|row| row["series"].as_str().map(str::to_owned)).collect()
+        let series: Vec<Series> = serde_json::from_value(series).unwrap_or_default();
+        series.into_iter().map(|series| series.series).collect()
     }
 
     fn execute(&mut self, line: &str) -> Result<Next, Failure> {

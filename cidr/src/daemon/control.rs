@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cidr_engine::ingest::parse_line;
 use cidr_engine::{Address, Block, Day, Format, MaintenanceReport};
+use cluster::api::daemons::cidr::Series;
 use cluster::control::{ControlError, Failure, Parts, Router, Server, ServerOptions};
 use cluster::delegation::programs::{METRICS, cidr as declared};
 use cluster::sync::{blocking, locked};
@@ -251,20 +252,17 @@ pub fn series(service: &Service) -> Value {
         let time = time::OffsetDateTime::from_unix_timestamp(timestamp).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
         time.format(&time::format_description::well_known::Rfc3339).unwrap_or_default()
     };
-    let mut all: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
+    let mut all: BTreeMap<String, Series> = BTreeMap::new();
     for (name, first, last) in service.store().map(|store| store.available()).unwrap_or_default() {
-        let entry = all.entry(name).or_default();
-        entry.insert("first".into(), iso(first).into());
-        entry.insert("last".into(), iso(last).into());
+        let series = all.entry(name).or_default();
+        series.first = Some(iso(first));
+        series.last = Some(iso(last));
     }
     for (name, (window_s, windows)) in service.with_counters(|counters, _| counters.monitor_shapes()) {
-        all.entry(name).or_default().insert("monitor".into(), format!("{window_s},{windows}").into());
+        all.entry(name).or_default().monitor = Some(format!("{window_s},{windows}"));
     }
-    let rows = all.into_iter().map(|(name, mut entry)| {
-        entry.insert("series".into(), name.into());
-        Value::Object(entry)
-    });
-    rows.collect()
+    let named: Vec<Series> = all.into_iter().map(|(name, series)| Series { series: name, ..series }).collect();
+    json!(named)
 }
 
 pub fn lists(service: &Service) -> Value {

@@ -16,6 +16,7 @@ use cluster::http_server::MetricsOptions;
 use cluster::shutdown::Shutdown;
 use cluster::subscription::DaemonOptions;
 use cluster::telemetry::{self, TelemetryOptions};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::daemon::addresses::guard;
@@ -266,20 +267,24 @@ fn call_daemon(command: &Command, as_json: bool) -> Result<(), Failure> {
     let reply = runtime()?.block_on(control::call(PROGRAM, name, args))?;
     let text = match command {
         _ if as_json => format!("{reply:#}\n"),
-        Command::Show { what: Some(ShowWhat::Tables) } => print::tables(&reply),
-        Command::Show { .. } => print::show(&reply),
-        Command::Members | Command::Cluster { .. } => print::members(&reply),
-        Command::Arp { .. } => print::arp(&reply),
-        Command::Explain { .. } => print::explain(&reply),
-        Command::Simulate { .. } => print::moves(&reply),
-        Command::History { .. } => print::history(&reply),
-        Command::Metrics => reply.as_str().unwrap_or_default().to_owned(),
-        Command::Debug { .. } => format!("debug {}\n", if reply["debug"] == true { "on" } else { "off" }),
-        _ => format!("done, in version {}\n", reply["version"].as_str().unwrap_or("?")),
+        Command::Show { what: Some(ShowWhat::Tables) } => print::tables(&read(reply)?),
+        Command::Show { .. } => print::show(&read(reply)?),
+        Command::Members | Command::Cluster { .. } => print::members(&read(reply)?),
+        Command::Arp { .. } => print::arp(&read(reply)?),
+        Command::Explain { .. } => print::explain(&read(reply)?),
+        Command::Simulate { .. } => print::moves(&read(reply)?),
+        Command::History { .. } => print::history(&read(reply)?),
+        Command::Metrics => read(reply)?,
+        Command::Debug { .. } => print::debugging(read(reply)?),
+        _ => print::done(&read(reply)?),
     };
     // A closed pipe is not an error.
     let _ = std::io::stdout().write_all(text.as_bytes());
     Ok(())
+}
+
+fn read<T: DeserializeOwned>(reply: Value) -> Result<T, Failure> {
+    T::deserialize(reply).map_err(|error| Failure::new(format!("the daemon sent a malformed response: {error}")))
 }
 
 #[cfg(test)]

@@ -2,95 +2,159 @@
 
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use cluster::api::daemons::duravip::{
+    Debugging, Done, Explanation, History, HistoryEntry, Host, Member, Membership, Move, Neighbours, Overview,
+    Simulation, Status, Vip,
+};
+use cluster::columns::table;
 
-/// Formats a table with columns as wide as their content.
-fn table(head: &[&str], rows: &[Vec<String>]) -> String {
-    let mut widths: Vec<usize> = head.iter().map(|title| title.len()).collect();
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
-    }
-    let mut text = String::new();
-    let mut line = |cells: &mut dyn Iterator<Item = &str>| {
-        let padded: Vec<String> = cells.zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        let _ = writeln!(text, "{}", padded.join("  ").trim_end());
+pub fn show(answer: &Overview) -> String {
+    let row = |vip: &Vip| {
+        let here = if vip.here { " (here)" } else { "" };
+        let owner = match &vip.last_owner {
+            Some(Some(last)) => format!("was {last}"),
+            _ => or_dash(&vip.owner),
+        };
+        vec![vip.address.clone(), or_dash(&vip.name), format!("{owner}{here}"), vip.state.to_string()]
     };
-    line(&mut head.iter().copied());
-    for row in rows {
-        line(&mut row.iter().map(String::as_str));
+    let vips = &answer.ownership.vips;
+    let mut text = head(&answer.status, answer.ownership.at_rest == Some(false));
+    text += &table(&["ADDRESS", "NAME", "OWNER", "STATE"], vips.iter().map(row));
+    for vip in vips {
+        text.extend(claim(&vip.address, &vip.owner, &vip.claimed_by, &vip.claimed_by_node));
     }
     text
 }
 
-fn text(value: &Value) -> String {
-    match value {
-        Value::Null => "-".into(),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(","),
-        other => other.to_string(),
-    }
+pub fn tables(answer: &Overview) -> String {
+    let row = |vip: &Vip| {
+        let starred = |name: &String| if vip.owner.as_ref() == Some(name) { format!("{name}*") } else { name.clone() };
+        let candidates: Vec<String> = vip.candidates.iter().map(starred).collect();
+        vec![
+            vip.address.clone(),
+            or_dash(&vip.name),
+            or_dash(&vip.owner),
+            vip.state.to_string(),
+            or_dash(&vip.since),
+            candidates.join(","),
+            or_dash(&vip.why),
+        ]
+    };
+    let Overview { status, ownership } = answer;
+    let titles = ["ADDRESS", "NAME", "OWNER", "STATE", "SINCE", "CANDIDATES", "WHY"];
+    let addresses = table(&titles, ownership.vips.iter().map(row));
+    format!("{}{}\n{addresses}", head(status, ownership.at_rest == Some(false)), member_table(&ownership.members))
 }
 
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+pub fn members(answer: &Membership) -> String {
+    head(&answer.status, false) + &member_table(&answer.members)
 }
 
-fn head(answer: &Value) -> String {
-    let mut lines = format!(
-        "{}: leader {}, term {}, version {}, stable for {} s\n",
-        text(&answer["node"]),
-        text(&answer["leader"]),
-        text(&answer["term"]),
-        text(&answer["version"]),
-        text(&answer["stable_s"]["owners"]),
-    );
-    if answer["leader"].is_null() {
-        let missing: Vec<String> = list(&answer["missing"]).iter().map(text).collect();
-        let _ = match missing.is_empty() {
-            true => writeln!(lines, "there is no leader; an election takes less than a second"),
-            false => writeln!(lines, "no majority is heard: {} missing", missing.join(" and ")),
-        };
+pub fn arp(answer: &Neighbours) -> String {
+    let row =
+        |host: &Host| vec![or_dash(&host.node), or_dash(&host.interface), or_dash(&host.mac), host.addresses.join(",")];
+    table(&["NODE", "INTERFACE", "HARDWARE ADDRESS", "ADDRESSES"], answer.hosts.iter().map(row))
+}
+
+pub fn explain(answer: &Explanation) -> String {
+    let [owner, target, why] = [&answer.owner, &answer.target, &answer.why].map(or_dash);
+    let mut lines = format!("{}: owner {owner}, belongs to {target}: {why}\n", answer.address);
+    if answer.lead != answer.address {
+        let _ = writeln!(lines, "it follows {}", answer.lead);
     }
-    if answer["at_rest"] == false {
-        lines.push_str("addresses are on their way, or will be given back soon\n");
+    if let Some(difference) = &answer.difference {
+        let _ = writeln!(lines, "{difference}");
     }
-    if answer["two_owners_possible"] == true {
-        let _ = writeln!(
-            lines,
-            "two owners possible: serving without a majority, with {}",
-            text(&answer["serves_apart_with"])
-        );
-    }
-    for (check, well) in answer["checks"].as_object().into_iter().flatten().filter(|(_, well)| **well == false) {
-        let _ = writeln!(lines, "check {check}: {}", if *well == true { "passes" } else { "fails" });
-    }
-    for warning in list(&answer["warnings"]) {
-        let _ = writeln!(lines, "warning: {}", text(warning));
+    lines.extend(claim(&answer.address, &answer.owner, &answer.claimed_by, &answer.claimed_by_node));
+    for (node, verdict) in &answer.members {
+        let _ = writeln!(lines, "  {node}: {verdict}");
     }
     lines
 }
 
-pub fn show(answer: &Value) -> String {
-    let row = |vip: &Value| {
-        let here = if vip["here"] == true { " (here)" } else { "" };
-        let owner = match &vip["last_owner"] {
-            Value::Null => text(&vip["owner"]),
-            last => format!("was {}", text(last)),
+pub fn moves(answer: &Simulation) -> String {
+    let row = |one: &Move| vec![one.address.clone(), or_dash(&one.from), or_dash(&one.to), one.why.clone()];
+    let summary = format!("without {}: {} addresses move\n", answer.without, answer.moves.len());
+    if answer.moves.is_empty() {
+        return summary;
+    }
+    summary + &table(&["ADDRESS", "FROM", "TO", "WHY"], answer.moves.iter().map(row))
+}
+
+pub fn history(answer: &History) -> String {
+    let line = |entry: &HistoryEntry| format!("{}  {:10}  {}\n", entry.time, entry.what, entry.detail);
+    answer.entries.iter().map(line).collect()
+}
+
+pub fn debugging(answer: Debugging) -> String {
+    format!("debug {}\n", if answer.debug { "on" } else { "off" })
+}
+
+pub fn done(answer: &Done) -> String {
+    format!("done, in version {}\n", answer.version.as_deref().unwrap_or("?"))
+}
+
+fn or_dash(value: &Option<impl ToString>) -> String {
+    value.as_ref().map_or_else(|| "-".into(), ToString::to_string)
+}
+
+fn head(status: &Status, addresses_move: bool) -> String {
+    let mut lines = format!(
+        "{}: leader {}, term {}, version {}, stable for {} s\n",
+        status.node,
+        or_dash(&status.leader),
+        or_dash(&status.term),
+        status.version,
+        status.stable_s.owners,
+    );
+    if status.leader.is_none() {
+        let _ = match status.missing.is_empty() {
+            true => writeln!(lines, "there is no leader; an election takes less than a second"),
+            false => writeln!(lines, "no majority is heard: {} missing", status.missing.join(" and ")),
         };
-        vec![text(&vip["address"]), text(&vip["name"]), format!("{owner}{here}"), text(&vip["state"])]
+    }
+    if addresses_move {
+        lines.push_str("addresses are on their way, or will be given back soon\n");
+    }
+    if status.two_owners_possible {
+        let others = status.serves_apart_with.as_ref().map(|members| members.join(","));
+        let _ = writeln!(lines, "two owners possible: serving without a majority, with {}", or_dash(&others));
+    }
+    for (check, _) in status.checks.iter().filter(|(_, passes)| !**passes) {
+        let _ = writeln!(lines, "check {check}: fails");
+    }
+    for warning in &status.warnings {
+        let _ = writeln!(lines, "warning: {warning}");
+    }
+    lines
+}
+
+fn member_table(members: &[Member]) -> String {
+    let row = |member: &Member| {
+        let roles = [(member.leader, "leads"), (member.witness, "witness"), (member.drained, "drained")];
+        let notes: Vec<&str> = roles.iter().filter(|(applies, _)| *applies).map(|(_, word)| *word).collect();
+        let state = if member.present { "here" } else { "gone" };
+        vec![
+            member.name.clone(),
+            state.into(),
+            member.addresses.to_string(),
+            member.weight.to_string(),
+            notes.join(","),
+        ]
     };
-    let rows: Vec<_> = list(&answer["vips"]).iter().map(row).collect();
-    let claims = list(&answer["vips"]).iter().filter_map(claim);
-    format!("{}{}{}", head(answer), table(&["ADDRESS", "NAME", "OWNER", "STATE"], &rows), claims.collect::<String>())
+    table(&["NODE", "STATE", "ADDRESSES", "WEIGHT", ""], members.iter().map(row))
 }
 
 /// The host that uses an address in conflict, and the way out.
-fn claim(vip: &Value) -> Option<String> {
-    let (address, mac) = (text(&vip["address"]), vip["claimed_by"].as_str()?);
-    let node = vip["claimed_by_node"].as_str().map(|node| format!(" ({node})")).unwrap_or_default();
-    if let Some(owner) = vip["owner"].as_str() {
+fn claim(
+    address: &str,
+    owner: &Option<String>,
+    mac: &Option<Option<String>>,
+    node: &Option<Option<String>>,
+) -> Option<String> {
+    let mac = mac.as_ref()?.as_ref()?;
+    let node = node.clone().flatten().map(|node| format!(" ({node})")).unwrap_or_default();
+    if let Some(owner) = owner {
         return Some(format!(
             "{address} is in use by {mac}{node}, too: clients may reach that host instead of {owner}\n"
         ));
@@ -98,79 +162,4 @@ fn claim(vip: &Value) -> Option<String> {
     Some(format!(
         "{address} is in use by {mac}{node}, and gets an owner when that host has released it; `duravip take {address}` does not wait\n"
     ))
-}
-
-pub fn tables(answer: &Value) -> String {
-    let row = |vip: &Value| {
-        let owner = text(&vip["owner"]);
-        let starred = |name: &Value| if text(name) == owner { format!("{}*", text(name)) } else { text(name) };
-        let candidates: Vec<String> = list(&vip["candidates"]).iter().map(starred).collect();
-        vec![
-            text(&vip["address"]),
-            text(&vip["name"]),
-            owner.clone(),
-            text(&vip["state"]),
-            text(&vip["since"]),
-            candidates.join(","),
-            text(&vip["why"]),
-        ]
-    };
-    let rows: Vec<_> = list(&answer["vips"]).iter().map(row).collect();
-    let columns = ["ADDRESS", "NAME", "OWNER", "STATE", "SINCE", "CANDIDATES", "WHY"];
-    format!("{}\n{}", members(answer), table(&columns, &rows))
-}
-
-pub fn members(answer: &Value) -> String {
-    let row = |member: &Value| {
-        let words = [("leader", "leads"), ("witness", "witness"), ("drained", "drained")];
-        let notes: Vec<&str> = words.iter().filter(|(key, _)| member[*key] == true).map(|(_, word)| *word).collect();
-        let state = if member["present"] == true { "here" } else { "gone" };
-        vec![text(&member["name"]), state.into(), text(&member["addresses"]), text(&member["weight"]), notes.join(",")]
-    };
-    let rows: Vec<_> = list(&answer["members"]).iter().map(row).collect();
-    format!("{}{}", head(answer), table(&["NODE", "STATE", "ADDRESSES", "WEIGHT", ""], &rows))
-}
-
-pub fn arp(answer: &Value) -> String {
-    let row = |host: &Value| {
-        vec![text(&host["node"]), text(&host["interface"]), text(&host["mac"]), text(&host["addresses"])]
-    };
-    let rows: Vec<_> = list(&answer["hosts"]).iter().map(row).collect();
-    table(&["NODE", "INTERFACE", "HARDWARE ADDRESS", "ADDRESSES"], &rows)
-}
-
-pub fn explain(answer: &Value) -> String {
-    let mut lines = format!(
-        "{}: owner {}, belongs to {}: {}\n",
-        text(&answer["address"]),
-        text(&answer["owner"]),
-        text(&answer["target"]),
-        text(&answer["why"]),
-    );
-    if answer["lead"] != answer["address"] {
-        let _ = writeln!(lines, "it follows {}", text(&answer["lead"]));
-    }
-    if !answer["difference"].is_null() {
-        let _ = writeln!(lines, "{}", text(&answer["difference"]));
-    }
-    lines.extend(claim(answer));
-    for (node, verdict) in answer["members"].as_object().into_iter().flatten() {
-        let _ = writeln!(lines, "  {node}: {}", text(verdict));
-    }
-    lines
-}
-
-pub fn moves(answer: &Value) -> String {
-    let row = |change: &Value| {
-        vec![text(&change["address"]), text(&change["from"]), text(&change["to"]), text(&change["why"])]
-    };
-    let rows: Vec<_> = list(&answer["moves"]).iter().map(row).collect();
-    let summary = format!("without {}: {} addresses move\n", text(&answer["without"]), rows.len());
-    if rows.is_empty() { summary } else { summary + &table(&["ADDRESS", "FROM", "TO", "WHY"], &rows) }
-}
-
-pub fn history(answer: &Value) -> String {
-    let line =
-        |entry: &Value| format!("{}  {:10}  {}\n", text(&entry["time"]), text(&entry["what"]), text(&entry["detail"]));
-    list(&answer["entries"]).iter().map(line).collect()
 }

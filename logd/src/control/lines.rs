@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use cluster::api::daemons::logd::Remainder;
 use cluster::control::{Failure, Parts};
 use cluster::documents::schema::logd::PathPattern;
 use cluster::sync::blocking;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Control, arguments, to_json};
 use crate::read::known::check_names;
@@ -124,7 +125,7 @@ impl Control {
         if page.more.is_none() && !page.has_earlier && page.unread.is_empty() {
             return Ok(Value::Null);
         }
-        to_json(json!({ "more_since": page.more, "has_earlier": page.has_earlier, "unread": page.unread }))
+        to_json(Remainder { more_since: page.more, has_earlier: page.has_earlier, unread: page.unread })
     }
 
     /// The pattern of this manager's files, once the names of the filter are known to exist.
@@ -163,8 +164,9 @@ async fn send(parts: &Parts, mut lines: Vec<Row>, as_json: bool) -> Result<(), F
         let part = if as_json {
             to_json(&lines)?
         } else {
-            let lines = lines.iter().map(|Row { time, node, line, after_gap, .. }| {
-                format!("{}{time} {node} {line}", if *after_gap { "--\n" } else { "" })
+            let lines = lines.iter().map(|row| {
+                let gap = if row.after_gap { "--\n" } else { "" };
+                format!("{gap}{} {} {}", row.time, row.node, row.line)
             });
             Value::from(lines.collect::<Vec<_>>().join("\n"))
         };

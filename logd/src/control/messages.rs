@@ -1,11 +1,11 @@
 //! Arguments and results of the commands on the control socket. Their JSON form is used by commands of other
 //! versions.
 
+pub use cluster::api::daemons::logd::NodeLogs;
 use serde::{Deserialize, Serialize};
 
 pub use crate::read::known::Files;
 pub use crate::subscriptions::programs::{Records, RecordsArgs};
-use crate::wire::protocol::LogStatus;
 
 /// The name of this program for control sockets, reports and data directories.
 pub const PROGRAM: &str = "logd";
@@ -18,20 +18,6 @@ pub struct LogsArgs {
     pub all: bool,
     #[serde(default)]
     pub nodes: Vec<String>,
-}
-
-/// The logs of one node, or the error that prevented the query.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct NodeLogs {
-    pub node: String,
-    pub logs: Vec<LogStatus>,
-    pub error: Option<String>,
-    /// What an operator should know.
-    #[serde(default)]
-    pub notes: Vec<String>,
-    /// The logs of all nodes that this node has in files.
-    #[serde(default)]
-    pub aggregated: Vec<String>,
 }
 
 /// The records that a subscriber no longer needs: those below `next`.

@@ -8,9 +8,10 @@ mod lines;
 pub mod messages;
 mod metrics;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use cluster::api::daemons::logd::{LagHistory, NoteCode};
 use cluster::control::{Failure, Parts, Router};
 use cluster::delegation::programs::{METRICS, logd as declared};
 use cluster::documents::schema::cluster::Cluster;
@@ -26,7 +27,7 @@ use serde_json::{Value, json};
 use crate::manager::address_of;
 use crate::manager::writer::{ManagerMetrics, Sources};
 use crate::node::Logs;
-use crate::notes::Notes;
+use crate::notes::{CONFIGURATION, Notes};
 use crate::sink::AllSinkMetrics;
 use crate::subscriptions::programs::PREFIX;
 use crate::subscriptions::unread::unread;
@@ -217,7 +218,8 @@ impl Control {
                 .map_or_else(|error| (Default::default(), Some(Chain(&error).to_string())), |found| (found, None));
             notes.extend(self.notes_of(&node, &logs));
             let aggregated = if node == self.node { self.files().unwrap_or_default().logs } else { Vec::new() };
-            NodeLogs { node, logs, error, notes, aggregated }
+            let note_codes = if node == self.node { self.note_codes() } else { BTreeMap::new() };
+            NodeLogs { node, logs, error, notes, aggregated, note_codes }
         });
         to_json(join_all(queries).await)
     }
@@ -233,7 +235,7 @@ impl Control {
             }
         });
         let readers = past::merged(join_all(queries).await.into_iter().flatten());
-        Ok(json!({ "step_s": past::STEP_S, "readers": readers }))
+        to_json(LagHistory { step_s: past::STEP_S, readers })
     }
 
     /// The notes about a node. Those of another node are what its journals show.
@@ -248,6 +250,12 @@ impl Control {
             }
         }
         notes
+    }
+
+    /// The codes of this node's notes.
+    fn note_codes(&self) -> BTreeMap<String, NoteCode> {
+        let refusal = self.notes.text_about(CONFIGURATION);
+        refusal.map(|text| (text, NoteCode::ConfigurationRefused)).into_iter().collect()
     }
 
     /// Metrics in the Prometheus text format.

@@ -223,7 +223,7 @@ mod tests {
 
         let rows = |selection: page::Selection| {
             let page = selection.page(&pattern).unwrap();
-            let rows: Vec<_> = page.lines.into_iter().map(|row| (row.line, row.context)).collect();
+            let rows: Vec<_> = page.lines.into_iter().map(|row| (row.line.clone(), row.context)).collect();
             (rows, page.has_earlier)
         };
         let mut newest_lines = page::Selection::new(all.clone(), 2, None).unwrap();

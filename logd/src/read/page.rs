@@ -1,8 +1,10 @@
 //! A bounded page of lines, for clients that are not on this machine.
 
 use std::collections::VecDeque;
+use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
+use cluster::api::daemons::logd as answers;
 use cluster::documents::schema::logd::PathPattern;
 use serde::Serialize;
 
@@ -40,18 +42,10 @@ pub struct Search<'a> {
     pub invert: bool,
 }
 
+/// A line of a page.
 #[derive(Debug, Serialize)]
-pub struct Row {
-    pub time: String,
-    pub node: String,
-    pub line: String,
-    /// It did not match by itself.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub context: bool,
-    /// The first line behind a gap between groups of adjacent lines.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub after_gap: bool,
-}
+#[serde(transparent)]
+pub struct Row(answers::Line);
 
 #[derive(Debug, Serialize)]
 pub struct Page {
@@ -67,7 +61,21 @@ pub struct Page {
 impl Row {
     pub fn of(time_us: u64, node: &str, text: &[u8]) -> Self {
         let line = String::from_utf8_lossy(text).into_owned();
-        Self { time: rfc3339_local(time_us), node: node.into(), line, context: false, after_gap: false }
+        Self(answers::Line { time: rfc3339_local(time_us), node: node.into(), line, context: false, after_gap: false })
+    }
+}
+
+impl Deref for Row {
+    type Target = answers::Line;
+
+    fn deref(&self) -> &answers::Line {
+        &self.0
+    }
+}
+
+impl DerefMut for Row {
+    fn deref_mut(&mut self) -> &mut answers::Line {
+        &mut self.0
     }
 }
 
@@ -112,12 +120,12 @@ impl Selection {
                 };
                 let row = Row::of(line.time_us, &line.node, &line.text);
                 bytes += row.line.len();
-                lines.push_back(Row { context, after_gap: std::mem::take(&mut after_gap), ..row });
+                lines.push_back(Row(answers::Line { context, after_gap: std::mem::take(&mut after_gap), ..row.0 }));
             }
             while self.newest && (lines.len() > self.limit || bytes > PAGE_BYTES && lines.len() > 1) {
                 let Some(oldest) = lines.pop_front() else { break };
                 bytes -= oldest.line.len();
-                dropped = Some(oldest.time);
+                dropped = Some(oldest.0.time);
             }
             Ok(true)
         };

@@ -11,6 +11,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+// Frames have their fields by position: a change of these types needs a new `VERSION`.
+pub use cluster::api::daemons::logd::{LogStatus, PastLag, SubscriberStatus};
+
 /// The protocol version.
 pub const VERSION: u16 = 2;
 /// The largest response to a pull before compression, unless a single record is larger.
@@ -149,53 +152,6 @@ pub struct Gap {
     /// The size of the range.
     pub records: u64,
     pub message: String,
-}
-
-/// The state of a log, as `logd logs` prints it. Its JSON form is public.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogStatus {
-    pub log: String,
-    /// False once the log is not in the configuration any more; its remaining lines are still served.
-    pub configured: bool,
-    pub bytes: u64,
-    /// The oldest record, and the number after the newest one.
-    pub first: u64,
-    pub next: u64,
-    /// Lines truncated at `max_line` since the daemon started.
-    pub cut_lines: u64,
-    pub full: bool,
-    /// Writers are blocked at `max_backlog`.
-    pub blocked: bool,
-    /// The limit in bytes; 0 if the log is not configured.
-    pub max_backlog: u64,
-    pub subscribers: Vec<SubscriberStatus>,
-}
-
-/// The lag of a subscriber.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SubscriberStatus {
-    pub name: String,
-    /// The first record that it has not read yet.
-    pub next: u64,
-    /// Unread records.
-    pub records: u64,
-    /// Their size on disk.
-    pub bytes: u64,
-    /// The age of the oldest of them.
-    pub seconds: u64,
-    /// Records dropped before it read them, since it was added.
-    pub dropped: u64,
-    /// The node or sink that reads as this subscriber now.
-    pub reader: Option<String>,
-}
-
-/// The lag of a subscriber during the last hours, on one node or on several.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PastLag {
-    pub log: String,
-    pub subscriber: String,
-    /// When each step began, in seconds since 1970, and the highest lag within it in seconds; the oldest first.
-    pub steps: Vec<(u64, u64)>,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use cidr_blocks::find_address;
 use cidr_engine::Address;
 use cidr_engine::lists::{List, Lists, Match};
+use cluster::api::daemons::cidr::Lookup;
 use cluster::http_server::HttpError;
 use cluster::sync::locked;
 use http::StatusCode;
@@ -57,7 +58,8 @@ pub fn lookup_lines(lists: &Lists, list: Option<&str>, addresses: &str) -> Strin
                 Some(address) => found.push(address, matches.iter_mut().map(|of_list| of_list.next().flatten())),
                 None => {
                     let address: String = line.chars().take(64).collect();
-                    found.rows += &json!({ "address": address, "error": "neither IPv4 nor IPv6" }).to_string();
+                    let refused = Lookup { address, found: None, error: Some("neither IPv4 nor IPv6".into()) };
+                    found.rows += &json!(refused).to_string();
                 }
             }
             found.rows.push('\n');
@@ -66,8 +68,8 @@ pub fn lookup_lines(lists: &Lists, list: Option<&str>, addresses: &str) -> Strin
     found.rows
 }
 
-/// The results of lookups as JSON. Written by hand: for a million addresses, a tree of values takes longer
-/// than the lookups.
+/// The results of lookups, each the JSON of a [`Lookup`]. Written by hand: for a million addresses, a tree of
+/// values takes longer than the lookups.
 struct Found<'a> {
     /// The lists to search, each with its name in JSON.
     lists: Vec<(String, &'a List)>,

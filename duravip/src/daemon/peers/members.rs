@@ -43,7 +43,7 @@ async fn ask(service: &ControlService) -> Option<Endpoints> {
     let others: Vec<MemberId> = service.config.borrow().peers.keys().copied().collect();
     let asked = leader.filter(|leader| others.contains(leader)).map_or(others, |leader| vec![leader]);
     for member in asked {
-        if let Some(answer) = service.query(member, &StatusQuery::Endpoints).await {
+        if let Some(answer) = service.query::<Value>(member, &StatusQuery::Endpoints).await {
             return Some(read(&answer));
         }
     }

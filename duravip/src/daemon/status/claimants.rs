@@ -7,7 +7,6 @@ use std::net::IpAddr;
 
 use duravip_core::MemberId;
 use nix::sys::socket::SockProtocol;
-use serde_json::{Value, json};
 
 use crate::daemon::addresses::watcher::mac_text;
 use crate::daemon::node_config::NodeConfig;
@@ -87,8 +86,7 @@ fn find(
     Ok(found)
 }
 
-/// Adds the host to what a command shows of an address.
-pub fn name_claimant(shown: &mut Value, claimant: Option<&Claimant>) {
-    shown["claimed_by"] = json!(claimant.map(|claimant| mac_text(claimant.mac)));
-    shown["claimed_by_node"] = json!(claimant.and_then(|claimant| claimant.node.as_deref()));
+/// What commands show of the host: its hardware address, and the member that it is.
+pub fn name_claimant(claimant: Option<&Claimant>) -> (Option<String>, Option<String>) {
+    (claimant.map(|claimant| mac_text(claimant.mac)), claimant.and_then(|claimant| claimant.node.clone()))
 }

@@ -7,6 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cluster::api::daemons::duravip::{
+    self as answers, Configuration, Debugging, Done, Explanation, Host, Membership, Neighbours, Overview, Ownership,
+    Simulation, Stability, Status, Vip,
+};
 use cluster::control::{Failure, Router};
 use cluster::delegation::programs::{METRICS, duravip as declared};
 use cluster::subscription::Reporter;
@@ -14,6 +18,7 @@ use cluster::telemetry::Exposition;
 use duravip_core::{AdminCommand, AdminReply, Member, MemberId};
 use nix::sys::socket::SockProtocol;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -140,15 +145,19 @@ impl ControlService {
     }
 
     /// The leader's reply; `None` if there is no leader or no reply.
-    async fn query_leader(&self, member: &Member, query: &StatusQuery) -> Option<Value> {
+    async fn query_leader<T: DeserializeOwned>(&self, member: &Member, query: &StatusQuery) -> Option<T> {
         if status::leads(member) {
-            return Some(blocking(|| status::evaluate(member, sys::now(), query))).filter(|reply| !reply.is_null());
+            return blocking(|| Option::deserialize(status::evaluate(member, sys::now(), query)).ok()?);
         }
         self.query(member.leadership()?.leader, query).await
     }
 
     /// The reply of another member; `None` if it has none.
-    pub(in crate::daemon) async fn query(&self, member: MemberId, query: &StatusQuery) -> Option<Value> {
+    pub(in crate::daemon) async fn query<T: DeserializeOwned>(
+        &self,
+        member: MemberId,
+        query: &StatusQuery,
+    ) -> Option<T> {
         let query = postcard::to_allocvec(query).ok()?;
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Query(member, query, sender));
@@ -159,7 +168,7 @@ impl ControlService {
         }
         let read = || {
             let reply = lz4_flex::block::decompress_size_prepended(&reply).ok()?;
-            serde_json::from_slice(&reply).ok().filter(|reply: &Value| !reply.is_null())
+            serde_json::from_slice::<Option<T>>(&reply).ok()?
         };
         blocking(read)
     }
@@ -167,52 +176,48 @@ impl ControlService {
     async fn show(&self, _: Value) -> Result<Value, Failure> {
         let snapshot = self.snapshot().await?;
         let member = &snapshot.member;
-        let mut shown = match self.query_leader(member, &StatusQuery::Show).await {
-            Some(shown) => shown,
-            None => blocking(|| status::evaluate(member, sys::now(), &StatusQuery::Show)),
-        };
+        let of_leader = if status::leads(member) { None } else { self.query_leader(member, &StatusQuery::Show).await };
         Ok(blocking(|| {
-            if member.leadership().is_none() {
-                local::forget_owners(&mut shown);
-                local::add_configured(&mut shown, &self.config.borrow());
-                shown["members"] = local::members(&snapshot, &self.config.borrow(), sys::now());
-            }
-            for vip in shown["vips"].as_array_mut().into_iter().flatten() {
-                let address = vip["address"].as_str().and_then(|address| address.parse().ok());
-                vip["here"] = json!(address.is_some_and(|address: IpAddr| member.holds(address)));
-            }
-            self.name_claimants(&snapshot.contacts, &mut shown);
-            let mut all = self.status(&snapshot);
-            let differing = local::differing_configurations(&shown["members"]);
-            let gone = local::gone_members(&all["leader"], &self.node, &shown["members"]);
-            if let Some(warnings) = all["warnings"].as_array_mut() {
-                warnings.extend(gone.into_iter().chain(differing).map(Value::from));
-            }
-            if let (Some(all), Value::Object(shown)) = (all.as_object_mut(), shown) {
-                all.extend(shown);
-            }
-            all
+            let ownership = of_leader.unwrap_or_else(|| status::show(member, sys::now()));
+            json!(self.overview(&snapshot, ownership))
         }))
+    }
+
+    /// Adds what only this member knows. Blocks.
+    fn overview(&self, snapshot: &Snapshot, mut ownership: Ownership) -> Overview {
+        let member = &snapshot.member;
+        if member.leadership().is_none() {
+            local::forget_owners(&mut ownership.vips);
+            local::add_configured(&mut ownership.vips, &self.config.borrow());
+            ownership.members = local::members(snapshot, &self.config.borrow(), sys::now());
+        }
+        for vip in &mut ownership.vips {
+            vip.here = vip.address.parse().is_ok_and(|address| member.holds(address));
+        }
+        self.name_claimants(&snapshot.contacts, &mut ownership.vips);
+        let mut status = self.status(snapshot);
+        status.warnings.extend(local::gone_members(status.leader.as_deref(), &self.node, &ownership.members));
+        status.warnings.extend(local::differing_configurations(&ownership.members));
+        Overview { status, ownership }
     }
 
     /// Adds the hardware addresses of the hosts that answer for addresses in conflict. Any member can find
     /// them out, so they are not part of the leader's answer.
-    fn name_claimants(&self, members: &BTreeMap<MemberId, Contact>, shown: &mut Value) {
-        let vips = shown["vips"].as_array_mut().into_iter().flatten();
-        let vips: Vec<&mut Value> = vips.filter(|vip| status::is_in_conflict(vip)).collect();
-        let contested = vips
-            .iter()
-            .filter_map(|vip| Some((vip["address"].as_str()?.parse().ok()?, vip["owner"].as_str().map(str::to_owned))));
+    fn name_claimants(&self, members: &BTreeMap<MemberId, Contact>, vips: &mut [Vip]) {
+        let vips: Vec<&mut Vip> =
+            vips.iter_mut().filter(|vip| status::is_in_conflict(Some(&vip.state), vip.why.as_deref())).collect();
+        let contested = vips.iter().filter_map(|vip| Some((vip.address.parse().ok()?, vip.owner.clone())));
         let contested = contested.take(MAX_CLAIMANTS).collect();
         let claimants = claimants(&self.node, &self.config.borrow().clone(), members, &contested);
         for vip in vips {
-            let address = vip["address"].as_str().and_then(|address| address.parse().ok());
-            name_claimant(vip, address.and_then(|address: IpAddr| claimants.get(&address)));
+            let address: Option<IpAddr> = vip.address.parse().ok();
+            let (mac, node) = name_claimant(address.and_then(|address| claimants.get(&address)));
+            (vip.claimed_by, vip.claimed_by_node) = (Some(mac), Some(node));
         }
     }
 
     /// The state of this member.
-    fn status(&self, snapshot: &Snapshot) -> Value {
+    fn status(&self, snapshot: &Snapshot) -> Status {
         let member = &snapshot.member;
         let now = sys::now();
         let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner);
@@ -232,23 +237,30 @@ impl ControlService {
         warnings.extend(self.refusal());
         warnings.extend(local::warnings(snapshot, &self.config.borrow(), &self.data, now));
         let stable = |at: duravip_core::Time| now.since(at).as_secs();
-        json!({
-            "node": self.node,
-            "leader": member.leadership().and_then(|term| name_of(term.leader)),
-            "term": member.leadership().map(|term| term.number),
-            "version": table.version.to_string(),
-            "committed": member.commit().to_string(),
-            "configuration": { "revision": cluster::epoch::parts(table.config.revision).1, "commit": hex::encode(&table.config.commit[..20]) },
-            "lease_ms": lease,
-            "fence": fenced,
-            "lifetime_s": lifetime.map(|lifetime| lifetime.as_secs()),
-            "missing": local::missing(snapshot, &self.config.borrow(), now),
-            "two_owners_possible": partition.is_some(),
-            "serves_apart_with": partition,
-            "stable_s": { "view": stable(since.view), "configuration": stable(since.config), "owners": stable(since.owners) },
-            "checks": self.checks.lock().unwrap_or_else(PoisonError::into_inner).states(),
-            "warnings": warnings,
-        })
+        Status {
+            node: self.node.clone(),
+            leader: member.leadership().and_then(|term| name_of(term.leader)),
+            term: member.leadership().map(|term| term.number),
+            version: table.version.to_string(),
+            committed: member.commit().to_string(),
+            configuration: Configuration {
+                revision: cluster::epoch::parts(table.config.revision).1,
+                commit: hex::encode(&table.config.commit[..20]),
+            },
+            lease_ms: lease,
+            fence: fenced,
+            lifetime_s: lifetime.map(|lifetime| lifetime.as_secs()),
+            missing: local::missing(snapshot, &self.config.borrow(), now),
+            two_owners_possible: partition.is_some(),
+            serves_apart_with: partition,
+            stable_s: Stability {
+                view: stable(since.view),
+                configuration: stable(since.config),
+                owners: stable(since.owners),
+            },
+            checks: self.checks.lock().unwrap_or_else(PoisonError::into_inner).states(),
+            warnings,
+        }
     }
 
     /// Why the newest configuration is not in use.
@@ -274,12 +286,12 @@ impl ControlService {
 
     async fn members(&self, _: Value) -> Result<Value, Failure> {
         let snapshot = self.snapshot().await?;
-        let mut status = blocking(|| self.status(&snapshot));
-        status["members"] = match snapshot.member.leadership() {
-            Some(_) => json!(status::members(&snapshot.member)),
+        let status = blocking(|| self.status(&snapshot));
+        let members = match snapshot.member.leadership() {
+            Some(_) => status::members(&snapshot.member),
             None => local::members(&snapshot, &self.config.borrow(), sys::now()),
         };
-        Ok(status)
+        Ok(json!(Membership { status, members }))
     }
 
     /// Resolves an address or the name of one.
@@ -333,7 +345,7 @@ impl ControlService {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Command(order, sender));
         match tokio::time::timeout(REPLY_TIMEOUT, receiver).await {
-            Ok(Ok(AdminReply::Done(version))) => Ok(json!({ "version": version.to_string() })),
+            Ok(Ok(AdminReply::Done(version))) => Ok(json!(Done { version: Some(version.to_string()) })),
             Ok(Ok(AdminReply::Refused(why))) => Err(Failure::new(why).code("refused")),
             Ok(Ok(AdminReply::NoLeader)) => {
                 Err(Failure::new("there is no leader: no majority of the members can be reached")
@@ -347,7 +359,7 @@ impl ControlService {
         }
     }
 
-    async fn require_leader(&self, query: StatusQuery) -> Result<Value, Failure> {
+    async fn require_leader<T: DeserializeOwned>(&self, query: StatusQuery) -> Result<T, Failure> {
         let Snapshot { member, .. } = self.snapshot().await?;
         self.query_leader(&member, &query).await.ok_or_else(|| {
             Failure::new("only the leader knows, and it does not answer")
@@ -358,6 +370,10 @@ impl ControlService {
 
     async fn explain(&self, args: Value) -> Result<Value, Failure> {
         let address = self.address(args["address"].as_str().unwrap_or_default())?;
+        Ok(json!(self.explanation(address).await?))
+    }
+
+    async fn explanation(&self, address: IpAddr) -> Result<Explanation, Failure> {
         let snapshot = self.snapshot().await?;
         let member = &snapshot.member;
         let is_adopted = member.table().entries.contains_key(&address);
@@ -372,19 +388,20 @@ impl ControlService {
             return Ok(local::explain_without_leader(&snapshot, &self.config.borrow(), address, sys::now()));
         }
         if !is_adopted {
-            let shown = self.require_leader(StatusQuery::Show).await?;
+            let ownership: Ownership = self.require_leader(StatusQuery::Show).await?;
             let own = status::configuration_text(&self.config.borrow().core.id);
-            return Ok(local::explain_unadopted(&self.node, &own, address, &shown["members"]));
+            return Ok(local::explain_unadopted(&self.node, &own, address, &ownership.members));
         }
-        let mut explained = match self.query_leader(member, &StatusQuery::Explain(address)).await {
+        let mut explained: Explanation = match self.query_leader(member, &StatusQuery::Explain(address)).await {
             Some(explained) => explained,
             None => return Ok(local::explain_without_leader(&snapshot, &self.config.borrow(), address, sys::now())),
         };
-        if status::is_in_conflict(&explained) {
+        if status::is_in_conflict(explained.state.as_ref(), explained.why.as_deref()) {
             let config = self.config.borrow().clone();
-            let owner = explained["owner"].as_str().map(str::to_owned);
+            let owner = explained.owner.clone();
             let claimants = blocking(|| claimants(&self.node, &config, &snapshot.contacts, &[(address, owner)].into()));
-            name_claimant(&mut explained, claimants.get(&address));
+            let (mac, node) = name_claimant(claimants.get(&address));
+            (explained.claimed_by, explained.claimed_by_node) = (Some(mac), Some(node));
         }
         Ok(explained)
     }
@@ -392,19 +409,20 @@ impl ControlService {
     async fn simulate(&self, args: Value) -> Result<Value, Failure> {
         let node = args["without"].as_str().unwrap_or_default();
         self.node(node)?;
-        self.require_leader(StatusQuery::Without(node.into())).await
+        let simulation: Simulation = self.require_leader(StatusQuery::Without(node.into())).await?;
+        Ok(json!(simulation))
     }
 
     async fn history(&self, args: Value) -> Result<Value, Failure> {
         let count = args["count"].as_u64().unwrap_or(50) as usize;
-        Ok(json!({ "node": self.node, "entries": self.history.newest(count) }))
+        Ok(json!(answers::History { node: self.node.clone(), entries: self.history.newest(count) }))
     }
 
     async fn arp(&self, _: Value) -> Result<Value, Failure> {
-        blocking(|| self.neighbours())
+        Ok(json!(blocking(|| self.neighbours())?))
     }
 
-    fn neighbours(&self) -> Result<Value, Failure> {
+    fn neighbours(&self) -> Result<Neighbours, Failure> {
         let config = self.config.borrow().clone();
         let failed = |error: std::io::Error| Failure::new(format!("the neighbours cannot be listed: {error}"));
         let mut socket = netlink::Socket::open(SockProtocol::NetlinkRoute, 0).map_err(failed)?;
@@ -417,24 +435,33 @@ impl ControlService {
             .collect();
         let mut hosts = Vec::new();
         for interface in own.values().filter(|interface| config.interfaces.contains(&interface.name)) {
-            let mac = interface.mac.map(mac_text);
-            hosts.push(json!({ "node": self.node, "interface": interface.name, "mac": mac, "addresses": interface.own.iter().map(|(own, _)| own).collect::<Vec<_>>() }));
+            hosts.push(Host {
+                node: Some(self.node.clone()),
+                interface: Some(interface.name.clone()),
+                mac: interface.mac.map(mac_text),
+                addresses: interface.own.iter().map(|(own, _)| own.to_string()).collect(),
+            });
         }
         for (index, host) in neighbours {
             let interface =
                 own.values().find(|interface| interface.index == index).map(|interface| interface.name.clone());
-            let member = member_at.get(&host.address.to_string());
-            if member.is_some() || config.attachments.contains_key(&host.address) {
-                hosts.push(json!({ "node": member, "interface": interface, "mac": mac_text(host.mac), "addresses": [host.address] }));
+            let node = member_at.get(&host.address.to_string()).map(|name| (*name).clone());
+            if node.is_some() || config.attachments.contains_key(&host.address) {
+                hosts.push(Host {
+                    node,
+                    interface,
+                    mac: Some(mac_text(host.mac)),
+                    addresses: vec![host.address.to_string()],
+                });
             }
         }
-        Ok(json!({ "hosts": hosts }))
+        Ok(Neighbours { hosts })
     }
 
     async fn debug(&self, args: Value) -> Result<Value, Failure> {
         let on = args["on"].as_bool().unwrap_or(false);
         self.debug.store(on, Ordering::Relaxed);
-        Ok(json!({ "debug": on }))
+        Ok(json!(Debugging { debug: on }))
     }
 
     async fn metrics(&self, _: Value) -> Result<Value, Failure> {

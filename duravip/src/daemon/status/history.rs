@@ -14,8 +14,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+pub use cluster::api::daemons::duravip::HistoryEntry as Entry;
 use cluster::files;
-use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -26,15 +26,6 @@ const KEPT: usize = 4096;
 const QUEUED: usize = 1024;
 /// Read limit per file; a full one has about a tenth of this.
 const FILE_BYTES: u64 = 8 << 20;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    pub time: String,
-    /// The kind of event, for filters.
-    pub what: String,
-    /// A description for people.
-    pub detail: String,
-}
 
 /// A handle to the history. Cheap to clone.
 #[derive(Debug, Clone)]

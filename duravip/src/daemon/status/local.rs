@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use cluster::api::daemons::duravip::{Explanation, Member, Vip};
 use duravip_core::{ConfigId, MemberSpec, Time};
 use nix::sys::statvfs::statvfs;
-use serde_json::{Value, json};
 
 use crate::daemon::inbox::Snapshot;
 use crate::daemon::node_config::NodeConfig;
@@ -78,54 +78,56 @@ pub fn warnings(snapshot: &Snapshot, config: &NodeConfig, data: &Path, now: Time
 }
 
 /// The members as this one hears them.
-pub fn members(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> Value {
+pub fn members(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> Vec<Member> {
     let mut members = status::members(&snapshot.member);
     if members.is_empty() {
         // It has never had a table.
-        let one = |member: &MemberSpec| {
-            json!({
-                "name": member.name, "leader": false, "voter": true, "witness": member.witness, "drained": false,
-                "weight": member.weight, "labels": member.labels, "departures": 0,
-            })
-        };
-        members = config.core.spec.members.values().map(one).collect();
+        members = config.core.spec.members.values().map(configured_member).collect();
     }
     let missing = missing(snapshot, config, now);
     for member in &mut members {
-        let present = !missing.iter().any(|name| member["name"] == **name);
-        member["present"] = json!(present);
-        member["addresses"] = json!(0);
+        member.present = !missing.contains(&member.name);
+        member.addresses = 0;
     }
-    json!(members)
+    members
+}
+
+fn configured_member(spec: &MemberSpec) -> Member {
+    Member {
+        name: spec.name.clone(),
+        voter: true,
+        witness: spec.witness,
+        weight: spec.weight,
+        labels: spec.labels.iter().cloned().collect(),
+        is_only_configured: true,
+        ..Member::default()
+    }
 }
 
 /// Without a leader the owners in the table are those of the past.
-pub fn forget_owners(shown: &mut Value) {
-    for vip in shown["vips"].as_array_mut().into_iter().flatten() {
-        vip["last_owner"] = vip["owner"].take();
+pub fn forget_owners(vips: &mut [Vip]) {
+    for vip in vips {
+        vip.last_owner = Some(vip.owner.take());
     }
 }
 
 /// Adds the addresses of this node's configuration that the table does not have: before the first leader it
 /// is empty.
-pub fn add_configured(shown: &mut Value, config: &NodeConfig) {
-    let Some(vips) = shown["vips"].as_array_mut() else { return };
-    let known: BTreeSet<String> = vips.iter().filter_map(|vip| vip["address"].as_str().map(str::to_owned)).collect();
-    let missing = config.core.spec.vips.iter().filter(|(address, _)| !known.contains(&address.to_string()));
-    vips.extend(missing.map(|(address, spec)| {
-        json!({
-            "address": address, "name": spec.name, "owner": null, "state": status::UNKNOWN, "why": null,
-            "pinned": false, "candidates": [], "follows": null, "preference": null, "since": null,
-        })
-    }));
+pub fn add_configured(vips: &mut Vec<Vip>, config: &NodeConfig) {
+    let known: BTreeSet<String> = vips.iter().map(|vip| vip.address.clone()).collect();
+    for (address, spec) in &config.core.spec.vips {
+        let address = address.to_string();
+        if !known.contains(&address) {
+            vips.push(Vip { address, name: spec.name.clone(), ..Vip::default() });
+        }
+    }
 }
 
 /// The members that the leader does not hear. Other members cannot tell: only leaders exchange heartbeats.
-pub fn gone_members(leader: &Value, node: &str, members: &Value) -> Vec<String> {
-    let Some(leader) = leader.as_str().filter(|leader| *leader != node) else { return Vec::new() };
-    let gone = members.as_array().into_iter().flatten().filter(|member| member["present"] == false);
-    gone.filter_map(|member| Some(format!("the leader {leader} hears nothing from {}", member["name"].as_str()?)))
-        .collect()
+pub fn gone_members(leader: Option<&str>, node: &str, members: &[Member]) -> Vec<String> {
+    let Some(leader) = leader.filter(|leader| *leader != node) else { return Vec::new() };
+    let gone = members.iter().filter(|member| !member.present);
+    gone.map(|member| format!("the leader {leader} hears nothing from {}", member.name)).collect()
 }
 
 fn no_majority(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> String {
@@ -142,52 +144,44 @@ fn no_majority(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> String {
 }
 
 /// Explains an address by what this member knows.
-pub fn explain_without_leader(snapshot: &Snapshot, config: &NodeConfig, address: IpAddr, now: Time) -> Value {
+pub fn explain_without_leader(snapshot: &Snapshot, config: &NodeConfig, address: IpAddr, now: Time) -> Explanation {
     let table = snapshot.member.table();
     let missing = missing(snapshot, config, now);
     let verdict = |name: &String| {
         let text = if missing.contains(name) { "not heard" } else { "heard" };
         (name.clone(), text.to_owned())
     };
-    let names: BTreeMap<String, String> = config.names.values().map(verdict).collect();
-    json!({
-        "address": address,
-        "lead": address,
-        "owner": null,
-        "last_owner": table.owner(address).map(|owner| status::name(&snapshot.member, owner)),
-        "target": null,
-        "why": no_majority(snapshot, config, now),
-        "members": names,
-        "difference": null,
-    })
+    Explanation {
+        address: address.to_string(),
+        lead: address.to_string(),
+        last_owner: Some(table.owner(address).map(|owner| status::name(&snapshot.member, owner))),
+        why: Some(no_majority(snapshot, config, now)),
+        members: config.names.values().map(verdict).collect(),
+        ..Explanation::default()
+    }
 }
 
 /// Explains an address that only this node's configuration has.
-pub fn explain_unadopted(node: &str, own: &str, address: IpAddr, members: &Value) -> Value {
-    let configuration = |member: &Value| {
-        let name = member["name"].as_str()?.to_owned();
-        let known = member["configuration"].as_str().map(|text| format!("has the configuration {text}"));
-        Some((name, known.unwrap_or_else(|| "its configuration is not known".into())))
+pub fn explain_unadopted(node: &str, own: &str, address: IpAddr, members: &[Member]) -> Explanation {
+    let verdict = |member: &Member| {
+        let known = member.configuration().map(|text| format!("has the configuration {text}"));
+        (member.name.clone(), known.unwrap_or_else(|| "its configuration is not known".into()))
     };
-    let verdicts: BTreeMap<String, String> =
-        members.as_array().into_iter().flatten().filter_map(configuration).collect();
-    json!({
-        "address": address,
-        "lead": address,
-        "owner": null,
-        "target": null,
-        "why": format!("{node} has it in its configuration ({own}), which most members do not have"),
-        "members": verdicts,
-        "difference": null,
-    })
+    Explanation {
+        address: address.to_string(),
+        lead: address.to_string(),
+        why: Some(format!("{node} has it in its configuration ({own}), which most members do not have")),
+        members: members.iter().map(verdict).collect(),
+        ..Explanation::default()
+    }
 }
 
 /// Names the members with each configuration, if they differ.
-pub fn differing_configurations(members: &Value) -> Option<String> {
+pub fn differing_configurations(members: &[Member]) -> Option<String> {
     let mut by_configuration: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for member in members.as_array().into_iter().flatten().filter(|member| member["witness"] != true) {
-        if let (Some(configuration), Some(name)) = (member["configuration"].as_str(), member["name"].as_str()) {
-            by_configuration.entry(configuration).or_default().push(name);
+    for member in members.iter().filter(|member| !member.witness) {
+        if let Some(configuration) = member.configuration() {
+            by_configuration.entry(configuration).or_default().push(&member.name);
         }
     }
     let parts = by_configuration.iter().map(|(configuration, names)| format!("{} {configuration}", names.join(", ")));
@@ -201,10 +195,15 @@ mod tests {
 
     #[test]
     fn differing_configurations_name_their_members() {
-        let member = |name: &str, configuration: &str| json!({ "name": name, "configuration": configuration });
-        let same = json!([member("n1", "r3 aa"), member("n2", "r3 aa")]);
+        let member = |name: &str, configuration: &str| Member {
+            name: name.into(),
+            configuration: Some(Some(configuration.into())),
+            ..Member::default()
+        };
+        let same = [member("n1", "r3 aa"), member("n2", "r3 aa")];
         assert_eq!(differing_configurations(&same), None);
-        let differing = json!([member("n1", "r3 aa"), member("n2", "r4 bb"), member("n3", "r3 aa"), { "name": "old" }]);
+        let old = Member { name: "old".into(), ..Member::default() };
+        let differing = [member("n1", "r3 aa"), member("n2", "r4 bb"), member("n3", "r3 aa"), old];
         let expected = "the members have different configurations: n1, n3 r3 aa; n2 r4 bb";
         assert_eq!(differing_configurations(&differing).as_deref(), Some(expected));
     }

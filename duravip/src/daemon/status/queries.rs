@@ -1,9 +1,10 @@
-//! The answers of the status commands, as JSON. They are evaluated on a copy of the core, outside the event
-//! loop. All keys and texts are part of the `--json` output.
+//! The answers of the status commands. They are evaluated on a copy of the core, outside the event loop. All
+//! texts are part of the `--json` output.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use cluster::api::daemons::duravip::{self as answers, AddressState, Move, Ownership, Simulation, Vip};
 use duravip_core::assign::{Eligibility, Reason};
 use duravip_core::{ConfigId, Difference, Explanation, Member, MemberId, Placement, Problem, Time};
 use serde::{Deserialize, Serialize};
@@ -29,12 +30,12 @@ pub fn name(member: &Member, id: MemberId) -> String {
     named(&member.table().spec).unwrap_or_else(|| id.to_string())
 }
 
-/// Evaluates a query on a copy of the core, as far as this member can.
+/// Evaluates a query on a copy of the core, as far as this member can. Null if it has no answer.
 pub fn evaluate(member: &Member, now: Time, query: &StatusQuery) -> Value {
     match query {
-        StatusQuery::Show => show(member, now),
-        StatusQuery::Explain(address) => explain(member, now, *address),
-        StatusQuery::Without(lost) => simulate(member, now, lost),
+        StatusQuery::Show => json!(show(member, now)),
+        StatusQuery::Explain(address) => json!(explain(member, now, *address)),
+        StatusQuery::Without(lost) => json!(simulate(member, now, lost)),
         // The core does not know them.
         StatusQuery::Endpoints => Value::Null,
     }
@@ -45,42 +46,38 @@ pub fn leads(member: &Member) -> bool {
     member.leadership().is_some_and(|term| term.leader == member.id())
 }
 
-fn show(member: &Member, now: Time) -> Value {
+/// All members and addresses, as far as this member knows them.
+pub(super) fn show(member: &Member, now: Time) -> Ownership {
     let table = member.table();
     let explanations = member.explain_all(now);
     let explained: BTreeMap<IpAddr, &Explanation> =
         explanations.iter().flatten().map(|explanation| (explanation.address, explanation)).collect();
-    let vips: Vec<Value> =
-        table.spec.vips.keys().map(|address| vip(member, *address, explained.get(address).copied())).collect();
-    json!({
-        "complete": explanations.is_some(),
-        "at_rest": member.is_converged(now),
-        "members": members(member),
-        "vips": vips,
-    })
+    let vips = table.spec.vips.keys().map(|address| vip(member, *address, explained.get(address).copied())).collect();
+    Ownership { complete: explanations.is_some(), at_rest: member.is_converged(now), members: members(member), vips }
 }
 
 /// The members in the table.
-pub fn members(member: &Member) -> Vec<Value> {
+pub fn members(member: &Member) -> Vec<answers::Member> {
     let table = member.table();
     let leader = member.leadership().map(|term| term.leader);
     let electorate = table.header.electorate.all_voters();
     let configurations = member.configurations().unwrap_or_default();
     let one = |(id, spec): (&MemberId, &duravip_core::MemberSpec)| {
         let status = table.header.view.get(id).copied().unwrap_or_default();
-        json!({
-            "name": spec.name,
-            "present": status.present,
-            "leader": leader == Some(*id),
-            "voter": electorate.contains(id),
-            "witness": spec.witness,
-            "drained": table.header.admin.drained.contains(id),
-            "weight": spec.weight,
-            "labels": spec.labels,
-            "departures": status.departures,
-            "addresses": table.owned_by(*id).count(),
-            "configuration": configurations.get(id).map(configuration_text),
-        })
+        answers::Member {
+            name: spec.name.clone(),
+            present: status.present,
+            leader: leader == Some(*id),
+            voter: electorate.contains(id),
+            witness: spec.witness,
+            drained: table.header.admin.drained.contains(id),
+            weight: spec.weight,
+            labels: spec.labels.iter().cloned().collect(),
+            departures: status.departures,
+            addresses: table.owned_by(*id).count() as u64,
+            configuration: Some(configurations.get(id).map(configuration_text)),
+            is_only_configured: false,
+        }
     };
     table.spec.members.iter().map(one).collect()
 }
@@ -92,17 +89,15 @@ pub fn configuration_text(id: &ConfigId) -> String {
     if revision == 0 { commit } else { format!("r{revision} {commit}") }
 }
 
-fn vip(member: &Member, address: IpAddr, explained: Option<&Explanation>) -> Value {
+fn vip(member: &Member, address: IpAddr, explained: Option<&Explanation>) -> Vip {
     let table = member.table();
     let entry = table.entries.get(&address).copied().unwrap_or_default();
     let spec = &table.spec.vips[&address];
     let state = match explained {
-        Some(explanation) if explanation.problem.is_none() && entry.owner.is_none() => {
-            state_text(Some(Problem::Unowned))
-        }
-        Some(explanation) => state_text(explanation.problem),
-        None if entry.conflict.is_some() => state_text(Some(Problem::Conflict)),
-        None => UNKNOWN,
+        Some(explanation) if explanation.problem.is_none() && entry.owner.is_none() => AddressState::Unowned,
+        Some(explanation) => state(explanation.problem).clone(),
+        None if entry.conflict.is_some() => AddressState::Conflict,
+        None => AddressState::Unknown,
     };
     let candidates: Vec<String> = explained
         .iter()
@@ -110,72 +105,88 @@ fn vip(member: &Member, address: IpAddr, explained: Option<&Explanation>) -> Val
         .filter(|(_, eligibility)| *eligibility == Eligibility::Eligible)
         .map(|(id, _)| name(member, *id))
         .collect();
-    json!({
-        "address": address,
-        "name": spec.name,
-        "owner": entry.owner.map(|owner| name(member, owner)),
-        "state": state,
-        "why": explained.map(|explanation| reason_text(explanation.reason)),
-        "pinned": table.header.admin.pins.contains_key(&address),
-        "candidates": candidates,
-        "follows": match spec.placement { Placement::Follows(other) => Some(other), _ => None },
-        "preference": match spec.placement { Placement::Preferred(other) => Some(name(member, other)), _ => None },
-        "since": entry.since.to_string(),
-        "here": member.holds(address),
+    Vip {
+        address: address.to_string(),
+        name: spec.name.clone(),
+        owner: entry.owner.map(|owner| name(member, owner)),
+        state,
+        why: explained.map(|explanation| reason_text(explanation.reason).into()),
+        pinned: table.header.admin.pins.contains_key(&address),
+        candidates,
+        follows: if let Placement::Follows(other) = spec.placement { Some(other.to_string()) } else { None },
+        preference: if let Placement::Preferred(other) = spec.placement { Some(name(member, other)) } else { None },
+        since: Some(entry.since.to_string()),
+        here: member.holds(address),
+        ..Vip::default()
+    }
+}
+
+fn explain(member: &Member, now: Time, address: IpAddr) -> Option<answers::Explanation> {
+    let explanation = member.explain(now, address)?;
+    let verdicts = explanation.eligibility.iter().map(|(id, eligibility)| (name(member, *id), eligibility.to_string()));
+    let eligible = explanation.eligibility.iter().filter(|(_, eligibility)| eligibility.rank().is_some());
+    Some(answers::Explanation {
+        address: address.to_string(),
+        lead: explanation.primary.to_string(),
+        owner: explanation.owner.map(|owner| name(member, owner)),
+        target: explanation.assignment.map(|target| name(member, target)),
+        state: Some(state(explanation.problem).clone()),
+        why: Some(reason_text(explanation.reason).into()),
+        members: verdicts.collect(),
+        difference: explanation.difference.map(|difference| difference_text(difference).into()),
+        eligible: Some(eligible.map(|(id, _)| name(member, *id)).collect()),
+        ..answers::Explanation::default()
     })
 }
 
-fn explain(member: &Member, now: Time, address: IpAddr) -> Value {
-    let Some(explanation) = member.explain(now, address) else { return Value::Null };
-    let verdicts: BTreeMap<String, String> =
-        explanation.eligibility.iter().map(|(id, eligibility)| (name(member, *id), eligibility.to_string())).collect();
-    json!({
-        "address": address,
-        "lead": explanation.primary,
-        "owner": explanation.owner.map(|owner| name(member, owner)),
-        "target": explanation.assignment.map(|target| name(member, target)),
-        "state": state_text(explanation.problem),
-        "why": reason_text(explanation.reason),
-        "members": verdicts,
-        "difference": explanation.difference.map(|difference| match difference {
-            Difference::Name => "BROKEN: members disagree about its name",
-            Difference::Services => "UNSAFE: members disagree about its services",
-            Difference::Preference => "conflict: members prefer different nodes, so it is placed as if none were preferred",
-        }),
-    })
+fn difference_text(difference: Difference) -> &'static str {
+    match difference {
+        Difference::Name => "BROKEN: members disagree about its name",
+        Difference::Services => "UNSAFE: members disagree about its services",
+        Difference::Preference => "conflict: members prefer different nodes, so it is placed as if none were preferred",
+    }
 }
 
-fn simulate(member: &Member, now: Time, lost: &str) -> Value {
-    let Some(changes) = member.simulate_loss(now, MemberId::from_name(lost)) else { return Value::Null };
-    let change = |change: &duravip_core::Change| {
-        json!({
-            "address": change.address,
-            "from": change.from.map(|id| name(member, id)),
-            "to": change.to.map(|id| name(member, id)),
-            "why": reason_text(change.reason),
-        })
+fn simulate(member: &Member, now: Time, lost: &str) -> Option<Simulation> {
+    let changes = member.simulate_loss(now, MemberId::from_name(lost))?;
+    let change = |change: &duravip_core::Change| Move {
+        address: change.address.to_string(),
+        from: change.from.map(|id| name(member, id)),
+        to: change.to.map(|id| name(member, id)),
+        why: reason_text(change.reason).into(),
     };
-    json!({ "without": lost, "moves": changes.iter().map(change).collect::<Vec<_>>() })
+    Some(Simulation { without: lost.into(), moves: changes.iter().map(change).collect() })
 }
 
-/// The state of an address that only the leader knows, while it does not answer.
+/// The word for [`AddressState::Unknown`].
+#[doc(hidden)]
 pub const UNKNOWN: &str = "unknown";
 
-/// Whether another host uses an address, as `show` and `explain` have it. The first release names no state.
-pub fn is_in_conflict(vip: &Value) -> bool {
-    vip["state"] == state_text(Some(Problem::Conflict)) || vip["why"] == reason_text(Reason::Conflict)
+/// Whether another host uses an address, by the state and the reason in the answer to `show` or `explain`.
+pub fn is_in_conflict(state: Option<&AddressState>, why: Option<&str>) -> bool {
+    state == Some(&AddressState::Conflict) || why.is_some_and(is_in_conflict_by_released_text)
+}
+
+/// The reason, as the first and the second release word it. A leader of the first one explains an address without
+/// its state.
+fn is_in_conflict_by_released_text(why: &str) -> bool {
+    matches!(why, "somebody outside answers for it" | "a host outside the cluster answers for it")
+}
+
+fn state(problem: Option<Problem>) -> &'static AddressState {
+    match problem {
+        None => &AddressState::Safe,
+        Some(Problem::Unsafe) => &AddressState::Unsafe,
+        Some(Problem::Broken) => &AddressState::Broken,
+        Some(Problem::Conflict) => &AddressState::Conflict,
+        Some(Problem::Unowned) => &AddressState::Unowned,
+        Some(Problem::Unreachable) => &AddressState::Unreachable,
+    }
 }
 
 /// The state of an address, for commands and hooks.
 pub fn state_text(problem: Option<Problem>) -> &'static str {
-    match problem {
-        None => "safe",
-        Some(Problem::Unsafe) => "UNSAFE",
-        Some(Problem::Broken) => "BROKEN",
-        Some(Problem::Conflict) => "conflict",
-        Some(Problem::Unowned) => "unowned",
-        Some(Problem::Unreachable) => "unreachable",
-    }
+    state(problem).as_str()
 }
 
 /// A description of the reason.

@@ -1,0 +1,132 @@
+//! The answers of `logd`.
+//!
+//! [`LogStatus`], [`SubscriberStatus`] and [`PastLag`] are also part of the binary protocol between logd's nodes, which
+//! identifies fields by their position. Do not add, remove or reorder their fields without a new protocol version.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// An element of the answer to `logs`: the logs of one node, or the error that prevented the query.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeLogs {
+    pub node: String,
+    pub logs: Vec<LogStatus>,
+    pub error: Option<String>,
+    /// What an operator should know.
+    pub notes: Vec<String>,
+    /// The logs of all nodes that this node has in files.
+    pub aggregated: Vec<String>,
+    /// The codes of those notes that have one, by their text.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub note_codes: BTreeMap<String, NoteCode>,
+}
+
+/// What a note is about, for programs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NoteCode {
+    /// The daemon does not use the newest configuration.
+    ConfigurationRefused,
+    /// A code of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl NodeLogs {
+    /// The code of one of the notes.
+    pub fn code_of(&self, note: &str) -> Option<NoteCode> {
+        self.note_codes.get(note).copied().or_else(|| code_by_released_text(note))
+    }
+}
+
+fn code_by_released_text(note: &str) -> Option<NoteCode> {
+    note.starts_with("the configuration is refused").then_some(NoteCode::ConfigurationRefused)
+}
+
+/// The state of a log, as `logd logs` prints it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogStatus {
+    pub log: String,
+    /// False once the log is not in the configuration any more; its remaining lines are still served.
+    pub configured: bool,
+    pub bytes: u64,
+    /// The oldest record, and the number after the newest one.
+    pub first: u64,
+    pub next: u64,
+    /// Lines truncated at `max_line` since the daemon started.
+    pub cut_lines: u64,
+    pub full: bool,
+    /// Writers are blocked at `max_backlog`.
+    pub blocked: bool,
+    /// The limit in bytes; 0 if the log is not configured.
+    pub max_backlog: u64,
+    pub subscribers: Vec<SubscriberStatus>,
+}
+
+/// The lag of a subscriber.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SubscriberStatus {
+    pub name: String,
+    /// The first record that it has not read yet.
+    pub next: u64,
+    /// Unread records.
+    pub records: u64,
+    /// Their size on disk.
+    pub bytes: u64,
+    /// The age of the oldest of them.
+    pub seconds: u64,
+    /// Records dropped before it read them, since it was added.
+    pub dropped: u64,
+    /// The node or sink that reads as this subscriber now.
+    pub reader: Option<String>,
+}
+
+/// The lag of a subscriber during the last hours, on one node or on several.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PastLag {
+    pub log: String,
+    pub subscriber: String,
+    /// When each step began, in seconds since 1970, and the highest lag within it in seconds; the oldest first.
+    pub steps: Vec<(u64, u64)>,
+}
+
+/// The answer to `lag`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LagHistory {
+    /// The length of a step.
+    pub step_s: u64,
+    pub readers: Vec<PastLag>,
+}
+
+/// A line of a log. Each part of the answer to `tail --json` and `grep --json` is a list of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Line {
+    pub time: String,
+    pub node: String,
+    pub line: String,
+    /// It did not match by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub context: bool,
+    /// The first line behind a gap between groups of adjacent lines.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub after_gap: bool,
+}
+
+/// What the answer to `grep` has left out. If it has left out nothing, the result is null.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Remainder {
+    /// The time at which the search can be continued.
+    pub more_since: Option<String>,
+    /// Earlier lines match, too.
+    pub has_earlier: bool,
+    /// What could not be read.
+    pub unread: Vec<String>,
+}
