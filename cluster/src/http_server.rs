@@ -1,9 +1,10 @@
-//! What the daemons' HTTP servers share: failures as problem documents (RFC 9457), the login with an account of
-//! the cluster, and metrics; and the server of those that have nothing else to serve.
+//! What the daemons' HTTP servers share: accepting and serving connections, failures as problem documents (RFC 9457),
+//! the login with an account of the cluster, and metrics; and the server of those that have nothing else to serve.
 //!
 //! Behind the feature `http-server`, so that a program that only follows the configuration does not build a
 //! web framework.
 
+use std::convert::Infallible;
 use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,12 +14,17 @@ use axum::Router;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
-use http::{HeaderMap, HeaderValue, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-use tokio::net::TcpListener;
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use hyper_util::service::{TowerToHyperService, TowerToHyperServiceFuture};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::accounts::Accounts;
 use crate::api::{PROBLEM_JSON, Problem, Whoami};
@@ -134,27 +140,111 @@ impl MetricsServer {
         };
         let router = Router::new().route("/metrics", get(metrics)).route("/healthz", get(|| ready("ok\n")));
         let router = router.fallback(|| ready(HttpError::not_found("there is nothing at this path")));
-        let permits = Arc::new(Semaphore::new(MAX_SCRAPES));
-        while let Some(Ok(permit)) = stop.run_until_cancelled(Arc::clone(&permits).acquire_owned()).await {
-            match stop.run_until_cancelled(self.0.accept()).await {
-                None => break,
-                Some(Ok((stream, _))) => {
-                    let (service, stop) = (TowerToHyperService::new(router.clone()), stop.clone());
-                    tokio::spawn(async move {
-                        let mut builder = hyper::server::conn::http1::Builder::new();
-                        builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-                        let connection = builder.serve_connection(TokioIo::new(stream), service);
-                        let _ = stop.run_until_cancelled(connection).await;
-                        drop(permit);
-                    });
-                }
-                Some(Err(error)) => {
-                    tracing::warn!(%error, "a connection for metrics was not accepted");
-                    // Errors such as a lack of file descriptors last for a while.
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
+        let serve = |stream| {
+            let (router, stop) = (router.clone(), stop.clone());
+            async move { serve_http1(stream, router, (), &stop).await }
+        };
+        accept(&self.0, MAX_SCRAPES, "a connection for metrics", &stop, serve).await;
+    }
+}
+
+/// Serves each connection in a task of its own until `stop` is cancelled, and then waits for these tasks. Connections
+/// beyond `max_connections` wait in the listen queue. `what` names a connection in the log.
+pub async fn accept<F: Future<Output = ()> + Send + 'static>(
+    listener: &TcpListener,
+    max_connections: usize,
+    what: &str,
+    stop: &CancellationToken,
+    serve: impl Fn(TcpStream) -> F,
+) {
+    let permits = Arc::new(Semaphore::new(max_connections));
+    let tasks = TaskTracker::new();
+    while let Some(Ok(permit)) = stop.run_until_cancelled(Arc::clone(&permits).acquire_owned()).await {
+        match stop.run_until_cancelled(listener.accept()).await {
+            None => break,
+            Some(Ok((stream, _))) => {
+                let connection = serve(stream);
+                tasks.spawn(async move {
+                    connection.await;
+                    drop(permit);
+                });
+            }
+            Some(Err(error)) => {
+                tracing::warn!(%error, "{what} was not accepted");
+                // Errors such as a lack of file descriptors last for a while.
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
+    }
+    tasks.close();
+    tasks.wait().await;
+}
+
+/// Serves HTTP/1 on a connection until it ends. `stop` ends it at once, also within a response. Each request gets
+/// `client` as an extension.
+pub async fn serve_http1(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    router: Router,
+    client: impl Clone + Send + Sync + 'static,
+    stop: &CancellationToken,
+) {
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    let connection = builder.serve_connection(TokioIo::new(stream), WithClient { router, client });
+    let _ = stop.run_until_cancelled(connection).await;
+}
+
+/// The settings of a server's HTTP/2.
+#[derive(Debug, Clone, Copy)]
+pub struct Http2 {
+    /// The interval of pings, which find clients that are gone.
+    pub keep_alive: Duration,
+    /// What a client may send in one request before the server has read it.
+    pub stream_window_bytes: u32,
+    /// The same for all requests of a connection.
+    pub connection_window_bytes: u32,
+}
+
+/// Serves HTTP/1 or HTTP/2 on a connection until it ends. After `stop`, the requests in progress are finished. Each
+/// request gets `client` as an extension.
+pub async fn serve_gracefully(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    router: Router,
+    client: impl Clone + Send + Sync + 'static,
+    http2: Http2,
+    stop: &CancellationToken,
+) {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(http2.keep_alive)
+        .initial_stream_window_size(http2.stream_window_bytes)
+        .initial_connection_window_size(http2.connection_window_bytes);
+    let connection = builder.serve_connection(TokioIo::new(stream), WithClient { router, client });
+    let mut connection = std::pin::pin!(connection);
+    tokio::select! {
+        _ = connection.as_mut() => return,
+        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+    }
+    let _ = connection.await;
+}
+
+/// The routes of one connection, which add what is known about its client to each request.
+struct WithClient<C> {
+    router: Router,
+    client: C,
+}
+
+impl<C: Clone + Send + Sync + 'static> Service<Request<Incoming>> for WithClient<C> {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = TowerToHyperServiceFuture<Router, Request<Incoming>>;
+
+    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        request.extensions_mut().insert(self.client.clone());
+        TowerToHyperService::new(self.router.clone()).call(request)
     }
 }
 

@@ -10,30 +10,23 @@ mod follow;
 mod lines;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
 use cluster::accounts::Accounts;
-use cluster::http_server::{HttpError, metrics_response};
+use cluster::http_server::{HttpError, metrics_response, serve_http1};
 use http::{HeaderMap, StatusCode};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tower::Service as _;
 
 use crate::control::Control;
 use crate::control::messages::LogsArgs;
 use crate::wire::PeerIdentity;
 
-/// The timeout of a request's head.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pages that are built concurrently: each reads files at the speed of the disk. Further requests wait.
 const MAX_PAGES: usize = 2;
 /// Concurrent followers; each checks its files four times a second.
@@ -84,16 +77,8 @@ impl Http {
         peer: Option<PeerIdentity>,
         stop: &CancellationToken,
     ) {
-        let router = self.0.clone();
-        let service = service_fn(move |request: hyper::Request<Incoming>| {
-            let mut request: Request = request.map(axum::body::Body::new);
-            request.extensions_mut().insert(access::Peer(peer.clone()));
-            router.clone().call(request)
-        });
-        let mut builder = hyper::server::conn::http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
         // Responses in progress are bounded, except for followers, which reconnect.
-        let _ = stop.run_until_cancelled(builder.serve_connection(TokioIo::new(stream), service)).await;
+        serve_http1(stream, self.0.clone(), access::Peer(peer), stop).await;
     }
 }
 

@@ -5,24 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::Request;
+use cluster::http_server::{Http2, accept, serve_gracefully};
 use cluster::identity::{Peer, ReloadingIdentity};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-use tower::Service as _;
 
 /// Concurrent connections. Further ones wait in the listen queue.
 const MAX_CONNECTIONS: usize = 2_048;
-/// The timeout of each: the first byte, the handshake, the head of a request.
+/// The timeout of the first byte, and that of the handshake.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// A whole delivery of windows can be in flight, without a round trip for each 64 KiB.
+const HTTP2: Http2 =
+    Http2 { keep_alive: Duration::from_secs(30), stream_window_bytes: 4 << 20, connection_window_bytes: 8 << 20 };
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
@@ -76,28 +71,12 @@ impl Listener {
 
     /// Accepts connections until `stop` is cancelled, and waits until their requests are finished.
     pub async fn serve(self, router: Router, stop: CancellationToken) {
-        let (permits, tasks) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), TaskTracker::new());
         let listener = Arc::new(self);
-        loop {
-            let Some(Ok(permit)) = stop.run_until_cancelled(permits.clone().acquire_owned()).await else { break };
-            match stop.run_until_cancelled(listener.socket.accept()).await {
-                None => break,
-                Some(Ok((stream, _))) => {
-                    let (listener, router, stop) = (listener.clone(), router.clone(), stop.clone());
-                    tasks.spawn(async move {
-                        listener.serve_connection(stream, router, stop).await;
-                        drop(permit);
-                    });
-                }
-                Some(Err(error)) => {
-                    tracing::warn!(%error, "a connection was not accepted");
-                    // Errors such as a lack of file descriptors last for a while.
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-            }
-        }
-        tasks.close();
-        tasks.wait().await;
+        let serve = |stream| {
+            let (listener, router, stop) = (listener.clone(), router.clone(), stop.clone());
+            async move { listener.serve_connection(stream, router, stop).await }
+        };
+        accept(&listener.socket, MAX_CONNECTIONS, "a connection", &stop, serve).await;
     }
 
     async fn serve_connection(&self, stream: TcpStream, router: Router, stop: CancellationToken) {
@@ -114,9 +93,9 @@ impl Listener {
             Some(tls) if first[0] == TLS_HANDSHAKE => {
                 let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, tls.accept(stream)).await else { return };
                 let peer = Peer::from_connection(stream.get_ref().1).ok().flatten().map(Arc::new);
-                serve_http(stream, Transport::Tls(peer), router, stop).await;
+                serve_gracefully(stream, router, Transport::Tls(peer), HTTP2, &stop).await;
             }
-            _ if self.accepts_plain => serve_http(stream, Transport::Plain, router, stop).await,
+            _ if self.accepts_plain => serve_gracefully(stream, router, Transport::Plain, HTTP2, &stop).await,
             _ => {}
         }
     }
@@ -125,33 +104,4 @@ impl Listener {
 /// Includes IPv4-mapped IPv6 addresses.
 fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
-}
-
-async fn serve_http(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    transport: Transport,
-    router: Router,
-    stop: CancellationToken,
-) {
-    let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let mut request: Request = request.map(axum::body::Body::new);
-        request.extensions_mut().insert(transport.clone());
-        router.clone().call(request)
-    });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .keep_alive_interval(Duration::from_secs(30))
-        // A whole delivery of windows can be in flight, without a round trip for each 64 KiB.
-        .initial_stream_window_size(4 << 20)
-        .initial_connection_window_size(8 << 20);
-    let connection = builder.serve_connection(TokioIo::new(stream), service);
-    let mut connection = std::pin::pin!(connection);
-    tokio::select! {
-        _ = connection.as_mut() => return,
-        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
-    }
-    let _ = connection.await;
 }
