@@ -6,10 +6,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use cluster::os::mounts::{self, Mount};
+
 /// The mount point that contains `dir` and is not mounted. Blocks on the disk.
 pub fn unmounted(dir: &Path) -> Option<PathBuf> {
-    let (fstab, mounts) = (fs::read_to_string("/etc/fstab").ok()?, fs::read_to_string("/proc/self/mountinfo").ok()?);
-    missing_mount(&fstab, &mounts, &resolved(dir))
+    let fstab = fs::read_to_string("/etc/fstab").ok()?;
+    missing_mount(&fstab, &mounts::read().ok()?, &resolved(dir))
 }
 
 /// The path without links, as the kernel lists mounts. The end of the path need not exist.
@@ -19,21 +21,15 @@ fn resolved(dir: &Path) -> PathBuf {
         .unwrap_or_else(|| dir.to_path_buf())
 }
 
-fn missing_mount(fstab: &str, mountinfo: &str, dir: &Path) -> Option<PathBuf> {
+fn missing_mount(fstab: &str, mounted: &[Mount], dir: &Path) -> Option<PathBuf> {
     let expected = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let expected = expected.filter_map(|line| line.split_whitespace().nth(1)).map(unescaped);
+    let expected = expected.filter_map(|line| line.split_whitespace().nth(1)).map(mounts::unescape).map(PathBuf::from);
     // The root exists anyway, and the kernel does not list that of a chroot.
     let mount = expected
         .filter(|mount| mount.is_absolute() && mount.parent().is_some() && dir.starts_with(mount))
         .max_by_key(|mount| mount.as_os_str().len())?;
-    let is_mounted = mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).any(|known| unescaped(known) == mount);
+    let is_mounted = mounted.iter().any(|known| Path::new(&known.path) == mount);
     (!is_mounted).then_some(mount)
-}
-
-/// Both files write blanks and backslashes of a path as three octal digits.
-fn unescaped(text: &str) -> PathBuf {
-    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    escapes.iter().fold(text.to_owned(), |text, (escape, character)| text.replace(escape, character)).into()
 }
 
 #[cfg(test)]
@@ -46,7 +42,7 @@ mod tests {
                      /dev/sdb1 /san/my\\040disk ext4 defaults 0 2\nUUID=2 none swap sw 0 0\n\n";
         let root = "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n";
         let san = "40 22 0:50 / /san rw shared:9 - nfs nas:/counts rw\n";
-        let missing = |mounts: &str, dir: &str| missing_mount(fstab, mounts, Path::new(dir));
+        let missing = |table: &str, dir: &str| missing_mount(fstab, &mounts::parse(table), Path::new(dir));
         assert_eq!(missing(root, "/san/counts/n1"), Some("/san".into()));
         assert_eq!(missing(root, "/sandbox/n1"), None);
         assert_eq!(missing("", "/var/counts"), None, "in a chroot");

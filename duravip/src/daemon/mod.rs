@@ -20,7 +20,6 @@
 //! After the last one, all addresses have been handed over, or the guard removes them.
 
 pub mod addresses;
-pub mod command;
 pub mod engine;
 pub mod health;
 pub mod inbox;
@@ -30,6 +29,9 @@ pub mod status;
 pub mod store;
 
 // The paths that released versions have.
+#[doc(hidden)]
+pub use cluster::os::process_group as command;
+
 #[doc(hidden)]
 pub use self::addresses::{announcer, guard, hooks, installer, lease, prober, watcher};
 #[doc(hidden)]

@@ -7,11 +7,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::os::process_group;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio_util::task::TaskTracker;
 
-use crate::daemon::command;
 use crate::daemon::node_config::NodeConfig;
 
 /// Limit of concurrent hooks: enough for a node that takes over thousands of addresses, and few enough for
@@ -183,7 +183,7 @@ async fn run(job: Job) {
     let Some((program, arguments)) = job.argv.split_first() else { return };
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).envs(job.environment).stdin(Stdio::null()).stdout(Stdio::null());
-    match tokio::time::timeout(job.timeout, command::status(command)).await {
+    match tokio::time::timeout(job.timeout, process_group::status(command)).await {
         Ok(Ok(status)) if status.success() => {}
         Ok(Ok(status)) => tracing::warn!(program, %status, "a hook failed"),
         Ok(Err(error)) => tracing::warn!(program, %error, "a hook cannot be run"),

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster::documents::schema::duravip::{Check, Probe};
 use cluster::error::Chain;
+use cluster::os::process_group;
 use cluster::units::HumanDuration;
 use duravip_core::Event;
 use rustls::ClientConfig;
@@ -20,7 +21,6 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use super::check_tls::{self, TrustError};
-use crate::daemon::command;
 use crate::daemon::inbox::Inbox;
 
 /// Why a check fails.
@@ -146,7 +146,7 @@ async fn run(argv: &[String]) -> Result<(), CheckError> {
     let (program, arguments) = argv.split_first().ok_or(CheckError::NoCommand)?;
     let mut process = tokio::process::Command::new(program);
     process.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    match command::status(process).await {
+    match process_group::status(process).await {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(CheckError::Failed { program: program.clone(), status }),
         Err(source) => Err(CheckError::Run { program: program.clone(), source }),
