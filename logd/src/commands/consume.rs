@@ -11,6 +11,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
+use cluster::backoff::Backoff;
 use cluster::command_line::Failure;
 use cluster::control::{Client, ControlError, call};
 use serde_json::json;
@@ -77,7 +78,8 @@ impl Read {
         if self.exec.is_none() {
             self.take_acknowledgements(Arc::clone(&progress));
         }
-        let (mut reported, mut backoff) = (String::new(), BACKOFF.start);
+        let mut reported = String::new();
+        let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
         loop {
             let error = match self.serve(json, &progress).await {
                 Ok(()) => return Ok(()),
@@ -87,10 +89,10 @@ impl Read {
             progress.answered.store(true, SeqCst);
             if error != reported {
                 tracing::warn!("{error}; waiting");
-                (reported, backoff) = (error, BACKOFF.start);
+                reported = error;
+                backoff.reset();
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF.end);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -182,7 +184,7 @@ impl Read {
 
     /// Runs the command with the lines, until it succeeds.
     async fn execute(&self, command: &str, lines: &[u8]) -> Result<(), Stop> {
-        let mut backoff = BACKOFF.start;
+        let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
         loop {
             let status = run_shell(command, lines).map_err(|error| Stop::Final(error.into()))?;
             if status.success() {
@@ -193,8 +195,7 @@ impl Read {
                 return Err(Stop::Final(Failure::new(message)));
             }
             tracing::warn!("{message} and given again");
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF.end);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use cluster::backoff::Backoff;
 use cluster::documents::schema::logd::MASTER;
 use cluster::error::Chain;
 use cluster::sync::blocking;
@@ -65,7 +66,7 @@ pub struct Shared {
 
 /// Reads a node until `stop` is cancelled.
 pub async fn follow(node: Node, shared: Shared, stop: CancellationToken) {
-    let mut backoff = BACKOFF.start;
+    let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
     let mut reported = String::new();
     while !stop.is_cancelled() {
         let connecting = Client::connect(&shared.credentials, &shared.own_name, &node.name, &node.address);
@@ -74,7 +75,7 @@ pub async fn follow(node: Node, shared: Shared, stop: CancellationToken) {
             Ok(client) => {
                 tracing::info!(node = node.name, "connected");
                 reported.clear();
-                backoff = BACKOFF.start;
+                backoff.reset();
                 serve(&Arc::new(client), &node, &shared, &stop).await;
                 if !stop.is_cancelled() {
                     tracing::info!(node = node.name, "the connection ended");
@@ -88,8 +89,7 @@ pub async fn follow(node: Node, shared: Shared, stop: CancellationToken) {
                 }
             }
         }
-        let _ = stop.run_until_cancelled(tokio::time::sleep(backoff)).await;
-        backoff = (backoff * 2).min(BACKOFF.end);
+        let _ = stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
     }
 }
 

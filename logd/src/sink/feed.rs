@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use cluster::backoff::Backoff;
 use cluster::documents::schema::logd::{Sink as Settings, TooLarge};
 use cluster::sync::blocking;
 use logd_journal::{Item, JournalError, Reader};
@@ -48,7 +49,8 @@ struct Progress {
 
 impl Feed {
     pub(super) async fn run(self) {
-        let (mut backoff, mut reported) = (BACKOFF.start, String::new());
+        let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
+        let mut reported = String::new();
         let mut batch_records = BATCH_RECORDS;
         loop {
             let sending = self.send(&mut backoff, batch_records);
@@ -68,15 +70,14 @@ impl Feed {
                 );
                 reported = message;
             }
-            if self.stop.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {
+            if self.stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
                 return;
             }
-            backoff = (backoff * 2).min(BACKOFF.end);
         }
     }
 
     /// Connects and sends until an error occurs. Returns `Ok` when the log is closed.
-    async fn send(&self, backoff: &mut Duration, mut batch_records: usize) -> Result<(), SinkError> {
+    async fn send(&self, backoff: &mut Backoff, mut batch_records: usize) -> Result<(), SinkError> {
         let mut connection = self.open().await?;
         let mut reader = self.log.journal().subscriber_reader(&self.settings.subscriber)?;
         let mut synced = self.log.synced();
@@ -112,7 +113,7 @@ impl Feed {
             let due = progress.since + connection.confirm_every();
             if due <= Instant::now() {
                 self.confirm(&mut *connection, &mut progress).await?;
-                *backoff = BACKOFF.start;
+                backoff.reset();
             } else if messages.is_empty() {
                 tokio::select! {
                     arrived = synced.wait_for(|synced| *synced > next) => if arrived.is_err() { return Ok(()) },
