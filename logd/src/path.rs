@@ -1,10 +1,12 @@
 //! Converts path patterns to paths and back: strftime in local time, and the names of log, node and
 //! subcluster.
 
-use std::ffi::CString;
 use std::path::PathBuf;
 
 use cluster::documents::schema::logd::{PathPattern, PathPiece};
+
+use crate::local_time;
+pub use crate::local_time::{local_time_of, rfc3339_local};
 
 /// The values of the placeholders.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -19,18 +21,15 @@ pub struct Names {
 
 /// Renders the path for a record of this time.
 pub fn render(pattern: &PathPattern, names: &Names, time_us: u64) -> PathBuf {
-    render_with(pattern, names, |modifier, letter| {
-        let modifier = modifier.map(String::from).unwrap_or_default();
-        strftime(&format!("%{modifier}{letter}"), time_us / 1_000_000)
-    })
+    render_with(pattern, names, |letter| local_time::conversion(letter, time_us / 1_000_000))
 }
 
 /// A glob for the paths of all times.
 pub fn as_glob(pattern: &PathPattern, names: &Names) -> PathBuf {
-    render_with(pattern, names, |_, letter| glob_of(letter))
+    render_with(pattern, names, glob_of)
 }
 
-/// Matches what a conversion of strftime can produce, in the C locale, which daemons have.
+/// Matches what a conversion of strftime can produce, in the C locale.
 fn glob_of(letter: char) -> String {
     let digits = |count: usize| "[0-9]".repeat(count);
     let all = |conversions: &str| -> String {
@@ -59,7 +58,7 @@ fn glob_of(letter: char) -> String {
     }
 }
 
-fn render_with(pattern: &PathPattern, names: &Names, time: impl Fn(Option<char>, char) -> String) -> PathBuf {
+fn render_with(pattern: &PathPattern, names: &Names, time: impl Fn(char) -> String) -> PathBuf {
     let mut path = String::new();
     for piece in pattern.pieces() {
         match piece {
@@ -69,7 +68,7 @@ fn render_with(pattern: &PathPattern, names: &Names, time: impl Fn(Option<char>,
             PathPiece::Subcluster => path.push_str(&names.subcluster),
             // A manager's own pattern has its name instead.
             PathPiece::Manager => path.push_str("%{m}"),
-            PathPiece::Time(modifier, letter) => path.push_str(&time(*modifier, *letter)),
+            PathPiece::Time(_, letter) => path.push_str(&time(*letter)),
         }
     }
     PathBuf::from(path)
@@ -89,66 +88,6 @@ pub fn has_time(pattern: &PathPattern) -> bool {
 pub fn now_us() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// The C library's strftime, for its standard conversions and the machine's time zone.
-#[expect(unsafe_code, reason = "the C library's calendar and time zone have no safe interface")]
-fn strftime(format: &str, seconds: u64) -> String {
-    let Ok(format) = CString::new(format) else { return String::new() };
-    let time = libc::time_t::try_from(seconds).unwrap_or(libc::time_t::MAX);
-    let mut buffer = [0_u8; 256];
-    // SAFETY: `tm` is plain numbers and a pointer that localtime_r sets; the buffer's size is what is passed;
-    // the format is terminated. All of it lives in this function.
-    let written = unsafe {
-        let mut tm: libc::tm = std::mem::zeroed();
-        if libc::localtime_r(&raw const time, &raw mut tm).is_null() {
-            return String::new();
-        }
-        libc::strftime(buffer.as_mut_ptr().cast(), buffer.len(), format.as_ptr(), &raw const tm)
-    };
-    String::from_utf8_lossy(&buffer[..written]).into_owned()
-}
-
-/// Formats a time as RFC 5424 does, in the machine's time zone.
-pub fn rfc3339_local(time_us: u64) -> String {
-    let zone = strftime("%z", time_us / 1_000_000);
-    let (hours, minutes) = zone.split_at_checked(3).unwrap_or(("+00", "00"));
-    let base = strftime("%Y-%m-%dT%H:%M:%S", time_us / 1_000_000);
-    format!("{base}.{:06}{hours}:{minutes}", time_us % 1_000_000)
-}
-
-/// Interprets a timestamp without a zone as local time; without a year, as the one within half a year of
-/// `now_us`. `month` counts from 0.
-#[expect(unsafe_code, reason = "the C library's calendar and time zone have no safe interface")]
-pub fn local_time_of(
-    year: Option<i32>,
-    month: u8,
-    day: u8,
-    hour: u8,
-    minute: u8,
-    second: u8,
-    now_us: u64,
-) -> Option<u64> {
-    const HALF_A_YEAR_S: i64 = 183 * 86_400;
-    let now = libc::time_t::try_from(now_us / 1_000_000).ok()?;
-    let this_year: i32 = strftime("%Y", now_us / 1_000_000).parse::<i32>().ok()? - 1900;
-    let years = match year {
-        Some(year) => vec![year - 1900],
-        None => vec![this_year, this_year - 1, this_year + 1],
-    };
-    let candidates = years.into_iter().filter_map(|year| {
-        // SAFETY: `tm` is plain numbers and a pointer that mktime sets; it lives in this block.
-        let time = unsafe {
-            let mut tm: libc::tm = std::mem::zeroed();
-            (tm.tm_year, tm.tm_mon, tm.tm_mday) = (year, month.into(), day.into());
-            (tm.tm_hour, tm.tm_min, tm.tm_sec, tm.tm_isdst) = (hour.into(), minute.into(), second.into(), -1);
-            libc::mktime(&raw mut tm)
-        };
-        (time >= 0).then_some(time)
-    });
-    let nearest = candidates.min_by_key(|time| time.abs_diff(now))?;
-    let is_near = year.is_some() || nearest.abs_diff(now) <= HALF_A_YEAR_S.unsigned_abs() + 86_400;
-    is_near.then(|| nearest.unsigned_abs() * 1_000_000)
 }
 
 /// A regular expression for the paths of a pattern, with the names as groups `l`, `n` and `s`.

@@ -7,6 +7,7 @@ use cluster::units::HumanDuration;
 use time::format_description::well_known::Rfc3339;
 use time::{Date, Month, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset};
 
+use crate::local_time;
 use crate::path::{now_us, rfc3339_local};
 
 const DAY_US: u64 = 86_400_000_000;
@@ -237,18 +238,9 @@ fn local_date(now: u64) -> Option<Date> {
 }
 
 /// The local time as microseconds since 1970.
-#[expect(unsafe_code, reason = "the C library's calendar and time zone have no safe interface")]
 fn local(date: Date, time: Time) -> Option<u64> {
-    // SAFETY: `tm` is plain numbers and a pointer that mktime sets; it lives in this block.
-    let seconds = unsafe {
-        let mut tm: libc::tm = std::mem::zeroed();
-        (tm.tm_year, tm.tm_mon) = (date.year() - 1900, i32::from(u8::from(date.month())) - 1);
-        tm.tm_mday = date.day().into();
-        (tm.tm_hour, tm.tm_min, tm.tm_sec) = (time.hour().into(), time.minute().into(), time.second().into());
-        tm.tm_isdst = -1;
-        libc::mktime(&raw mut tm)
-    };
-    u64::try_from(seconds).ok().map(|seconds| seconds * 1_000_000 + u64::from(time.microsecond()))
+    let seconds = local_time::seconds_of((date.year(), date.month().into(), date.day()), time.as_hms())?;
+    Some(seconds * 1_000_000 + u64::from(time.microsecond()))
 }
 
 #[cfg(test)]
