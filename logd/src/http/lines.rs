@@ -1,5 +1,6 @@
 //! A page of lines, as `cat` and `grep` select them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use axum::Json;
@@ -10,6 +11,7 @@ use cluster::documents::schema::logd::PathPattern;
 use cluster::http_server::HttpError;
 use cluster::sync::blocking;
 use http::StatusCode;
+use percent_encoding::percent_decode_str;
 
 use super::App;
 use crate::read::Filter;
@@ -67,21 +69,14 @@ impl Query {
     }
 }
 
-/// Decodes percent and plus signs; `None` if the result is not UTF-8.
+/// Decodes percent and plus signs; `None` if an escape is incomplete or the result is not UTF-8.
 fn percent_decode(value: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(value.len());
-    let mut rest = value.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let digits = [rest.next()?, rest.next()?];
-                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
-            }
-            byte => byte,
-        });
+    // The library would take an incomplete escape literally, and the client would search for something else.
+    let is_complete = |escape: &str| escape.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !value.split('%').skip(1).all(is_complete) {
+        return None;
     }
-    String::from_utf8(bytes).ok()
+    percent_decode_str(&value.replace('+', " ")).decode_utf8().ok().map(Cow::into_owned)
 }
 
 pub(super) async fn lines(

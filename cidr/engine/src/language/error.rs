@@ -98,34 +98,13 @@ pub(crate) fn shortened(text: &str) -> String {
 }
 
 /// The known word with the smallest edit distance, if that is at most two and small relative to the word.
+/// A swap of neighbours is one edit.
 pub fn nearest<'a>(found: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let found = found.to_ascii_lowercase();
     if found.len() < 2 || found.len() > 32 {
         return None;
     }
     let allowed = (found.len() / 3).clamp(1, 2);
-    let rated = known.map(|word| (distance(&found, &word.to_ascii_lowercase()), word));
+    let rated = known.map(|word| (strsim::osa_distance(&found, &word.to_ascii_lowercase()), word));
     rated.filter(|(distance, _)| *distance <= allowed).min_by_key(|(distance, _)| *distance).map(|(_, word)| word)
-}
-
-/// The edit distance, in which a swap of neighbours is one edit (optimal string alignment).
-fn distance(a: &str, b: &str) -> usize {
-    let (a, b) = (a.as_bytes(), b.as_bytes());
-    if a.len().abs_diff(b.len()) > 2 {
-        return usize::MAX;
-    }
-    let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
-    rows[0].iter_mut().enumerate().for_each(|(i, cell)| *cell = i);
-    for i in 1..=a.len() {
-        rows[i][0] = i;
-        for j in 1..=b.len() {
-            let change = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut best = change.min(rows[i - 1][j] + 1).min(rows[i][j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                best = best.min(rows[i - 2][j - 2] + 1);
-            }
-            rows[i][j] = best;
-        }
-    }
-    rows[a.len()][b.len()]
 }
