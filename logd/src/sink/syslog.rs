@@ -36,7 +36,7 @@ const PRIORITY: &str = "<14>1";
 pub(super) struct TlsEnds(AtomicU32);
 
 impl TlsEnds {
-    /// Judges the end of a connection. True if everything has arrived.
+    /// Evaluates the end of a connection. True if everything has arrived.
     fn is_orderly(&self, has_tls_end: bool) -> bool {
         if has_tls_end {
             self.0.store(0, Relaxed);

@@ -34,7 +34,7 @@ const FORMATS: [(&[u8], &str, Compression); 5] = [
 ];
 
 impl Compression {
-    /// The compression of a file. One that is still empty is judged by its name.
+    /// The compression of a file. If it is still empty, its name decides.
     pub(super) fn of(path: &Path, file: &File) -> Option<Self> {
         let start = read_up_to(file, 0, 6).unwrap_or_default();
         let extension = path.extension().and_then(OsStr::to_str).unwrap_or_default();
