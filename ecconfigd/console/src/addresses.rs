@@ -4,9 +4,11 @@ mod concerns;
 mod one;
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster::api::daemons::duravip::{self as answers, AddressState, Overview};
 use cluster::api::{AccountRole, NodeInfo};
 use cluster::command_line::shell_word;
 use cluster::http_client::escape;
@@ -36,57 +38,35 @@ const FORMS: usize = 20;
 /// As many as a subcluster may have.
 const MEMBERS: usize = 64;
 
-/// What `duravip show` says, as far as the page has it.
-#[derive(Debug, Default, Deserialize)]
-pub(super) struct Shown {
-    /// The member that answers.
-    #[serde(default)]
+/// The addresses and members of all subclusters.
+#[derive(Debug, Default)]
+pub(super) struct Assignments {
+    /// A member whose leader does not answer.
     node: String,
-    /// False while the leader does not answer.
-    #[serde(default)]
+    /// False while a leader does not answer.
     complete: bool,
-    #[serde(default)]
     members: Vec<Member>,
-    #[serde(default)]
     pub(super) vips: Vec<Vip>,
-    #[serde(default)]
     warnings: Vec<String>,
 }
 
-#[derive(Debug, Deserialize)]
-struct Member {
-    name: String,
-    /// The member that has said so, and takes orders about it.
-    #[serde(skip)]
+/// A part of a member's answer.
+#[derive(Debug)]
+pub(super) struct Reported<T> {
+    /// The member that has answered, and takes commands about the item.
     via: String,
-    #[serde(default)]
-    present: bool,
-    #[serde(default)]
-    leader: bool,
-    #[serde(default)]
-    witness: bool,
-    #[serde(default)]
-    drained: bool,
-    #[serde(default)]
-    addresses: u64,
+    item: T,
 }
 
-#[derive(Debug, Deserialize)]
-pub(super) struct Vip {
-    pub(super) address: String,
-    #[serde(skip)]
-    via: String,
-    name: Option<String>,
-    pub(super) owner: Option<String>,
-    #[serde(default)]
-    pub(super) state: String,
-    pub(super) why: Option<String>,
-    #[serde(default)]
-    pinned: bool,
-    #[serde(default)]
-    candidates: Vec<String>,
-    #[serde(default)]
-    claimed_by: Option<String>,
+type Member = Reported<answers::Member>;
+pub(super) type Vip = Reported<answers::Vip>;
+
+impl<T> Deref for Reported<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.item
+    }
 }
 
 /// Which addresses to show.
@@ -110,7 +90,7 @@ struct Addresses {
     /// As a member of each subcluster says it.
     told: Vec<Arc<Told>>,
     #[serde(skip)]
-    shown: Shown,
+    assignments: Assignments,
     #[serde(skip)]
     notices: Notices,
     #[serde(skip)]
@@ -122,28 +102,26 @@ struct Addresses {
 }
 
 /// All addresses, as the members say it and as the console reads it. Each subcluster has members of its own.
-pub(super) async fn read(visit: &Visit, nodes: &[NodeInfo]) -> Result<(Vec<Arc<Told>>, Shown), ApiError> {
+pub(super) async fn read(visit: &Visit, nodes: &[NodeInfo]) -> Result<(Vec<Arc<Told>>, Assignments), ApiError> {
     let told = visit.ask_groups(&heard_groups_with(nodes, PROGRAM), "duravip show").await?;
-    let shown = told.iter().map(|told| told.read()).collect::<Result<Vec<Shown>, _>>()?;
-    Ok((told, merged(shown)))
+    let groups = told.iter().map(|told| told.read()).collect::<Result<Vec<Overview>, _>>()?;
+    Ok((told, merged(groups)))
 }
 
-fn merged(groups: Vec<Shown>) -> Shown {
-    let mut all = Shown { complete: true, ..Shown::default() };
-    for mut group in groups {
+fn merged(groups: Vec<Overview>) -> Assignments {
+    let mut all = Assignments { complete: true, ..Assignments::default() };
+    for Overview { status, ownership } in groups {
         // A witness answers for the subcluster in which it votes.
-        if group.members.iter().any(|member| all.members.iter().any(|known| known.name == member.name)) {
+        if ownership.members.iter().any(|member| all.members.iter().any(|known| known.name == member.name)) {
             continue;
         }
-        group.members.iter_mut().for_each(|member| member.via.clone_from(&group.node));
-        group.vips.iter_mut().for_each(|vip| vip.via.clone_from(&group.node));
-        if !group.complete {
+        all.members.extend(ownership.members.into_iter().map(|item| Reported { via: status.node.clone(), item }));
+        all.vips.extend(ownership.vips.into_iter().map(|item| Reported { via: status.node.clone(), item }));
+        all.warnings.extend(status.warnings);
+        if !ownership.complete {
             all.complete = false;
-            all.node = group.node;
+            all.node = status.node;
         }
-        all.members.extend(group.members);
-        all.vips.extend(group.vips);
-        all.warnings.extend(group.warnings);
     }
     all.members.sort_by(|one, other| one.name.cmp(&other.name));
     all
@@ -156,12 +134,12 @@ pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<R
         Some(silent) => Err(silent),
         None => read(&visit, &visit.nodes().await?).await,
     };
-    let (told, shown, problem) = match read {
-        Ok((told, shown)) => (told, shown, None),
+    let (told, assignments, problem) = match read {
+        Ok((told, assignments)) => (told, assignments, None),
         Err(error) if visit.wants_json() || error.code() != Code::NotPossible => return Err(error),
-        Err(error) => (Vec::new(), Shown::default(), Some(error)),
+        Err(error) => (Vec::new(), Assignments::default(), Some(error)),
     };
-    Ok(visit.show(&Addresses { told, shown, notices, problem, may_change, filter }))
+    Ok(visit.show(&Addresses { told, assignments, notices, problem, may_change, filter }))
 }
 
 /// Has an address moved, or a node drained.
@@ -192,7 +170,7 @@ impl Page for Addresses {
     fn main(&self, visit: &Visit) -> Markup {
         html! {
             h1 { "Addresses" }
-            @if self.shown.vips.len() > FORMS || !self.filter.find.is_empty() { (self.form()) }
+            @if self.assignments.vips.len() > FORMS || !self.filter.find.is_empty() { (self.form()) }
             div #live data-live="timed" data-every="3" {
                 (self.notices.show())
                 @if let Some(problem) = &self.problem {
@@ -222,24 +200,24 @@ impl Addresses {
     }
 
     fn all(&self, visit: &Visit) -> Markup {
-        let shown = &self.shown;
+        let assignments = &self.assignments;
         html! {
-            @if !shown.complete { p.note { "The members have no leader at the moment: owners are as " (shown.node) " knows them." } }
-            @for warning in &shown.warnings { p.note { (warning) } }
-            (self.addresses(visit, shown))
+            @if !assignments.complete { p.note { "The members have no leader at the moment: owners are as " (assignments.node) " knows them." } }
+            @for warning in &assignments.warnings { p.note { (warning) } }
+            (self.addresses(visit, assignments))
             h2 { "Members" }
-            (self.members(visit, shown))
+            (self.members(visit, assignments))
         }
     }
 
-    fn addresses(&self, visit: &Visit, shown: &Shown) -> Markup {
-        let mut vips: Vec<&Vip> = shown.vips.iter().filter(|vip| self.filter.matches(vip)).collect();
+    fn addresses(&self, visit: &Visit, assignments: &Assignments) -> Markup {
+        let mut vips: Vec<&Vip> = assignments.vips.iter().filter(|vip| self.filter.matches(vip)).collect();
         vips.sort_by_key(|vip| vip.tone());
         let has_forms = self.may_change && vips.len() <= FORMS;
         html! {
             @if vips.len() > SHOWN { p.quiet { (SHOWN) " of " (vips.len()) " addresses, those with a problem first" } }
             @if self.may_change && !has_forms { p.quiet { "To move one, open it or filter for it." } }
-            @if shown.vips.is_empty() { p.empty { "The configuration has no address." } }
+            @if assignments.vips.is_empty() { p.empty { "The configuration has no address." } }
             @else if vips.is_empty() { p.empty { "No address matches." } }
             @else {
                 table.rows {
@@ -252,8 +230,8 @@ impl Addresses {
                                     @if let Some(name) = &vip.name { " " span.reason { (name) } }
                                 }
                                 td {
-                                    (badge(vip.tone(), &vip.state))
-                                    @if let Some(mac) = &vip.claimed_by { " " span.reason { "claimed by " (mac) } }
+                                    (badge(vip.tone(), vip.state.as_str()))
+                                    @if let Some(Some(mac)) = &vip.claimed_by { " " span.reason { "claimed by " (mac) } }
                                 }
                                 td {
                                     @match &vip.owner { Some(owner) => { b { (owner) } } None => { "no node" } }
@@ -268,16 +246,17 @@ impl Addresses {
         }
     }
 
-    fn members(&self, visit: &Visit, shown: &Shown) -> Markup {
+    fn members(&self, visit: &Visit, assignments: &Assignments) -> Markup {
         let mut owned: BTreeMap<&str, Vec<&Vip>> = BTreeMap::new();
-        for vip in &shown.vips {
+        for vip in &assignments.vips {
             owned.entry(vip.owner.as_deref().unwrap_or_default()).or_default().push(vip);
         }
         let find = self.filter.find.trim();
-        let mut members: Vec<&Member> = shown.members.iter().filter(|member| member.name.contains(find)).collect();
+        let mut members: Vec<&Member> =
+            assignments.members.iter().filter(|member| member.name.contains(find)).collect();
         // A filter for addresses leaves all members.
         if members.is_empty() {
-            members = shown.members.iter().collect();
+            members = assignments.members.iter().collect();
         }
         members.sort_by_key(|member| member.present);
         html! {
@@ -346,7 +325,7 @@ fn move_form(visit: &Visit, vip: &Vip) -> Markup {
                 " " button name="step" value="move" { "Move" }
             }
             @if vip.pinned { " " button name="step" value="unpin" { "Let it move" } }
-            @if vip.state == "conflict" { " " button name="step" value="take" { "Assign it nevertheless" } }
+            @if vip.state == AddressState::Conflict { " " button name="step" value="take" { "Assign it nevertheless" } }
         }
     }
 }
@@ -360,7 +339,7 @@ mod tests {
 
     #[test]
     fn subclusters_are_shown_together() {
-        let group = |node: &str, members: &[&str], complete: bool| -> Shown {
+        let group = |node: &str, members: &[&str], complete: bool| -> Overview {
             let named = |name: &&str| json!({ "name": name });
             let members: Vec<Value> = members.iter().map(named).collect();
             let vips = [json!({ "address": format!("10.0.0.{}", members.len()) })];

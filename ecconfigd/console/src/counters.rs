@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use cidr_blocks::Block;
+use cluster::api::daemons::cidr::{Counts, Listed, Lookup, Row, Series};
 use cluster::api::{EffectiveDocument, NodeInfo};
 use cluster::command_line::shell_word;
 use cluster::http_client::escape;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize as _, Serialize, Serializer};
+use serde_json::json;
 
 use self::wanted::{Wanted, is_address, parents};
 use super::ask::groups_with;
@@ -26,42 +28,6 @@ const PROGRAM: &str = "cidr";
 /// A trend with more rows is shown by day.
 const TREND_ROWS: usize = 200;
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Series {
-    series: String,
-    first: Option<String>,
-    /// `None` until its first window is stored.
-    last: Option<String>,
-}
-
-/// An answer to a query.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Counts {
-    columns: Vec<String>,
-    rows: Vec<Row>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Row {
-    block: String,
-    /// One for each column.
-    counts: Vec<i64>,
-    /// When the time of a row of a trend began.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    start: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    day: Option<String>,
-    /// The lists of blocks that have it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    lists: Vec<String>,
-}
-
-impl Row {
-    fn count(&self) -> i64 {
-        self.counts.iter().sum()
-    }
-}
-
 /// What is known about a single address.
 #[derive(Debug, Default, Serialize)]
 struct Known {
@@ -70,16 +36,9 @@ struct Known {
     lists: Vec<Listed>,
 }
 
-/// The most specific block of a list that has the address.
-#[derive(Debug, Serialize, Deserialize)]
-struct Listed {
-    list: String,
-    block: String,
-    text: String,
-}
-
 #[derive(Default, Serialize)]
 struct Counters {
+    #[serde(serialize_with = "series_of_page")]
     series: Vec<Series>,
     blocks: Vec<Row>,
     trend: Vec<Row>,
@@ -95,6 +54,12 @@ struct Counters {
     block: Option<Block>,
     #[serde(skip)]
     problem: Option<ApiError>,
+}
+
+/// The JSON of the page has other fields of a series than cidr answers.
+fn series_of_page<S: Serializer>(series: &[Series], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer
+        .collect_seq(series.iter().map(|one| json!({ "series": one.series, "first": one.first, "last": one.last })))
 }
 
 /// The nodes that have the same counts, by what the form calls them.
@@ -184,10 +149,6 @@ async fn known(
     address: Block,
     series: &[&str],
 ) -> Result<Known, ApiError> {
-    #[derive(Deserialize)]
-    struct Lookup {
-        found: Vec<Listed>,
-    }
     let told = visit.ask_any(servers, &format!("cidr lookup {}", name(address))).await?;
     let lookup: Lookup = serde_json::from_str(told.text().trim()).map_err(|error| ApiError::internal(&error))?;
     let mut counts = Vec::new();
@@ -197,7 +158,7 @@ async fn known(
         counts = columns.into_iter().enumerate().map(|(column, series)| (series, of_rows(column))).collect();
         counts.retain(|(_, count)| *count > 0);
     }
-    Ok(Known { counts, lists: lookup.found })
+    Ok(Known { counts, lists: lookup.found.unwrap_or_default() })
 }
 
 /// A single address has no prefix length.

@@ -46,6 +46,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::{get, post};
 use cluster::api::MemberState;
+use cluster::api::daemons::logd::PastLag;
 use ecconfigd_api::app::App;
 use ecconfigd_api::routes::Pages;
 use futures::future::BoxFuture;
@@ -64,7 +65,7 @@ pub struct Console {
     /// What pages show without waiting for it.
     servers: Arc<Latest<Vec<MemberState>>>,
     daemons: Arc<Latest<overview::Heard>>,
-    past_lag: Arc<Latest<Vec<logs::PastLag>>>,
+    past_lag: Arc<Latest<Vec<PastLag>>>,
     examined: Arc<Latest<Vec<examination::Finding>>>,
 }
 

@@ -1,6 +1,7 @@
 //! Logs: how far their readers got, now and during the last hours.
 
 mod concerns;
+mod json;
 mod lines;
 mod past;
 
@@ -9,18 +10,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
+use cluster::api::daemons::logd::{NodeLogs, PastLag};
 use cluster::api::{EffectiveDocument, NodeInfo};
 use cluster::http_client::escape;
 use cluster::units::HumanSize;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::coarse;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use self::concerns::stopped;
 pub(super) use self::concerns::{LATE_S, concerns};
 pub(super) use self::lines::page as lines;
-pub(super) use self::past::PastLag;
 use self::past::{past_lag, pictures};
 use super::ask::nodes_with;
 use super::daemons::Notices;
@@ -31,38 +32,6 @@ use super::parts::{Tone, badge, with_code};
 use super::visit::Visit;
 
 const PROGRAM: &str = "logd";
-
-/// What `logd logs` says about a node.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct NodeLogs {
-    pub(super) node: String,
-    pub(super) logs: Vec<Journal>,
-    pub(super) error: Option<String>,
-    /// What an operator should know.
-    #[serde(default)]
-    pub(super) notes: Vec<String>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Journal {
-    pub(super) log: String,
-    #[serde(default)]
-    pub(super) blocked: bool,
-    /// The disk is full.
-    #[serde(default)]
-    pub(super) full: bool,
-    #[serde(default)]
-    pub(super) subscribers: Vec<Subscriber>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Subscriber {
-    pub(super) name: String,
-    records: u64,
-    bytes: u64,
-    pub(super) seconds: u64,
-    dropped: u64,
-}
 
 /// What every node with the daemon says; empty if there is none.
 pub(super) async fn journals(visit: &Visit, nodes: &[NodeInfo]) -> Result<Vec<NodeLogs>, ApiError> {
@@ -97,6 +66,7 @@ async fn managers(visit: &Visit, nodes: &[NodeInfo]) -> Vec<String> {
 
 #[derive(Default, Serialize)]
 struct Logs {
+    #[serde(serialize_with = "json::nodes")]
     nodes: Vec<NodeLogs>,
     past: Arc<Vec<PastLag>>,
     /// Whether a manager has the lines.

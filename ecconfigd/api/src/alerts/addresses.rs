@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster::api::daemons::duravip::Ownership;
 use cluster::documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{AlertRecord, NodeName};
 use futures::future::join_all;
-use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -33,18 +33,6 @@ pub(super) struct Survey {
     next: Option<Instant>,
     /// The members that did not answer: others are asked.
     failures: usize,
-}
-
-/// What `duravip show` answers, as far as it matters here.
-#[derive(Deserialize)]
-struct Shown {
-    vips: Vec<Vip>,
-}
-
-#[derive(Deserialize)]
-struct Vip {
-    address: String,
-    owner: Option<String>,
 }
 
 impl Survey {
@@ -85,8 +73,10 @@ async fn ask(core: &Core, member: &NodeName) -> Option<Owners> {
 }
 
 fn parse(answer: Value) -> Option<Owners> {
-    let shown: Shown = serde_json::from_value(answer).ok()?;
-    Some(shown.vips.into_iter().map(|vip| (vip.address, vip.owner)).collect())
+    // An answer without the list does not say that all addresses were removed.
+    answer.get("vips")?;
+    let ownership: Ownership = serde_json::from_value(answer).ok()?;
+    Some(ownership.vips.into_iter().map(|vip| (vip.address, vip.owner)).collect())
 }
 
 /// The address in a record's key, `address_moved/GROUP/ADDRESS/OWNER/TIME`.

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Shown, Vip};
+use cluster::api::daemons::duravip::AddressState;
+
+use super::{Assignments, Vip};
 use crate::overview::{Concern, names};
 use crate::parts::Tone;
 
 /// Addresses that clients may not reach. Thousands may have one cause.
-pub(crate) fn concerns(shown: &Shown) -> Vec<Concern> {
+pub(crate) fn concerns(assignments: &Assignments) -> Vec<Concern> {
     let mut troubled: BTreeMap<(Tone, &str, Option<&str>), Vec<&str>> = BTreeMap::new();
-    for vip in shown.vips.iter().filter(|vip| matches!(vip.tone(), Tone::Bad | Tone::Warn)) {
-        troubled.entry((vip.tone(), &vip.state, vip.why.as_deref())).or_default().push(&vip.address);
+    for vip in assignments.vips.iter().filter(|vip| matches!(vip.tone(), Tone::Bad | Tone::Warn)) {
+        troubled.entry((vip.tone(), vip.state.as_str(), vip.why.as_deref())).or_default().push(&vip.address);
     }
-    let leaderless = (!shown.complete && !shown.vips.is_empty()).then(|| Concern {
+    let leaderless = (!assignments.complete && !assignments.vips.is_empty()).then(|| Concern {
         tone: Tone::Bad,
         what: "The members of duravip have no leader: no address moves".into(),
         why: Some("A majority of them has to run, and to reach each other.".into()),
@@ -26,7 +28,7 @@ pub(crate) fn concerns(shown: &Shown) -> Vec<Concern> {
             _ => format!("The addresses {} are {state}", names(&addresses)),
         },
         why: why.map(str::to_owned),
-        remedy: remedy(state, &addresses),
+        remedy: remedy(&state.to_owned().into(), &addresses),
         link: match addresses[..] {
             [only] => format!("/addresses/{only}"),
             _ => "/addresses".into(),
@@ -35,26 +37,28 @@ pub(crate) fn concerns(shown: &Shown) -> Vec<Concern> {
     leaderless.into_iter().chain(troubled.into_iter().map(concern)).collect()
 }
 
-fn remedy(state: &str, addresses: &[&str]) -> String {
+fn remedy(state: &AddressState, addresses: &[&str]) -> String {
     let one = addresses.first().copied().unwrap_or_default();
     match state {
-        "conflict" => {
+        AddressState::Conflict => {
             format!("Take it away from the host that answers for it. `duravip take {one}` assigns it anyway.")
         }
-        "UNSAFE" | "BROKEN" => {
+        AddressState::Unsafe | AddressState::Broken => {
             "The nodes have different settings for it: give it the same ones in `duravip.toml` for all.".into()
         }
-        "unreachable" => "See that its owner has a link to the clients' network. No other node does better.".into(),
+        AddressState::Unreachable => {
+            "See that its owner has a link to the clients' network. No other node does better.".into()
+        }
         _ => format!("`duravip explain {one}` says for each node why it may not have it, as its page does."),
     }
 }
 
 impl Vip {
     pub(crate) fn tone(&self) -> Tone {
-        match self.state.as_str() {
-            "safe" => Tone::Good,
-            "unknown" => Tone::Plain,
-            "UNSAFE" => Tone::Warn,
+        match self.state {
+            AddressState::Safe => Tone::Good,
+            AddressState::Unknown => Tone::Plain,
+            AddressState::Unsafe => Tone::Warn,
             _ => Tone::Bad,
         }
     }
@@ -66,12 +70,13 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::addresses::merged;
 
-    fn shown(complete: bool, states: &[&str]) -> Shown {
+    fn shown(complete: bool, states: &[&str]) -> Assignments {
         let vip =
             |(last, state): (usize, &&str)| json!({ "address": format!("10.0.0.{last}"), "state": state, "why": "w" });
         let vips: Vec<Value> = (1..).zip(states).map(vip).collect();
-        serde_json::from_value(json!({ "complete": complete, "vips": vips })).unwrap()
+        merged(vec![serde_json::from_value(json!({ "complete": complete, "vips": vips })).unwrap()])
     }
 
     /// Each state of an address, as `duravip show` has it, with its link and remedy.

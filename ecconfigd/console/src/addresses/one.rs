@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::Response;
+use cluster::api::daemons::duravip::{Explanation, History, HistoryEntry, Simulation};
 use cluster::api::{AccountRole, NodeInfo};
 use cluster::command_line::shell_word;
 use cluster::http_client::escape;
@@ -13,7 +14,7 @@ use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use futures::future::select_ok;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize as _, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -31,8 +32,6 @@ const EVENTS: usize = 50;
 const SAME_S: i64 = 5;
 /// How long the members may take to say what they remember.
 const HISTORY_WAIT_S: u64 = 2;
-/// How the verdict about a member begins that may have the address.
-const CANDIDATE: &str = "candidate";
 
 /// An address, with the verdict of every member and its events.
 #[derive(Serialize)]
@@ -41,27 +40,14 @@ struct Address {
     told: Arc<Told>,
     events: Vec<Event>,
     #[serde(skip)]
-    explained: Explained,
+    explained: Explanation,
     #[serde(skip)]
     may_change: bool,
 }
 
-#[derive(Default, Deserialize)]
-struct Explained {
-    #[serde(default)]
-    address: String,
-    owner: Option<String>,
-    target: Option<String>,
-    why: Option<String>,
-    difference: Option<String>,
-    #[serde(default)]
-    members: BTreeMap<String, String>,
-}
-
 /// An entry of a node's history.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 struct Event {
-    #[serde(default)]
     node: String,
     time: String,
     what: String,
@@ -71,7 +57,7 @@ struct Event {
 pub(crate) async fn page(visit: Visit, Path(address): Path<String>) -> Result<Response, ApiError> {
     let nodes = visit.nodes().await?;
     let told = ask(&visit, &nodes, &format!("duravip explain {}", shell_word(&address))).await?;
-    let explained: Explained = told.read()?;
+    let explained: Explanation = told.read()?;
     // One that has not joined cannot be asked, and a silent one would delay the page.
     let may_answer = |node: &NodeInfo| node.role.is_some() && is_heard(node);
     let members = nodes.into_iter().filter(|node| may_answer(node) && explained.members.contains_key(&node.name));
@@ -92,18 +78,14 @@ async fn ask(visit: &Visit, nodes: &[NodeInfo], line: &str) -> Result<Arc<Told>,
 
 /// What the members remember about an address, the newest first.
 async fn events(visit: &Visit, members: Vec<String>, address: &str) -> Vec<Event> {
-    #[derive(Deserialize)]
-    struct History {
-        node: String,
-        entries: Vec<Event>,
-    }
     let answers =
         visit.ask_all(members, &format!("duravip history --count {HISTORY}"), HISTORY_WAIT_S).await.unwrap_or_default();
     let histories = answers.values().filter_map(|answer| History::deserialize(answer.ok.as_ref()?).ok());
-    let is_about = |event: &Event| event.detail.split([' ', ',', ':', ';']).any(|word| word == address);
+    let is_about = |entry: &HistoryEntry| entry.detail.split([' ', ',', ':', ';']).any(|word| word == address);
     let mut events: Vec<Event> = histories
         .flat_map(|history| {
-            let of_node = move |event: Event| Event { node: history.node.clone(), ..event };
+            let of_node =
+                move |HistoryEntry { time, what, detail }| Event { node: history.node.clone(), time, what, detail };
             history.entries.into_iter().filter(is_about).map(of_node)
         })
         .collect();
@@ -169,7 +151,7 @@ impl Address {
                         tr {
                             th scope="row" { a href={ "/nodes/" (escape(node)) } { (node) } }
                             td { (verdict) }
-                            @if self.may_change { td { (self.move_to(visit, node, verdict)) } }
+                            @if self.may_change { td { (self.move_to(visit, node)) } }
                         }
                     }
                 }
@@ -189,9 +171,9 @@ impl Address {
         }
     }
 
-    fn move_to(&self, visit: &Visit, node: &str, verdict: &str) -> Markup {
+    fn move_to(&self, visit: &Visit, node: &str) -> Markup {
         html! {
-            @if verdict.starts_with(CANDIDATE) && self.explained.owner.as_deref() != Some(node) {
+            @if self.explained.is_eligible(node) && self.explained.owner.as_deref() != Some(node) {
                 form.inline method="post" action="/addresses" {
                     (hidden(visit, &self.told.node))
                     input type="hidden" name="address" value=(self.explained.address);
@@ -210,28 +192,13 @@ impl Address {
     }
 }
 
-/// What would move if a node failed.
-#[derive(Serialize, Deserialize)]
-struct Loss {
-    without: String,
-    moves: Vec<Move>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Move {
-    address: String,
-    from: Option<String>,
-    to: Option<String>,
-    why: String,
-}
-
 pub(crate) async fn without(visit: Visit, Path(node): Path<String>) -> Result<Response, ApiError> {
     let nodes = visit.nodes().await?;
-    let loss: Loss = ask(&visit, &nodes, &format!("duravip simulate {}", shell_word(&node))).await?.read()?;
+    let loss: Simulation = ask(&visit, &nodes, &format!("duravip simulate {}", shell_word(&node))).await?.read()?;
     Ok(visit.show(&loss))
 }
 
-impl Page for Loss {
+impl Page for Simulation {
     fn title(&self) -> String {
         format!("If {} fails", self.without)
     }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster::api::daemons::logd::{LogStatus, NodeLogs, NoteCode};
 use cluster::command_line::shell_word;
 use ecconfigd_api::terms::coarse;
 
-use super::{Journal, NodeLogs};
 use crate::overview::{Concern, names};
 use crate::parts::Tone;
 
@@ -30,7 +30,7 @@ fn concern(tone: Tone, what: String, why: impl Into<String>, remedy: impl Into<S
     Concern { tone, what, why: Some(why.into()), remedy: remedy.into(), link: "/logs".into() }
 }
 
-fn journals(nodes: &[NodeLogs]) -> impl Iterator<Item = (&str, &Journal)> {
+fn journals(nodes: &[NodeLogs]) -> impl Iterator<Item = (&str, &LogStatus)> {
     nodes.iter().flat_map(|node| node.logs.iter().map(|journal| (node.node.as_str(), journal)))
 }
 
@@ -107,11 +107,8 @@ fn unreached<'a>(nodes: impl Iterator<Item = &'a NodeLogs>) -> Option<Concern> {
 
 /// What logd reports itself, such as files that it may not read. Each file of a directory may be a problem.
 fn noted(nodes: &[NodeLogs]) -> Option<Concern> {
-    // Reports say that, too.
-    let is_news = |note: &&String| !note.starts_with("the configuration is refused");
-    let noted: Vec<&NodeLogs> = nodes.iter().filter(|node| node.notes.iter().any(|note| is_news(&note))).collect();
-    let texts: BTreeSet<&str> =
-        noted.iter().flat_map(|node| node.notes.iter().filter(is_news)).map(String::as_str).collect();
+    let noted: Vec<&NodeLogs> = nodes.iter().filter(|node| unreported_notes(node).next().is_some()).collect();
+    let texts: BTreeSet<&str> = noted.iter().copied().flat_map(unreported_notes).collect();
     let first = texts.first()?;
     let more = texts.len() - 1;
     let (remedy, why) = match more {
@@ -123,6 +120,12 @@ fn noted(nodes: &[NodeLogs]) -> Option<Concern> {
     };
     let names_of: Vec<&str> = noted.iter().map(|node| node.node.as_str()).collect();
     Some(concern(Tone::Warn, format!("logd reports problems on {}", names(&names_of)), why, remedy))
+}
+
+/// The notes of a node without a refused configuration, which its report has, too.
+fn unreported_notes(node: &NodeLogs) -> impl Iterator<Item = &str> {
+    let notes = node.notes.iter().map(String::as_str);
+    notes.filter(|note| node.code_of(note) != Some(NoteCode::ConfigurationRefused))
 }
 
 #[cfg(test)]

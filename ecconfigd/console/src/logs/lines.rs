@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::response::Response;
+use cluster::api::daemons::logd::{Line, Remainder};
 use cluster::command_line::shell_word;
 use cluster::http_client::escape;
 use ecconfigd_api::extract::{Path, Query};
@@ -113,19 +114,6 @@ fn day_before(time: &str) -> Option<String> {
     time.checked_sub(Duration::days(1))?.format(&Rfc3339).ok()
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Line {
-    time: String,
-    node: String,
-    line: String,
-    /// It is there because a line near it matches.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    context: bool,
-    /// Lines between it and the one before are left out.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    after_gap: bool,
-}
-
 #[derive(Default, Serialize)]
 struct Lines {
     log: String,
@@ -229,8 +217,9 @@ impl Lines {
         if is_cut && let Some(later) = self.lines.iter().position(|line| line.time != self.lines[0].time) {
             self.lines.drain(..later);
         }
-        self.has_earlier = told.value["has_earlier"] == true || is_cut;
-        self.searched_until = told.value["more_since"].as_str().map(str::to_owned);
+        let remainder = told.read::<Option<Remainder>>()?.unwrap_or_default();
+        self.has_earlier = remainder.has_earlier || is_cut;
+        self.searched_until = remainder.more_since;
         self.manager.clone_from(&told.node);
         Ok(())
     }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::api::NodeInfo;
+use cluster::api::daemons::logd::{LagHistory, PastLag};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use super::PROGRAM;
@@ -27,42 +27,43 @@ const HEIGHT_S: i64 = 300;
 /// Logs with a picture: those whose readers were behind most. A page has to stay small.
 const PICTURED: usize = 4;
 
-/// As `logd lag` says it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct PastLag {
-    log: String,
-    subscriber: String,
-    /// When each step began, and the highest lag within it, in seconds.
-    steps: Vec<(i64, i64)>,
-}
-
 /// Empty if no node remembers anything, as those of the first release.
 pub(super) async fn past_lag(visit: &Visit, nodes: &[NodeInfo]) -> Arc<Vec<PastLag>> {
     let (asker, nodes) = (visit.clone(), nodes_with(nodes, PROGRAM));
     let ask = async move {
-        #[derive(Deserialize)]
-        struct Answer {
-            readers: Vec<PastLag>,
-        }
         let told = asker.ask_any(&nodes, "logd lag").await;
-        Some(told.and_then(|told| told.read::<Answer>()).map(|answer| answer.readers).unwrap_or_default())
+        Some(told.and_then(|told| told.read::<LagHistory>()).map(|answer| answer.readers).unwrap_or_default())
     };
     let age = if visit.wants_json() { &AGE_FOR_PROGRAM } else { &AGE };
     visit.console.past_lag.read(age, ask).await.map(|dated| dated.answer).unwrap_or_default()
 }
 
-pub(super) fn pictures(past: &[PastLag]) -> Markup {
-    let mut logs: BTreeMap<&str, Vec<&PastLag>> = BTreeMap::new();
-    for reader in past {
-        logs.entry(&reader.log).or_default().push(reader);
+/// The past of a reader, in the signed numbers of pictures.
+struct Reader<'a> {
+    name: &'a str,
+    steps: Vec<(i64, i64)>,
+}
+
+impl<'a> Reader<'a> {
+    fn of(past: &'a PastLag) -> Self {
+        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let steps = past.steps.iter().map(|(begin, seconds)| (signed(*begin), signed(*seconds)));
+        Self { name: &past.subscriber, steps: steps.collect() }
     }
-    let most = |readers: &[&PastLag]| readers.iter().flat_map(|one| &one.steps).map(|(_, seconds)| *seconds).max();
+}
+
+pub(super) fn pictures(past: &[PastLag]) -> Markup {
+    let mut logs: BTreeMap<&str, Vec<Reader<'_>>> = BTreeMap::new();
+    for reader in past {
+        logs.entry(&reader.log).or_default().push(Reader::of(reader));
+    }
+    let most = |readers: &[Reader<'_>]| readers.iter().flat_map(|one| &one.steps).map(|(_, seconds)| *seconds).max();
     let mut logs: Vec<_> = logs.into_iter().collect();
     logs.sort_by_key(|(_, readers)| std::cmp::Reverse(most(readers)));
     let now = OffsetDateTime::now_utc().unix_timestamp();
     html! {
         @for (log, readers) in logs.iter().take(PICTURED) {
-            @let lines: Vec<_> = readers.iter().map(|one| Course { name: &one.subscriber, steps: &one.steps }).collect();
+            @let lines: Vec<_> = readers.iter().map(|one| Course { name: one.name, steps: &one.steps }).collect();
             @let title = match most(readers) {
                 Some(seconds) if seconds >= 60 => format!("The readers of {log} were at most {} behind", words(seconds)),
                 _ => format!("The readers of {log} were never a minute behind"),
@@ -91,7 +92,7 @@ mod tests {
         let reader = |log: usize| PastLag {
             log: format!("log{log}"),
             subscriber: "n1".into(),
-            steps: vec![(0, 60 * i64::try_from(log).unwrap_or_default())],
+            steps: vec![(0, 60 * log as u64)],
         };
         let shown = pictures(&(0..6).map(reader).collect::<Vec<_>>()).into_string();
         assert_eq!(shown.matches("<figure").count(), PICTURED);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::api::daemons::logd::NodeLogs;
 use cluster::api::{AccountRole, NodeHealth, RepoInfo, Rollout};
 use cluster::http_client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
@@ -145,7 +146,7 @@ async fn ask(visit: Visit) -> Option<Heard> {
     let runs_logd = |name: &str| is_heard(name) && !Notices::of_node(&silences, name).name("logd");
     concerns.extend(addresses::concerns(&shown));
     concerns.extend(logs::concerns(&journals, runs_logd));
-    let owned = |vip: Vip| Owned { tone: vip.tone(), address: vip.address, owner: vip.owner };
+    let owned = |vip: Vip| Owned { tone: vip.tone(), address: vip.address.clone(), owner: vip.owner.clone() };
     let addresses = shown.vips.into_iter().map(owned).collect();
     Some(Heard { addresses, logs: lags(&journals), concerns, silences })
 }
@@ -181,7 +182,7 @@ fn without_answer(program: &str, page: &str, problem: &ApiError) -> Concern {
     }
 }
 
-fn lags(nodes: &[logs::NodeLogs]) -> Vec<Lag> {
+fn lags(nodes: &[NodeLogs]) -> Vec<Lag> {
     let mut logs: BTreeMap<&str, u64> = BTreeMap::new();
     for journal in nodes.iter().flat_map(|node| &node.logs) {
         let behind_s = journal.subscribers.iter().map(|reader| reader.seconds).max().unwrap_or(0);
