@@ -76,6 +76,45 @@ pub fn is_refused_with_others(reason: &str) -> bool {
     reason == ATOMIC_PUSH_FAILED
 }
 
+/// Why a server does not do everything that a member does. Servers send it to each other, and in
+/// [`MemberState::trouble`](super::MemberState::trouble), as the beginning of a text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ServerTrouble {
+    Silent,
+    ReadOnly,
+    Starting,
+    Stopping,
+    Failed,
+    OutOfService,
+    Other,
+}
+
+impl ServerTrouble {
+    /// The text for this trouble with its cause.
+    pub fn text(self, cause: impl std::fmt::Display) -> String {
+        format!("{}{cause}", self.prefix())
+    }
+
+    /// The trouble that a text names, and its cause.
+    pub fn of(text: &str) -> (Self, &str) {
+        let known = [Self::Silent, Self::ReadOnly, Self::Starting, Self::Stopping, Self::Failed, Self::OutOfService];
+        let found = known.into_iter().find_map(|trouble| Some((trouble, text.strip_prefix(trouble.prefix())?)));
+        found.unwrap_or((Self::Other, text))
+    }
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Silent => "does not answer: ",
+            Self::ReadOnly => "read-only: ",
+            Self::Starting => "starting: ",
+            Self::Stopping => "stopping",
+            Self::Failed => "failed: ",
+            Self::OutOfService => "this node is out of service: ",
+            Self::Other => "",
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,9 +10,10 @@ use axum::response::Response;
 use cluster::api::{DoctorLine, Level};
 use cluster::http_client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
-use ecconfigd_api::diagnosis::UNKNOWN_SPACE;
+use ecconfigd_api::diagnosis::{self, Cause};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::coarse;
+use futures::StreamExt as _;
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -44,6 +45,8 @@ pub(super) struct Finding {
     pub(super) check: String,
     level: Level,
     message: String,
+    #[serde(skip)]
+    cause: Option<Cause>,
 }
 
 pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
@@ -66,10 +69,11 @@ pub(super) async fn latest_findings(visit: &Visit) -> Option<Dated<Vec<Finding>>
 }
 
 async fn examine(visit: &Visit) -> Result<Vec<Finding>, ApiError> {
-    let answer = visit.get_raw("/api/v1/doctor", "application/x-ndjson").await?;
-    let lines = answer.body.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
-    let findings = lines.filter_map(|line| match line {
-        DoctorLine::Finding { node, check, level, message } => Some(Finding { node, check, level, message }),
+    let events: Vec<_> = diagnosis::examine(visit.console.app.clone(), &visit.caller, false)?.collect().await;
+    let findings = events.into_iter().filter_map(|event| match event.line {
+        DoctorLine::Finding { node, check, level, message } => {
+            Some(Finding { node, check, level, message, cause: event.cause })
+        }
         DoctorLine::Progress { .. } | DoctorLine::End { .. } => None,
     });
     Ok(findings.collect())
@@ -109,7 +113,7 @@ fn described(finding: &Finding, own: &str) -> Option<(String, &'static str)> {
         _ if finding.level == Level::Ok => return None,
         // Then it is read-only, which is a problem of the server.
         "disk" if is_bad => return None,
-        "disk" if finding.message == UNKNOWN_SPACE => (
+        "disk" if finding.cause == Some(Cause::SpaceUnknown) => (
             "It is not known how much disk space is free",
             "See that the disk with the data of `ecconfigd` is mounted there and works: `journalctl -u ecconfigd`.",
         ),
@@ -139,7 +143,7 @@ fn described(finding: &Finding, own: &str) -> Option<(String, &'static str)> {
             "If a server is off, start it: it may have the entries. `eccfg audit verify` names them.",
         ),
         // Without an answer they cannot be compared, which is a problem of the server.
-        "replicas" if finding.message.contains(" differ") => (
+        "replicas" if finding.cause == Some(Cause::ReplicasDiffer) => (
             "The data of the servers differs",
             "Keep their data directories, and run `eccfg doctor --deep`. One that differs from a majority repairs itself.",
         ),
@@ -246,13 +250,14 @@ mod tests {
     use super::*;
 
     fn finding(node: &str, check: &str, level: Level, message: &str) -> Finding {
-        Finding { node: node.into(), check: check.into(), level, message: message.into() }
+        Finding { node: node.into(), check: check.into(), level, message: message.into(), cause: None }
     }
 
     /// Each finding of the examination with the sentence and the remedy that the overview has for it.
     #[test]
     fn every_finding_has_its_remedy() {
         use Level::{Bad, Warn};
+        const UNKNOWN_SPACE: &str = "the free space is unknown";
         let cases = [
             ("disk", Warn, "only 70 MiB are free", "A disk is nearly full: n2", "`df -h`"),
             ("disk", Warn, UNKNOWN_SPACE, "It is not known how much disk space is free: n2", "is mounted"),
@@ -270,7 +275,12 @@ mod tests {
             ),
         ];
         for (check, level, message, what, remedy) in cases {
-            let found = concerns(&[finding("n2", check, level, message)], "n1");
+            let cause = match (check, message) {
+                ("disk", UNKNOWN_SPACE) => Some(Cause::SpaceUnknown),
+                ("replicas", _) => Some(Cause::ReplicasDiffer),
+                _ => None,
+            };
+            let found = concerns(&[Finding { cause, ..finding("n2", check, level, message) }], "n1");
             let [only] = &found[..] else { panic!("{check}: {found:?}") };
             assert_eq!((only.what.as_str(), only.why.as_deref()), (what, Some(message)));
             assert!(only.remedy.contains(remedy) && only.link == "/nodes/n2", "{only:?}");
@@ -295,7 +305,10 @@ mod tests {
             ]
         );
         assert_eq!(found[0].link, "/examination");
-        let differs = |message: &str| finding("n1", "replicas", Level::Bad, message);
+        let differs = |message: &str| Finding {
+            cause: Some(Cause::ReplicasDiffer),
+            ..finding("n1", "replicas", Level::Bad, message)
+        };
         let found = concerns(&[differs("the state of n2 differs"), differs("replicas differ at entry 7")], "n1");
         assert_eq!((&*found[0].what, &*found[0].link), ("The data of the servers differs: n1", "/nodes/n1"));
     }

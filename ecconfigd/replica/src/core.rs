@@ -71,7 +71,7 @@ pub use self::delegation::CoreUplink;
 pub use self::delegation::Order;
 pub use self::disk::{has_free_space, reports_full_disk};
 use self::forward::{LEADER_TIMEOUT, RETRY_INTERVAL, WriteNode as _};
-pub use self::health::SelfCheck;
+pub use self::health::{Disagreement, SelfCheck};
 pub use self::idempotency::RequestKey;
 pub use self::lifecycle::FIRST_RAFT_ID;
 pub use self::members::JoinMember;

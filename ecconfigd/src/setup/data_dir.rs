@@ -10,7 +10,7 @@ use cluster::files::{self, FileError};
 use cluster::identity::{Ca, Identity};
 use cluster::lock::{DirLock, LOCK_FILE, LockError, Owner};
 use cluster::new_files::NewFiles;
-use ecconfigd_replica::core::BOOTSTRAP_MARKER;
+use ecconfigd_replica::core::{BOOTSTRAP_MARKER, Core};
 use ecconfigd_replica::state::has_state;
 
 /// Names within the data directory.
@@ -74,13 +74,11 @@ pub(crate) fn is_unfinished(data: &Path) -> bool {
 /// Refuses to continue an interrupted `restore` with `init`: nodes of the lost cluster would follow an empty one
 /// with the same CA.
 pub(crate) fn check_not_restored(data: &Path) -> Result<(), InTheWay> {
-    let path = data.join(BOOTSTRAP_MARKER);
-    match fs::read_to_string(&path) {
-        Ok(text) if text.contains("ecconfigd restore") => {
-            Err(InTheWay { path, why: "an interrupted `ecconfigd restore` left it, which can be repeated" })
-        }
-        _ => Ok(()),
+    if Core::has_unfinished_restore(data) {
+        let why = "an interrupted `ecconfigd restore` left it, which can be repeated";
+        return Err(InTheWay { path: data.join(BOOTSTRAP_MARKER), why });
     }
+    Ok(())
 }
 
 /// Finds files that a new server would take for its own, or replace.
@@ -112,8 +110,6 @@ fn check_identity(dir: &Path) -> Result<(), InTheWay> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use ecconfigd_replica::core::Core;
-
     #[test]
     fn init_does_not_continue_a_restore() {
         let dir = tempfile::tempdir().unwrap();

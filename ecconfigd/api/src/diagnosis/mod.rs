@@ -1,5 +1,5 @@
 //! Finds out what is wrong with the cluster.
 
-pub(crate) mod doctor;
+mod examination;
 
-pub use doctor::UNKNOWN_SPACE;
+pub use examination::{Cause, Event, examine};

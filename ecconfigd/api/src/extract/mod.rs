@@ -8,6 +8,7 @@ use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::IntoResponse as _;
 use bytes::{Bytes, BytesMut};
 use cluster::api::RevisionSpec;
+use cluster::api::released_texts::NO_ROUTE;
 use cluster::sync::blocking;
 use cluster::units::HumanSize;
 use ecconfigd_replica::environment::INLINE_BYTES;
@@ -187,7 +188,7 @@ pub fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
 
 /// The response for an unknown path.
 pub async fn not_found(request: Request) -> axum::response::Response {
-    ApiError::not_found(format!("there is nothing at {}", request.uri().path())).into_response()
+    ApiError::not_found(format!("{NO_ROUTE} {}", request.uri().path())).into_response()
 }
 
 /// The response for a method that a path does not support. axum adds `Allow`.

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod backup;
+mod doctor;
 mod nodes;
 mod openapi;
 mod operations;
@@ -25,7 +26,6 @@ pub use self::openapi::openapi_json;
 pub use self::repos::watch::{changes, event_stream};
 use self::repos::{commits, dry_run, files, git, history, subclusters, trials, watch};
 use crate::app::App;
-use crate::diagnosis::doctor;
 use crate::extract;
 use crate::problem::{ApiError, Code};
 

@@ -140,7 +140,7 @@ fn describe() -> Value {
         .merge(super::repos::watch::routes())
         .merge(super::nodes::rollouts::routes())
         .merge(super::nodes::commands::waiting_routes())
-        .merge(crate::diagnosis::doctor::routes())
+        .merge(super::doctor::routes())
         .merge(super::backup::routes())
         .merge(super::operations::routes());
     let mut document = serde_json::to_value(routes.into_openapi()).expect("the description is plain data");

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster::api::released_texts::ServerTrouble;
 use cluster::api::{ClusterInfo, MemberState, NodeRole};
 use cluster::http_client::escape;
 
@@ -13,7 +14,7 @@ pub(super) fn of_servers(cluster: &ClusterInfo, servers: &[MemberState]) -> Vec<
     let mut found = Vec::new();
     let is_silent = |node: &str| {
         let trouble = servers.iter().find(|server| server.node == node).and_then(|server| server.trouble.as_ref());
-        trouble.is_some_and(|trouble| trouble.starts_with(SILENT))
+        trouble.is_some_and(|trouble| ServerTrouble::of(trouble).0 == ServerTrouble::Silent)
     };
     // Without a majority, servers remember the last one.
     let has_leader = cluster.leader.as_ref().is_some_and(|leader| !is_silent(leader));
@@ -30,16 +31,16 @@ pub(super) fn of_servers(cluster: &ClusterInfo, servers: &[MemberState]) -> Vec<
             link: "#servers".into(),
         });
     }
-    let mut troubled: BTreeMap<(usize, &str), Vec<&str>> = BTreeMap::new();
+    let mut troubled: BTreeMap<(ServerTrouble, &str), Vec<&str>> = BTreeMap::new();
     for server in servers {
         let Some(trouble) = &server.trouble else { continue };
-        let kind = TROUBLES.iter().position(|kind| trouble.starts_with(kind.begin)).unwrap_or(TROUBLES.len() - 1);
+        let (kind, why) = ServerTrouble::of(trouble);
         // Without a leader, all say so.
-        if TROUBLES[kind].begin != STARTING || has_leader {
-            troubled.entry((kind, cause(trouble, kind, &server.node))).or_default().push(&server.node);
+        if kind != ServerTrouble::Starting || has_leader {
+            troubled.entry((kind, without_name(why, &server.node))).or_default().push(&server.node);
         }
     }
-    found.extend(troubled.into_iter().map(|((kind, why), nodes)| TROUBLES[kind].concern(why, &nodes)));
+    found.extend(troubled.into_iter().map(|((kind, why), nodes)| advice(kind).concern(why, &nodes)));
     let learners = cluster.members.iter().filter(|member| member.role != NodeRole::Voter).count();
     if learners > 0 && cluster.members.len() - learners == 1 {
         let remedy = match learners {
@@ -71,73 +72,61 @@ pub(super) fn of_servers(cluster: &ClusterInfo, servers: &[MemberState]) -> Vec<
     found
 }
 
-/// Why a server does not do everything that a member does.
-struct Trouble {
-    /// How [`MemberState::trouble`] begins, also from servers of the first release.
-    begin: &'static str,
+/// What the overview says about a trouble.
+struct Advice {
     tone: Tone,
     /// What is wrong with one server, and with several.
     what: [&'static str; 2],
     remedy: &'static str,
 }
 
-const SILENT: &str = "does not answer: ";
-const STARTING: &str = "starting: ";
+fn advice(trouble: ServerTrouble) -> Advice {
+    match trouble {
+        ServerTrouble::Silent => Advice {
+            tone: Tone::Bad,
+            what: ["does not answer", "do not answer"],
+            remedy: "If the machine is up, start it there: `systemctl start ecconfigd`. It then catches up by itself.",
+        },
+        ServerTrouble::ReadOnly => Advice {
+            tone: Tone::Bad,
+            what: ["is read-only", "are read-only"],
+            remedy: "Free disk space there: `df -h` names the full disk. It then accepts changes again by itself.",
+        },
+        ServerTrouble::Starting => Advice {
+            tone: Tone::Warn,
+            what: ["is not ready", "are not ready"],
+            remedy: "It catches up by itself, once it reaches a majority of the voting servers. Its log says more: \
+                     `journalctl -u ecconfigd`.",
+        },
+        ServerTrouble::Stopping => Advice {
+            tone: Tone::Warn,
+            what: ["is stopping", "are stopping"],
+            remedy: "To start it again: `systemctl start ecconfigd`.",
+        },
+        ServerTrouble::Failed => Advice {
+            tone: Tone::Bad,
+            what: ["has failed", "have failed"],
+            remedy: "Its log says more: `journalctl -u ecconfigd`. Then start it again: `systemctl restart ecconfigd`.",
+        },
+        ServerTrouble::OutOfService => Advice {
+            tone: Tone::Bad,
+            what: ["has left service", "have left service"],
+            remedy: "It repairs itself from the others. If it cannot, its log says what to do: `journalctl -u ecconfigd`.",
+        },
+        ServerTrouble::Other => Advice {
+            tone: Tone::Bad,
+            what: ["is in trouble", "are in trouble"],
+            remedy: "Its log says more: `journalctl -u ecconfigd`.",
+        },
+    }
+}
 
-/// The last one is for all others.
-const TROUBLES: [Trouble; 7] = [
-    Trouble {
-        begin: SILENT,
-        tone: Tone::Bad,
-        what: ["does not answer", "do not answer"],
-        remedy: "If the machine is up, start it there: `systemctl start ecconfigd`. It then catches up by itself.",
-    },
-    Trouble {
-        begin: "read-only: ",
-        tone: Tone::Bad,
-        what: ["is read-only", "are read-only"],
-        remedy: "Free disk space there: `df -h` names the full disk. It then accepts changes again by itself.",
-    },
-    Trouble {
-        begin: STARTING,
-        tone: Tone::Warn,
-        what: ["is not ready", "are not ready"],
-        remedy: "It catches up by itself, once it reaches a majority of the voting servers. Its log says more: \
-                 `journalctl -u ecconfigd`.",
-    },
-    Trouble {
-        begin: "stopping",
-        tone: Tone::Warn,
-        what: ["is stopping", "are stopping"],
-        remedy: "To start it again: `systemctl start ecconfigd`.",
-    },
-    Trouble {
-        begin: "failed: ",
-        tone: Tone::Bad,
-        what: ["has failed", "have failed"],
-        remedy: "Its log says more: `journalctl -u ecconfigd`. Then start it again: `systemctl restart ecconfigd`.",
-    },
-    Trouble {
-        begin: "this node is out of service: ",
-        tone: Tone::Bad,
-        what: ["has left service", "have left service"],
-        remedy: "It repairs itself from the others. If it cannot, its log says what to do: `journalctl -u ecconfigd`.",
-    },
-    Trouble {
-        begin: "",
-        tone: Tone::Bad,
-        what: ["is in trouble", "are in trouble"],
-        remedy: "Its log says more: `journalctl -u ecconfigd`.",
-    },
-];
-
-/// Without how it begins, and without the name that differs where the cause is the same.
-fn cause<'a>(trouble: &'a str, kind: usize, node: &str) -> &'a str {
-    let why = trouble.strip_prefix(TROUBLES[kind].begin).unwrap_or(trouble);
+/// Without the name that differs where the cause is the same.
+fn without_name<'a>(why: &'a str, node: &str) -> &'a str {
     why.strip_prefix(node).and_then(|rest| rest.strip_prefix(' ')).unwrap_or(why)
 }
 
-impl Trouble {
+impl Advice {
     fn concern(&self, why: &str, nodes: &[&str]) -> Concern {
         let [one, several] = self.what;
         let what = match nodes {
@@ -231,7 +220,7 @@ mod tests {
             let unready = |id: u8| MemberState {
                 node: format!("n{id}"),
                 leads: false,
-                trouble: cluster.leader.is_none().then(|| format!("{STARTING}the cluster has no leader")),
+                trouble: cluster.leader.is_none().then(|| "starting: the cluster has no leader".to_owned()),
             };
             let found = of_servers(&cluster, &[unready(1), unready(2)]);
             let [only] = &found[..] else { panic!("{what}: {found:?}") };

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cluster::api::released_texts::{ATOMIC_PUSH_FAILED, NOTE, UNFOLLOWED_BRANCH};
 use repos::{CheckError, ObjectKind, Oid, Reader, RefName, TreeRules};
 
 use super::build::{BatchBuilder, Decision};
@@ -200,7 +201,7 @@ impl BatchBuilder {
             judged.refuse_all("another reference of the push was refused");
         }
         if request.atomic && judged.outcome.refs.iter().any(|(_, result)| result.is_err()) {
-            judged.refuse_all("atomic push failed");
+            judged.refuse_all(ATOMIC_PUSH_FAILED);
         }
         judged.outcome.lines.extend(unfollowed_branches(&repo, &judged.refs));
         Ok(judged)
@@ -345,7 +346,7 @@ impl BatchBuilder {
             return Ok(Err(Refused { reason: "refused by the gate".into(), lines: self.client.shown(report).lines() }));
         }
         let notes = verdict.notes().iter().filter(|note| self.client.sees(note));
-        let notes = notes.map(|note| format!("note: {note}")).collect();
+        let notes = notes.map(|note| format!("{NOTE}{note}")).collect();
         let (paths, paths_truncated) = gate_check::truncated_paths(&changes);
         let author = request.author.to_string();
         let revision = NewRevision { author, message: commit.message, paths, paths_truncated };
@@ -392,12 +393,12 @@ fn unfollowed_branches(repo: &RepoView, updates: &[RefUpdate]) -> Option<String>
     let main = main.short();
     match names[..] {
         [] => None,
-        [one] => Some(format!("note: no node follows the branch {one}; `git push origin {one}:{main}` applies it")),
+        [one] => Some(format!("{NOTE}{UNFOLLOWED_BRANCH} {one}; `git push origin {one}:{main}` applies it")),
         _ => {
             let more = names.len().saturating_sub(NAMED);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             let named = names[..names.len().min(NAMED)].join(", ");
-            Some(format!("note: no node follows the branches {named}{more}; nodes follow {main}"))
+            Some(format!("{NOTE}{UNFOLLOWED_BRANCH}es {named}{more}; nodes follow {main}"))
         }
     }
 }

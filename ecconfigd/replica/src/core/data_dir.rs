@@ -13,6 +13,23 @@ use crate::state::has_state;
 pub const BOOTSTRAP_MARKER: &str = "bootstrap.unfinished";
 const IDENTITY: &str = "node.json";
 
+/// A command that fills a data directory.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Setup {
+    Init,
+    Restore,
+}
+
+impl Setup {
+    /// The content of the marker. These bytes are a format: another build may find them.
+    fn marker(self) -> &'static str {
+        match self {
+            Self::Init => "removed when `ecconfigd init` is complete\n",
+            Self::Restore => "removed when `ecconfigd restore` is complete\n",
+        }
+    }
+}
+
 /// A node's identity in the Raft group: `node.json`, beside the log that it belongs to. Written once.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,12 +53,12 @@ fn io(action: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
 /// Prepares an empty data directory for bootstrap: removes what a killed one left, then writes marker and
 /// identity.
 pub(super) fn begin_bootstrap(data: &Path, identity: &Identity) -> Result<()> {
-    begin(data, "init")?;
+    begin(data, Setup::Init)?;
     create_identity(&data.join("raft"), identity)
 }
 
 /// Removes what a killed bootstrap or restore left, and writes the marker, which names the command.
-pub(super) fn begin(data: &Path, command: &str) -> Result<()> {
+pub(super) fn begin(data: &Path, command: Setup) -> Result<()> {
     let marker = data.join(BOOTSTRAP_MARKER);
     let raft = data.join("raft");
     if marker.exists() {
@@ -55,8 +72,12 @@ pub(super) fn begin(data: &Path, command: &str) -> Result<()> {
         return Err(Error::Exists { kind: "cluster".into(), name: data.display().to_string() });
     }
     std::fs::create_dir_all(data).map_err(io("create", data))?;
-    let text = format!("removed when `ecconfigd {command}` is complete\n");
-    cluster::files::write_atomic(&marker, text.as_bytes(), 0o600).map_err(Error::internal)
+    cluster::files::write_atomic(&marker, command.marker().as_bytes(), 0o600).map_err(Error::internal)
+}
+
+/// Whether this command has begun in the directory, and not finished.
+pub(super) fn is_unfinished(data: &Path, command: Setup) -> bool {
+    std::fs::read_to_string(data.join(BOOTSTRAP_MARKER)).is_ok_and(|content| content == command.marker())
 }
 
 /// Removes the marker durably: from now on the directory holds a cluster.

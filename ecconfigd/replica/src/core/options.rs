@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::commit::TemplateFile;
+use cluster::api::released_texts::ServerTrouble;
 use cluster::gate::GateLimits;
 use repos::Oid;
 
@@ -170,11 +171,11 @@ impl Readiness {
     pub fn problem(&self) -> Option<String> {
         match self {
             Readiness::Ready => None,
-            Readiness::Starting(why) => Some(format!("starting: {why}")),
-            Readiness::ReadOnly(why) | Readiness::DiskFull(why) => Some(format!("read-only: {why}")),
+            Readiness::Starting(why) => Some(ServerTrouble::Starting.text(why)),
+            Readiness::ReadOnly(why) | Readiness::DiskFull(why) => Some(ServerTrouble::ReadOnly.text(why)),
             Readiness::OutOfService(why) => Some(why.clone()),
-            Readiness::Failed(why) => Some(format!("failed: {why}")),
-            Readiness::Stopping => Some("stopping".into()),
+            Readiness::Failed(why) => Some(ServerTrouble::Failed.text(why)),
+            Readiness::Stopping => Some(ServerTrouble::Stopping.text("")),
         }
     }
 }

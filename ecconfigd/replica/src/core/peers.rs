@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::api::MemberState;
+use cluster::api::released_texts::ServerTrouble;
 use cluster::error::Chain;
 use cluster::identity::{NodeRole, Peer};
 use futures::FutureExt as _;
@@ -86,7 +87,7 @@ impl Core {
                 _ if id == self.inner.raft_id => self.readiness().problem(),
                 Some(client) => match status(client, &target(id, &node), Addresses::new(), STATUS_TIMEOUT).await {
                     Ok(status) => status.problem,
-                    Err(error) => Some(format!("does not answer: {error}")),
+                    Err(error) => Some(ServerTrouble::Silent.text(error)),
                 },
                 None => None,
             };

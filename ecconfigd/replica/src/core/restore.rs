@@ -8,7 +8,7 @@ use cluster::api::EntryRange;
 use cluster::sync::blocking;
 use openraft::storage::RaftLogStorage;
 
-use super::data_dir::{self, Identity};
+use super::data_dir::{self, Identity, Setup};
 use super::{Core, CoreLimits};
 use crate::entry::{NodeName, SnapshotFile};
 use crate::error::{Error, Result};
@@ -19,7 +19,12 @@ use crate::state::{NewGroup, State, StateError};
 impl Core {
     /// Prepares an empty data directory, or one that a killed restore left. Blocks.
     pub fn begin_restore(data: &Path) -> Result<()> {
-        data_dir::begin(data, "restore")
+        data_dir::begin(data, Setup::Restore)
+    }
+
+    /// Whether a restore has begun in this directory, and not finished. Blocks.
+    pub fn has_unfinished_restore(data: &Path) -> bool {
+        data_dir::is_unfinished(data, Setup::Restore)
     }
 
     /// Applies log entries to the state before them, whose objects are in the repositories. Returns the new state as a

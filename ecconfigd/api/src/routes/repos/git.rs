@@ -16,6 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use cluster::api::X_REVISION;
+use cluster::api::released_texts::{NOTE, PUSH_OVER_LIMIT};
 use cluster::error::Chain;
 use cluster::gate::{self, GateLimits};
 use cluster::sync::blocking;
@@ -392,7 +393,7 @@ async fn receive(
     };
     outcome.messages.extend(push.options.iter().filter(|option| *option != TRY).map(|option| {
         let option: String = option.escape_debug().take(100).collect();
-        format!("note: the push option “{option}” has no effect here")
+        format!("{NOTE}the push option “{option}” has no effect here")
     }));
     drop(permit);
     let mut out = Vec::new();
@@ -448,7 +449,7 @@ fn pack_refusal(repo: &RepoName, error: &PackError) -> (String, Option<String>) 
         }
         PackError::Limit { what: "size of the pack", limit, .. } => {
             let message = format!(
-                "the push has more than {}; push an older commit first, then the rest, or {}",
+                "{PUSH_OVER_LIMIT}{}; push an older commit first, then the rest, or {}",
                 HumanSize::approximate(*limit),
                 raise("push_size")
             );

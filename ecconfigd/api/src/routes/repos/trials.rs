@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use cluster::api::released_texts::NOTE;
 use cluster::api::{AccountRole, CommandInfo, CommandRequest, NodeReport, Problem, TrialRequest};
 use cluster::delegation;
 use cluster::delegation::trial::{self, Revisions};
@@ -184,7 +185,7 @@ impl App {
             count => Outcome::all_refused(push, format!("{count} of {} nodes do not accept it", info.nodes.len())),
         };
         outcome.messages = lines(&info);
-        outcome.with_message("note: this was a trial run: nothing was pushed")
+        outcome.with_message(format!("{NOTE}this was a trial run: nothing was pushed"))
     }
 }
 

@@ -14,7 +14,7 @@ use cluster::error::Chain;
 use cluster::sync::blocking;
 use tokio::sync::{SemaphorePermit, mpsc};
 
-use super::{HashesRequest, SelfCheck};
+use super::{Disagreement, HashesRequest, SelfCheck};
 use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::core::disk;
@@ -188,7 +188,7 @@ impl<'a> SelfCheck<'a> {
 
     /// Checks that all members have the same state: by the running hash and, with `tables`, by a hash of
     /// every row as it is stored.
-    pub async fn compare_replicas(self, tables: bool) -> Result<()> {
+    pub async fn compare_replicas(self, tables: bool) -> Result<(), Disagreement> {
         self.replicas_agree().await?;
         if !tables {
             return Ok(());
@@ -214,14 +214,14 @@ impl<'a> SelfCheck<'a> {
                 let differs = |digest: &Option<&String>| digest.is_some() && *digest != own.as_ref();
                 if let Some((node, _)) = digests.iter().find(|(_, digest)| differs(digest)) {
                     let message = format!("the table of {node} differs from this node's at entry {index}");
-                    return Err(Error::Internal(message));
+                    return Err(Disagreement::Differ(Error::Internal(message)));
                 }
                 if digests.len() == others.len() && digests.values().all(Option::is_some) {
                     return Ok(());
                 }
             }
             if tokio::time::Instant::now() > deadline {
-                return Err(Error::Unavailable("not all members have hashed their tables in time".into()));
+                return Err(Error::Unavailable("not all members have hashed their tables in time".into()).into());
             }
             tokio::time::sleep(DIGESTS_INTERVAL).await;
         }

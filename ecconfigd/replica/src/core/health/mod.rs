@@ -33,6 +33,7 @@ use super::{Core, leadership};
 use crate::error::{Error, Result};
 use crate::peer::{Method, Refusal, Target};
 use crate::state::{Hash, State};
+use cluster::api::released_texts::ServerTrouble;
 
 /// How often the members are asked for their hashes: one small message to each.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +71,7 @@ pub(crate) struct Outage {
 
 impl Outage {
     pub(crate) fn message(&self) -> String {
-        format!("this node is out of service: {}", self.why)
+        ServerTrouble::OutOfService.text(&self.why)
     }
 }
 
@@ -306,6 +307,24 @@ impl Health {
     }
 }
 
+/// Why the replicas are not known to be equal.
+#[derive(Debug, thiserror::Error)]
+pub enum Disagreement {
+    /// Another member has other data.
+    #[error(transparent)]
+    Differ(Error),
+    /// They could not be compared.
+    #[error(transparent)]
+    Unknown(#[from] Error),
+}
+
+impl From<Disagreement> for Error {
+    fn from(disagreement: Disagreement) -> Self {
+        let (Disagreement::Differ(error) | Disagreement::Unknown(error)) = disagreement;
+        error
+    }
+}
+
 /// Compares this server's data with those of the others, and takes it out of service if they are wrong.
 #[derive(Clone, Copy)]
 pub struct SelfCheck<'a> {
@@ -433,7 +452,7 @@ impl SelfCheck<'_> {
 
     /// Checks that the reachable members have the same state as this node, and that these include a majority
     /// of the voters.
-    pub(super) async fn replicas_agree(self) -> Result<()> {
+    pub(super) async fn replicas_agree(self) -> Result<(), Disagreement> {
         let view = self.core.inner.proposer.state.view();
         let request = HashesRequest { hashes: vec![view.applied_index()], digests: Vec::new() };
         let (index, own) = (view.applied_index(), hex::encode(view.hash));
@@ -447,12 +466,12 @@ impl SelfCheck<'_> {
                 let node = &target.node;
                 let response = responses.get(&target.raft_id);
                 if let Some(why) = response.and_then(|response| response.out_of_service.as_ref()) {
-                    return Err(Error::Unavailable(format!("{node} is out of service: {why}")));
+                    return Err(Error::Unavailable(format!("{node} is out of service: {why}")).into());
                 }
                 match response.map(|response| response.hashes.get(&index)) {
                     Some(Some(hash)) if *hash != own => {
                         let message = format!("the state of {node} differs from this node's at entry {index}");
-                        return Err(Error::Unavailable(message));
+                        return Err(Disagreement::Differ(Error::Unavailable(message)));
                     }
                     Some(Some(_)) => equal += usize::from(voters.contains(&target.raft_id)),
                     Some(None) => pending.push(format!("{node} has not applied entry {index} yet")),
@@ -465,7 +484,8 @@ impl SelfCheck<'_> {
                 return Ok(());
             }
             if timed_out {
-                return Err(Error::Unavailable(format!("the replicas could not be compared: {}", pending.join(", "))));
+                let message = format!("the replicas could not be compared: {}", pending.join(", "));
+                return Err(Error::Unavailable(message).into());
             }
             tokio::time::sleep(AGREE_INTERVAL).await;
         }

@@ -1,9 +1,7 @@
-//! Examines the whole cluster and streams the findings.
+//! Examines the whole cluster.
 //!
-//! The response has one JSON document per line. Servers report their own state; the node that received the
-//! request turns that into findings, because only it sees all of them: which server does not respond, whose
-//! clock is wrong, which replica differs. The last line has the kind `end`; without it the examination was
-//! cut off.
+//! Servers report their own state. The server that was asked turns that into findings, because only it sees all of
+//! them: which server does not respond, whose clock is wrong, which replica differs.
 
 use std::sync::Arc;
 
@@ -16,8 +14,10 @@ use cluster::api::{
 };
 use cluster::version::Obstacle;
 use ecconfigd_replica::applied::{AGENT, Agent, parse_reports, printable};
+use ecconfigd_replica::core::Disagreement;
 use ecconfigd_replica::entry::{NodeKind, rfc3339};
 use ecconfigd_replica::environment::now_ms;
+use futures::Stream;
 use http::{HeaderValue, header};
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -31,7 +31,7 @@ use crate::app::App;
 use crate::extract::Query;
 use crate::problem::ApiError;
 
-/// Lines that wait for the client. When the channel is full, the examination pauses.
+/// Events that wait for the client. When the channel is full, the examination pauses.
 const QUEUE: usize = 32;
 /// Clocks that differ by more make logs hard to correlate …
 const SKEW_WARN_MS: u64 = 2_000;
@@ -41,52 +41,34 @@ const SKEW_BAD_MS: u64 = 60_000;
 /// not renewed.
 const CERTIFICATE_WARN_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// What is said about a disk that cannot be measured.
-pub const UNKNOWN_SPACE: &str = "the free space is unknown";
-
-/// Parameters of an examination.
-#[derive(Debug, Clone, Copy, Default, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct DoctorQuery {
-    /// Also read every object and every database row on every node.
-    #[serde(default)]
-    deep: bool,
+/// A step of an examination.
+#[derive(Debug)]
+pub struct Event {
+    pub line: DoctorLine,
+    pub cause: Option<Cause>,
 }
 
-pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new().routes(routes!(doctor))
+/// What a finding is about, where its check and its level leave that open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The free space of a disk cannot be measured.
+    SpaceUnknown,
+    /// The replicas were compared, and are not equal.
+    ReplicasDiffer,
 }
 
-/// Examines the cluster: servers, agents, certificates.
-#[utoipa::path(get, path = "/api/v1/doctor", tag = "operations", operation_id = "doctor", params(DoctorQuery), responses(
-    (status = 200, description = "One `DoctorLine` per line, streamed during the examination", body = DoctorLine,
-        content_type = "application/x-ndjson"),
-    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
-))]
-async fn doctor(
-    State(app): State<Arc<App>>,
-    caller: Caller,
-    Query(query): Query<DoctorQuery>,
-) -> Result<Response, ApiError> {
-    authorize(&caller, Action::ManageNodes)?;
-    let (lines, receiver) = mpsc::channel(QUEUE);
-    // Not tied to the request: the task ends by itself when the client disconnects, because then it can send
-    // nothing.
-    tokio::spawn(async move { drop(examine(&app, query.deep, &lines).await) });
-    let body = futures::stream::unfold(receiver, |mut receiver| async move {
-        let line: DoctorLine = receiver.recv().await?;
-        let mut json = serde_json::to_vec(&line).unwrap_or_default();
-        json.push(b'\n');
-        Some((Ok::<_, std::convert::Infallible>(Bytes::from(json)), receiver))
-    });
-    let mut response = Response::new(Body::from_stream(body));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
-    Ok(response)
+/// Begins an examination. With `deep`, every server also reads all of its data.
+pub fn examine(app: Arc<App>, caller: &Caller, deep: bool) -> Result<impl Stream<Item = Event> + use<>, ApiError> {
+    authorize(caller, Action::ManageNodes)?;
+    let (events, mut receiver) = mpsc::channel(QUEUE);
+    // The task ends by itself when the stream is dropped, because then it can send nothing.
+    tokio::spawn(async move { drop(run(&app, deep, &events).await) });
+    Ok(futures::stream::poll_fn(move |context| receiver.poll_recv(context)))
 }
 
 /// Sends findings to the client and counts them by level.
 struct Findings<'a> {
-    lines: &'a mpsc::Sender<DoctorLine>,
+    lines: &'a mpsc::Sender<Event>,
     bad: u32,
     warned: u32,
 }
@@ -102,14 +84,25 @@ impl Findings<'_> {
         level: Level,
         words: impl Into<String>,
     ) -> Result<(), Disconnected> {
+        self.add_with_cause(node, check, level, None, words).await
+    }
+
+    async fn add_with_cause(
+        &mut self,
+        node: &str,
+        check: &str,
+        level: Level,
+        cause: Option<Cause>,
+        words: impl Into<String>,
+    ) -> Result<(), Disconnected> {
         self.bad += u32::from(level == Level::Bad);
         self.warned += u32::from(level == Level::Warn);
         let line = DoctorLine::Finding { node: node.to_owned(), check: check.to_owned(), level, message: words.into() };
-        self.lines.send(line).await.map_err(|_| Disconnected)
+        self.lines.send(Event { line, cause }).await.map_err(|_| Disconnected)
     }
 }
 
-async fn examine(app: &App, deep: bool, lines: &mpsc::Sender<DoctorLine>) -> Result<(), Disconnected> {
+async fn run(app: &App, deep: bool, lines: &mpsc::Sender<Event>) -> Result<(), Disconnected> {
     let mut findings = Findings { lines, bad: 0, warned: 0 };
     let (sender, mut events) = mpsc::channel(QUEUE);
     let core = app.core.clone();
@@ -119,7 +112,7 @@ async fn examine(app: &App, deep: bool, lines: &mpsc::Sender<DoctorLine>) -> Res
             CheckupEvent::Checkup(checkup) => check_server(&mut findings, &node, &checkup, now_ms()).await?,
             CheckupEvent::Progress { repo, objects, bytes } => {
                 let line = DoctorLine::Progress { node, repo, objects, bytes };
-                lines.send(line).await.map_err(|_| Disconnected)?;
+                lines.send(Event { line, cause: None }).await.map_err(|_| Disconnected)?;
             }
             CheckupEvent::Objects { objects, problems, .. } if problems.is_empty() => {
                 findings.add(&node, "objects", Level::Ok, format!("{objects} objects match their ids")).await?;
@@ -137,7 +130,10 @@ async fn examine(app: &App, deep: bool, lines: &mpsc::Sender<DoctorLine>) -> Res
     // Needs a digest of all members at one index, which no server's own report can contain.
     match app.core.self_check().compare_replicas(deep).await {
         Ok(()) => findings.add(&own, "replicas", Level::Ok, "all servers that answer have the same state").await?,
-        Err(error) => findings.add(&own, "replicas", Level::Bad, error.to_string()).await?,
+        Err(error) => {
+            let cause = matches!(error, Disagreement::Differ(_)).then_some(Cause::ReplicasDiffer);
+            findings.add_with_cause(&own, "replicas", Level::Bad, cause, error.to_string()).await?;
+        }
     }
     check_voters(app, &mut findings).await?;
     check_version(app, &mut findings, &own).await?;
@@ -145,7 +141,7 @@ async fn examine(app: &App, deep: bool, lines: &mpsc::Sender<DoctorLine>) -> Res
     check_audit(app, &mut findings, &own).await?;
     check_nodes(app, &mut findings).await?;
     let end = DoctorLine::End { bad: findings.bad, warned: findings.warned };
-    lines.send(end).await.map_err(|_| Disconnected)
+    lines.send(Event { line: end, cause: None }).await.map_err(|_| Disconnected)
 }
 
 /// Findings from a server's report about itself, compared with this server's clock.
@@ -190,10 +186,13 @@ async fn check_server(
             findings.add(node, "disk", Level::Ok, format!("{} MiB are free", mib(free))).await?;
         }
         Some(free) => findings.add(node, "disk", Level::Ok, format!("{} GiB are free", free >> 30)).await?,
-        None => findings.add(node, "disk", Level::Warn, UNKNOWN_SPACE).await?,
+        None => {
+            let words = "the free space is unknown";
+            findings.add_with_cause(node, "disk", Level::Warn, Some(Cause::SpaceUnknown), words).await?;
+        }
     }
     if let Some(why) = &checkup.disputed {
-        findings.add(node, "replicas", Level::Bad, why).await?;
+        findings.add_with_cause(node, "replicas", Level::Bad, Some(Cause::ReplicasDiffer), why).await?;
     }
     Ok(())
 }

@@ -1,0 +1,56 @@
+//! Streams an examination of the cluster, one JSON document per line. The last line has the kind `end`; without it
+//! the examination was cut off.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use bytes::Bytes;
+use cluster::api::{DoctorLine, Problem};
+use futures::StreamExt as _;
+use http::{HeaderValue, header};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::accounts::Caller;
+use crate::app::App;
+use crate::diagnosis;
+use crate::extract::Query;
+use crate::problem::ApiError;
+
+/// Parameters of an examination.
+#[derive(Debug, Clone, Copy, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DoctorQuery {
+    /// Also read every object and every database row on every node.
+    #[serde(default)]
+    deep: bool,
+}
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(doctor))
+}
+
+/// Examines the cluster: servers, agents, certificates.
+#[utoipa::path(get, path = "/api/v1/doctor", tag = "operations", operation_id = "doctor", params(DoctorQuery), responses(
+    (status = 200, description = "One `DoctorLine` per line, streamed during the examination", body = DoctorLine,
+        content_type = "application/x-ndjson"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn doctor(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Query(query): Query<DoctorQuery>,
+) -> Result<Response, ApiError> {
+    let body = diagnosis::examine(app, &caller, query.deep)?.map(|event| {
+        let mut json = serde_json::to_vec(&event.line).unwrap_or_default();
+        json.push(b'\n');
+        Ok::<_, std::convert::Infallible>(Bytes::from(json))
+    });
+    let mut response = Response::new(Body::from_stream(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
+    Ok(response)
+}
