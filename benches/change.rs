@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head, ReportState};
-use cluster::http_client::{ApiClient, Incoming};
+use cluster::client::{ApiClient, Incoming};
 use lab::{Agent, Server, eventually};
 use tokio::task::JoinSet;
 

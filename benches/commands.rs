@@ -9,8 +9,8 @@
 use std::time::{Duration, Instant};
 
 use cluster::api::{CommandInfo, CommandRequest, CommandState};
+use cluster::client::{ApiClient, Call};
 use cluster::control::Router;
-use cluster::http_client::{ApiClient, Call};
 use lab::agents::{Servers, execute_commands};
 use lab::assert_success;
 use lab::voters::Ecconfigd;

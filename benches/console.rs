@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse};
-use cluster::http_client::{ApiClient, Call, Credentials};
+use cluster::client::{ApiClient, Call, Credentials};
 use lab::agents::Servers;
 use lab::voters::{Ecconfigd, commit, head};
 

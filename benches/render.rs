@@ -17,7 +17,7 @@ use cluster::api::{
     ChangeRequest, CommitRequest, CommitResponse, MultiCommitRequest, MultiCommitResponse, NodeReport, RepoChanges,
     ReportState, StepReport,
 };
-use cluster::http_client::{ApiClient, Call};
+use cluster::client::{ApiClient, Call};
 use futures::StreamExt as _;
 use lab::agents::Servers;
 use lab::voters::{Ecconfigd, head};

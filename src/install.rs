@@ -96,7 +96,7 @@ fn install(options: &Options) -> Result<Vec<PathBuf>, Failure> {
         let path = root.join(name);
         let text = text.replace(PREFIX, &prefix.to_string_lossy());
         let written = create_parent(&path).and_then(|()| {
-            let written = cluster::files::write_atomic(&path, text.as_bytes(), 0o644);
+            let written = cluster::os::files::write_atomic(&path, text.as_bytes(), 0o644);
             written.map_err(|error| io::Error::other(Chain(&error).to_string()))
         });
         written.map_err(|cause| (path.clone(), cause))?;

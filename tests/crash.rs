@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::api::{ChangeRequest, MultiCommitRequest, MultiCommitResponse, RepoChanges};
-use cluster::http_client::{ApiClient, Call, ClientError};
+use cluster::client::{ApiClient, Call, ClientError};
 use lab::{Random, Server, ok};
 
 const COMMITS: u64 = 500;

@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, WatchEvent};
-use cluster::http_client::{ApiClient, Call, Incoming};
+use cluster::client::{ApiClient, Call, Incoming};
 use lab::{Server, eventually};
 
 /// A running `eccfg watch`, in the server's directory.

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use cluster::api::BackupRequest;
-use cluster::http_client::{ApiClient, Call};
+use cluster::client::{ApiClient, Call};
 use lab::voters::{Ecconfigd, commit, head};
 use ring::rand::SecureRandom as _;
 

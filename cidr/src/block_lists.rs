@@ -14,7 +14,7 @@ use std::time::UNIX_EPOCH;
 use cidr_engine::Timestamp;
 use cidr_engine::lists::{List, Lists, ParsedList};
 use cluster::error::Chain;
-use cluster::files;
+use cluster::os::files;
 use serde::Serialize;
 
 /// Below the daemon's data directory.

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cidr_engine::{Address, Block};
+use cluster::client::{escape, node_connection};
 use cluster::documents::schema::values::HostPort;
 use cluster::error::Chain;
-use cluster::http_client::escape;
 use cluster::identity::ReloadingIdentity;
-use cluster::node_connection;
 use cluster::sync::locked;
 use futures::future::join_all;
 use http::{Method, Request, Response, StatusCode};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster::documents::{DocumentKind, Files, MemoryFiles};
-use cluster::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, check};
+use cluster::plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, check};
 use cluster::version::Reached;
 
 /// Changes the files `now` of the subcluster `default`, which had the content `before`, or none.

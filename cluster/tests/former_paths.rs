@@ -2,13 +2,17 @@
 
 #![allow(unused_imports)]
 
-use cluster::accounts::Accounts;
+use cluster::api::epoch;
+use cluster::client::accounts::Accounts;
+use cluster::client::{ApiClient, ApiError, Attempt, Backoff, ClientError, ServerUrl, node_connection};
 use cluster::command_line::shell_word;
 use cluster::control::Failure;
-use cluster::delegation::{ANSWER_LIMIT_BYTES, Argument, Declaration, Kind, PROGRAMS, Position, Program};
-use cluster::delegation::{covers, programs};
+use cluster::delegation::{
+    ANSWER_LIMIT_BYTES, Argument, Declaration, Kind, PROGRAMS, Position, Program, covers, programs,
+};
+use cluster::documents::recipes;
 use cluster::documents::schema::names;
-use cluster::http_client::{ApiClient, ApiError, Attempt, Backoff, ClientError, ServerUrl};
-use cluster::identity::{Renewer, enroll, enroll_with_note, reissue, renew};
-use cluster::{epoch, files, gate, installed_units, listen, new_files, node_connection, node_files};
-use cluster::{program_error, recipes, service_manager, shutdown, templates, tls, watch_dir};
+use cluster::enroll::installed_units;
+use cluster::identity::{Renewer, enroll, enroll_with_note, reissue, renew, tls};
+use cluster::os::{files, listen, new_files, node_files, program_error, service_manager, shutdown, watch_dir};
+use cluster::plan::{gate, templates};

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use cluster::documents::{DirFiles, Files, FilesError, MemoryFiles};
-use cluster::gate::{
+use cluster::plan::gate::{
     Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, Tree, check, check_tree,
 };
 use cluster::version::{Obstacle, Reached};

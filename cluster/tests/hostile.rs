@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster::documents::{Document, DocumentKind, Effective};
-use cluster::gate::check_syntax;
+use cluster::plan::gate::check_syntax;
 use proptest::prelude::*;
 
 /// Far more than a slow machine needs for the slowest input, and far less than quadratic work takes.

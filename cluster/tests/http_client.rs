@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get, post};
-use cluster::http_client::{ApiClient, Call, ClientError, Credentials, Incoming, Payload, ServerUrl, upload_pipe};
+use cluster::client::{ApiClient, Call, ClientError, Credentials, Incoming, Payload, ServerUrl, upload_pipe};
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;

@@ -8,12 +8,13 @@ use std::time::Duration;
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use cluster::api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse};
-use cluster::http_client::{ApiClient, Credentials};
+use cluster::client::{ApiClient, Credentials};
 use cluster::identity::{
     Ca, DEFAULT_VALIDITY, Identity, IdentityError, JoinToken, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity,
     Renewer, enroll, renew,
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use time::OffsetDateTime;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -109,9 +110,9 @@ async fn impostor(
 ) -> (String, tokio::task::JoinHandle<Result<Vec<u8>, String>>) {
     // Unlike a real server, this does not check that certificate and key match.
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).unwrap();
-    let key = cluster::tls::provider().key_provider.load_private_key(key).unwrap();
+    let key = cluster::identity::tls::provider().key_provider.load_private_key(key).unwrap();
     let certified = rustls::sign::CertifiedKey::new(chain, key);
-    let mut config = rustls::ServerConfig::builder_with_provider(cluster::tls::provider())
+    let mut config = rustls::ServerConfig::builder_with_provider(cluster::identity::tls::provider())
         .with_protocol_versions(versions)
         .unwrap()
         .with_no_client_auth()
@@ -187,7 +188,7 @@ async fn token_is_sent_only_to_authenticated_server() {
 
 async fn request_whoami(
     trust: &Trust,
-    url: &cluster::http_client::ServerUrl,
+    url: &cluster::client::ServerUrl,
     client: Arc<ReloadingIdentity>,
 ) -> Result<Who, String> {
     let client = ApiClient::new(vec![url.clone()], trust.ca.certificate_pem(), Credentials::Identity(client)).unwrap();
@@ -224,7 +225,7 @@ async fn only_valid_certificates_of_own_ca_are_accepted() {
 }
 
 async fn certificate_of(trust: &Trust, address: std::net::SocketAddr) -> Peer {
-    let config = cluster::tls::client_config(trust.ca.certificate_pem(), None).unwrap();
+    let config = cluster::identity::tls::client_config(trust.ca.certificate_pem(), None).unwrap();
     let stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let name = rustls_pki_types::ServerName::from(address.ip());
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap();

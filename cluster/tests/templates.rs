@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster::documents::{Files, FilesError, MemoryFiles};
-use cluster::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, check};
+use cluster::plan::gate::{Change, ChangeKind, GateLimits, Proposal, ProposedRepo, RegisteredNode, Report, check};
 use cluster::version::Reached;
 
 const CLUSTER: &str = "[node.n1]\ngroups = [\"relays\"]\naddress = \"10.0.0.1\"\n[node.n2]\n[node.n3]\n";

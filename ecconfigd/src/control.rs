@@ -10,7 +10,7 @@ use cluster::delegation::configuration::{self, ConfigArgs};
 use cluster::delegation::{Delegate, programs};
 use cluster::documents::{Document, Effective, KeyPath};
 use cluster::error::Chain;
-use cluster::shutdown::Shutdown;
+use cluster::os::shutdown::Shutdown;
 use cluster::sync::blocking;
 use ecconfigd_api::app::App;
 use ecconfigd_replica::core::{CoreUplink, Readiness};

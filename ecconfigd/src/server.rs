@@ -18,7 +18,7 @@ use cluster::documents::{LocalError, load_local};
 use cluster::error::Chain;
 use cluster::identity::{IdentityError, ReloadingIdentity};
 use cluster::lock::{DirLock, LockError, Owner};
-use cluster::shutdown::Drained;
+use cluster::os::shutdown::Drained;
 use cluster::sync::locked;
 use ecconfigd_api::accounts::password::PasswordError;
 use ecconfigd_api::app::App;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::client::{ApiClient, ClientError, Credentials};
 use cluster::documents::schema::ecconfigd::Limits as Settings;
-use cluster::http_client::{ApiClient, ClientError, Credentials};
 use cluster::identity::{KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::entry::CertificateRecord;
 use ecconfigd_replica::actor::Actor;
@@ -282,7 +282,7 @@ async fn reconnecting_clients_cost_one_password_verification() {
 async fn node_of_another_cluster_gets_certificate_error() {
     let (server, other) = (TestServer::start().await, TestServer::start().await);
     let stranger = other.enroll("web1").await;
-    let url: cluster::http_client::ServerUrl = server.url("").parse().unwrap();
+    let url: cluster::client::ServerUrl = server.url("").parse().unwrap();
     for round in 0..20 {
         let credentials = Credentials::Identity(stranger.clone());
         let client = ApiClient::new(vec![url.clone()], &server.ca_pem, credentials).unwrap();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::http_client::ApiClient;
+use cluster::client::ApiClient;
 use cluster::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity, Renewer};
 use ecconfigd::entry::CertificateRecord;
 use ecconfigd::join;

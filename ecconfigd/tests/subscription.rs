@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::api::ReportState;
+use cluster::client::ApiClient;
 use cluster::documents::EffectiveFile;
 use cluster::documents::schema::duravip::Duravip;
-use cluster::http_client::ApiClient;
 use cluster::identity::{ReloadingIdentity, renew};
 use cluster::subscription::{Settings, Snapshot, Subscription, Wanted};
 use serde_json::Value;

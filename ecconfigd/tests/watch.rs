@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cluster::documents::schema::ecconfigd::Limits as Settings;
-use cluster::shutdown::Drained;
+use cluster::os::shutdown::Drained;
 use cluster::units::HumanDuration;
 use futures::StreamExt as _;
 use reqwest::{Method, Response};

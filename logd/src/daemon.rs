@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use cluster::accounts::Accounts;
+use cluster::client::accounts::Accounts;
 use cluster::control::{ControlError, Server as ControlServer, ServerOptions};
 use cluster::documents::ConfError;
 use cluster::documents::schema::cluster::Cluster;
 use cluster::documents::schema::logd::Logd;
-use cluster::files::FileError;
-use cluster::service_manager;
-use cluster::shutdown::Shutdown;
+use cluster::os::files::FileError;
+use cluster::os::service_manager;
+use cluster::os::shutdown::Shutdown;
 use cluster::subscription::{Daemon, DaemonError, DaemonOptions, Snapshot, Wanted};
 use cluster::sync::blocking;
 use logd_journal::JournalError;
@@ -131,7 +131,7 @@ impl Run {
         let listener = self.listen(&credentials).await?;
         let own = listener.as_ref().and_then(|listener| listener.local_addr().ok());
         if let (Some(path), Some(address)) = (&self.port_file, own) {
-            cluster::files::write_atomic(path, format!("{address}\n").as_bytes(), 0o644)?;
+            cluster::os::files::write_atomic(path, format!("{address}\n").as_bytes(), 0o644)?;
         }
         service_manager::limit_start(START_TIMEOUT);
         let Some(first) = daemon.subscription.next().await else { return Ok(()) };
@@ -184,7 +184,7 @@ impl Run {
             // dropped.
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;
         }
-        shutdown.trigger(cluster::shutdown::Reason::Requested);
+        shutdown.trigger(cluster::os::shutdown::Reason::Requested);
         let _ = shutdown.drain(DRAIN_TIMEOUT).await;
         outcome
     }

@@ -22,7 +22,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use cluster::files::write_atomic;
+use cluster::os::files::write_atomic;
 use serde::{Deserialize, Serialize};
 
 /// The preferred ports of the first node's server (contract.md) and web service. Each further node has the

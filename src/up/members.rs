@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head};
-use cluster::http_client::ApiClient;
+use cluster::client::ApiClient;
 
 const DOCUMENT: &str = "cluster.toml";
 /// The servers' own limit for a document is far below it.

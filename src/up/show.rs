@@ -11,7 +11,7 @@ use cluster::api::{
     ChangeRequest, ClusterInfo, CommitRequest, CommitResponse, Head, LogEntry, LoginLink, NodeHealth, NodeInfo,
     NodeRole, RepoInfo, WatchEvent,
 };
-use cluster::http_client::{ApiClient, Credentials, ServerUrl, escape};
+use cluster::client::{ApiClient, Credentials, ServerUrl, escape};
 use tokio::sync::mpsc;
 
 use super::documents::{self, FIRST_PAGE};

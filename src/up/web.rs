@@ -200,7 +200,7 @@ async fn write_access_log(mut lines: mpsc::Receiver<String>) {
 /// The inherited socket, on which the host reaches the service, and the node's own address. Without a network
 /// namespace both are the same.
 fn listeners(listen: SocketAddr) -> anyhow::Result<Vec<TcpListener>> {
-    let inherited = cluster::listen::inherited().context("cannot take the inherited socket")?;
+    let inherited = cluster::os::listen::inherited().context("cannot take the inherited socket")?;
     let mut all = inherited.into_iter().map(TcpListener::from_std).collect::<Result<Vec<_>, _>>()?;
     match std::net::TcpListener::bind(listen) {
         Ok(own) => {

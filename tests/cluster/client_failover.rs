@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster::api::{CommitResponse, CreateRepo, Head, RepoInfo, WatchEvent};
-use cluster::http_client::Incoming;
+use cluster::client::Incoming;
 use lab::eventually;
 use lab::servers::{Lab, is_temporary, retry};
 

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head, LogEntry, WatchEvent};
-use cluster::http_client::{ApiClient, ClientError, Incoming};
+use cluster::client::{ApiClient, ClientError, Incoming};
 use lab::linear::{self, Interval};
 use lab::servers::{Access, Lab};
 use lab::{DEADLINE, eventually, ok};

@@ -4,7 +4,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use cluster::api::{NodeHealth, NodeInfo};
-use cluster::http_client::ApiClient;
+use cluster::client::ApiClient;
 use lab::servers::Lab;
 use lab::{assert_success, eventually};
 

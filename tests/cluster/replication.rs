@@ -1,7 +1,7 @@
 //! Replication: a write through any server reaches all of them, and the loss of a minority changes nothing.
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse};
-use cluster::http_client::{Call, Payload};
+use cluster::client::{Call, Payload};
 use lab::servers::{Lab, retry};
 use lab::{eventually, ok};
 use nix::sys::signal::Signal;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use cluster::api::{Head, NodeHealth, NodeInfo, WatchEvent, Whoami};
-use cluster::http_client::{ApiClient, ClientError};
+use cluster::client::{ApiClient, ClientError};
 use cluster::identity::ReloadingIdentity;
 use lab::servers::Lab;
 use lab::{assert_success, eventually, git, ok};

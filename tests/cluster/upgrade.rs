@@ -3,11 +3,10 @@
 //! In the system tier this build behaves like a release. The release tier runs the real programs.
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head};
-use cluster::http_client::ClientError;
+use cluster::client::ClientError;
 use cluster::version::NEWEST;
-use lab::eventually;
-use lab::released;
 use lab::servers::{Former, Lab};
+use lab::{eventually, released};
 
 use crate::cluster::load::Load;
 

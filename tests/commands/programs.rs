@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use cluster::api::ReportState;
+use cluster::client::Call;
 use cluster::control::Client;
 use cluster::delegation::PROGRAMS;
-use cluster::http_client::Call;
 use lab::Need::Root;
 use lab::{Agent, Server, eccluster, eventually, fails, needs, ok};
 use nix::sys::signal::{Signal, kill};

@@ -177,7 +177,7 @@ fn install_nginx(server: &Server) {
         version: cluster::version::of_program(),
         time: None,
     };
-    let call = cluster::http_client::Call::post("/api/v1/nodes/n1/report").json(&report).expect("a report");
+    let call = cluster::client::Call::post("/api/v1/nodes/n1/report").json(&report).expect("a report");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(server.client().send(call.idempotency_key("report"))).expect("the report is accepted");
 }

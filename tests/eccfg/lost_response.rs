@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster::api::Head;
-use cluster::http_client::ApiClient;
+use cluster::client::ApiClient;
 
 use crate::eccfg::session::{DEADLINE, Server, Session};
 

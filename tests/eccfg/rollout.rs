@@ -5,7 +5,7 @@ use std::process::Output;
 use std::sync::{Arc, Mutex};
 
 use cluster::api::{Head, LogEntry, NodeReport, ReportState, Target};
-use cluster::http_client::ApiClient;
+use cluster::client::ApiClient;
 use lab::agents::{Servers, send_report};
 use lab::{eventually, fails, ok};
 

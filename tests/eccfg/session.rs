@@ -37,7 +37,7 @@ impl Server {
     }
 
     /// A client that is logged in as `admin` and connects to the server directly.
-    pub fn client(&self) -> cluster::http_client::ApiClient {
+    pub fn client(&self) -> cluster::client::ApiClient {
         self.inner.borrow().client()
     }
 

@@ -137,7 +137,7 @@ macro_rules! recipes {
 
         #[test]
         fn every_recipe_has_a_case() {
-            let names = cluster::recipes::Recipes::of_machine(std::path::Path::new("/nonexistent")).names().unwrap();
+            let names = cluster::documents::recipes::Recipes::of_machine(std::path::Path::new("/nonexistent")).names().unwrap();
             assert_eq!([$(stringify!($name),)*].as_slice(), names);
         }
     };

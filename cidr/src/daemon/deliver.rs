@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::client::Backoff;
 use cluster::error::Chain;
-use cluster::http_client::Backoff;
 use cluster::sync::{blocking, locked};
 use logd_journal::JournalError;
 use tokio_util::sync::CancellationToken;

@@ -22,14 +22,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use cluster::accounts::Accounts;
+use cluster::client::accounts::Accounts;
 use cluster::control::Server as ControlServer;
 use cluster::documents::ConfError;
 use cluster::documents::schema::values::HostPort;
 use cluster::error::Chain;
 use cluster::identity::ReloadingIdentity;
-use cluster::service_manager;
-use cluster::shutdown::{Drained, Shutdown};
+use cluster::os::service_manager;
+use cluster::os::shutdown::{Drained, Shutdown};
 use cluster::subscription::{Daemon, DaemonOptions, Snapshot};
 use cluster::sync::blocking;
 use tokio::task::JoinHandle;
@@ -205,7 +205,7 @@ const DEFAULT_ADDRESS: (std::net::Ipv4Addr, u16) = (std::net::Ipv4Addr::LOCALHOS
 impl Sockets {
     async fn bind(options: &RunOptions, identity: Option<&Arc<ReloadingIdentity>>) -> Result<Self, BoxError> {
         let mut http = Vec::new();
-        for socket in cluster::listen::inherited()? {
+        for socket in cluster::os::listen::inherited()? {
             http.push(http::Listener::new(tokio::net::TcpListener::from_std(socket)?, identity)?);
         }
         // Sockets inherited from systemd replace the default addresses, but not those that were given.
@@ -238,7 +238,7 @@ impl Sockets {
         let http = self.http.iter().map(|listener| listener.address().to_string());
         let udp = self.udp.iter().filter_map(|socket| Some(format!("udp:{}", socket.local_addr().ok()?)));
         let lines: Vec<String> = http.chain(udp).collect();
-        Ok(cluster::files::write_atomic(path, (lines.join("\n") + "\n").as_bytes(), 0o644)?)
+        Ok(cluster::os::files::write_atomic(path, (lines.join("\n") + "\n").as_bytes(), 0o644)?)
     }
 
     /// Starts a task per socket. They end when the shutdown begins.

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use cidr_engine::{Day, Store};
 use cluster::error::Chain;
-use cluster::files::{self, FileError};
+use cluster::os::files::{self, FileError};
 use serde::{Deserialize, Serialize};
 
 use super::Service;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use cidr_engine::live::{MonitorSnapshot, PrefixSums};
 use cidr_engine::{Counts, Timestamp};
 use cluster::error::Chain;
-use cluster::files::{self, FileError};
+use cluster::os::files::{self, FileError};
 use cluster::sync::{blocking, locked};
 use tokio_util::sync::CancellationToken;
 

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cidr_engine::{Owner, Store, StoreOptions};
-use cluster::files::{self, FileError};
 use cluster::lock::{DirLock, LOCK_FILE, LockError};
-use cluster::program_error::{ProgramError, succeeded};
+use cluster::os::files::{self, FileError};
+use cluster::os::program_error::{ProgramError, succeeded};
 
 use super::Service;
 use crate::mounts;

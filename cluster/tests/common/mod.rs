@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::http_client::ServerUrl;
+use cluster::client::ServerUrl;
 use cluster::identity::{Ca, DEFAULT_VALIDITY, Identity, KeyRequest, NodeCert, NodeRole, Peer, ReloadingIdentity};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
@@ -50,7 +50,7 @@ impl Trust {
     /// Serves a router as `node`.
     pub async fn serve(&self, node: &str, router: axum::Router) -> Served {
         let identity = self.identity(node);
-        let tls = cluster::tls::server_config(identity.clone(), self.ca.certificate_pem()).unwrap();
+        let tls = cluster::identity::tls::server_config(identity.clone(), self.ca.certificate_pem()).unwrap();
         Served::start(identity, tls, router).await
     }
 }

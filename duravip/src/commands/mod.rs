@@ -13,7 +13,7 @@ use clap::{CommandFactory as _, Parser, Subcommand, ValueEnum};
 use cluster::command_line::{self, Failure};
 use cluster::control;
 use cluster::http_server::MetricsOptions;
-use cluster::shutdown::Shutdown;
+use cluster::os::shutdown::Shutdown;
 use cluster::subscription::DaemonOptions;
 use cluster::telemetry::{self, TelemetryOptions};
 use serde::de::DeserializeOwned;

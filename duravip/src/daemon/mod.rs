@@ -50,7 +50,7 @@ use cluster::control::{Server, ServerOptions};
 use cluster::error::Chain;
 use cluster::http_server::MetricsOptions;
 use cluster::identity::ReloadingIdentity;
-use cluster::shutdown::Shutdown;
+use cluster::os::shutdown::Shutdown;
 use cluster::subscription::{Daemon, DaemonOptions, Reporter, Snapshot, Subscription, Version, Wanted};
 use duravip_core::envelope::{Envelope, Key};
 use duravip_core::{Event, Incarnation, Member, Startup};
@@ -123,7 +123,7 @@ pub async fn run(
     let control = Server::bind(&ServerOptions::new(PROGRAM, &node))?;
     let router = subscription.add_commands(control::router(&readiness), shutdown);
     shutdown.spawn(control.serve(router, shutdown.token()));
-    cluster::service_manager::notify_ready();
+    cluster::os::service_manager::notify_ready();
     let reader = ConfigReader { votes_in };
     let Some(first) = reader.first_config(&mut subscription, &readiness).await else { return Ok(()) };
     let first = Arc::new(first);

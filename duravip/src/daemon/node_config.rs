@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::api::epoch;
 use cluster::documents::schema::cluster::Node;
 use cluster::documents::schema::duravip::{self as schema, Duravip, Plumb};
 use cluster::documents::schema::values::{Host, HostPort, Network};
 use cluster::documents::{ConfError, NodeConf};
-use cluster::epoch;
 use cluster::subscription::Version;
 use duravip_core::{
     Config, ConfigError, ConfigId, MemberId, MemberSpec, NoQuorum, Placement, Rebalance, Spec, Timing, TimingError,

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use cluster::api::X_REQUEST_ID;
-use cluster::epoch::X_EPOCH;
+use cluster::api::epoch::X_EPOCH;
 use cluster::telemetry::RequestId;
 use futures::FutureExt as _;
 use http::{HeaderValue, Method, Request, Response, Version};

@@ -10,7 +10,7 @@ use axum::Router;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 use cluster::api::{GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;

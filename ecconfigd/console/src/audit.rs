@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use cluster::api::{AuditEntry, AuditResult};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
 use maud::{Markup, html};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{AccountRole, CommandInfo, CommandRequest, CommandState, NodeAnswer, NodeInfo, ProgramInfo};
+use cluster::client::escape;
 use cluster::delegation::text::lines;
-use cluster::http_client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query, work_on};
 use ecconfigd_api::problem::{ApiError, Code};

@@ -15,7 +15,7 @@ use axum::Router;
 use axum::response::Response;
 use axum::routing::{get, post};
 use cluster::api::{LogEntry, RepoInfo};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
 use futures::future::join_all;

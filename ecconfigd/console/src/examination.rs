@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use cluster::api::{DoctorLine, Level};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::diagnosis::{self, Cause};
 use ecconfigd_api::problem::ApiError;

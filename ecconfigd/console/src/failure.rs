@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts as _, Request};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::Problem;
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::extract::accepts;
 use ecconfigd_api::problem::ProblemBody;
 use http::request::Parts;

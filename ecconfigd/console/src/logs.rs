@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::response::Response;
 use cluster::api::daemons::logd::{NodeLogs, PastLag};
 use cluster::api::{EffectiveDocument, NodeInfo};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use cluster::units::HumanSize;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::coarse;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster::api::{ClusterInfo, Head, LogEntry, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo, ReportState};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::{AGENT, coarse};

@@ -7,7 +7,7 @@ mod source;
 use std::time::Duration;
 
 use cluster::api::{Head, LogEntry, NodeHealth};
-use cluster::http_client::{escape, escape_path};
+use cluster::client::{escape, escape_path};
 use cluster::units::HumanDuration;
 use maud::{Markup, html};
 use time::OffsetDateTime;

@@ -7,8 +7,8 @@ use cluster::api::{
     ConfirmRequest, LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing,
     RolloutStage, RolloutState, SubclusterRollout,
 };
+use cluster::client::escape;
 use cluster::documents::schema::rollout_policy;
-use cluster::http_client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};

@@ -14,6 +14,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::entry::{NodeName, ReportRecord};
+pub use cluster::text::printable;
 
 /// A node whose agent was not heard for so long is silent. Agents keep a connection open, and find another
 /// server within seconds.
@@ -218,11 +219,6 @@ fn failure(report: &NodeReport) -> Option<String> {
         "" => "its agent gave no reason".to_owned(),
         detail => detail.to_owned(),
     })
-}
-
-/// A line for a terminal. The text is a node's, and may have anything in it.
-pub fn printable(line: &str) -> String {
-    line.chars().filter(|c| !c.is_control()).collect()
 }
 
 /// The time since a report. The servers' clocks differ a little, so it may seem to be in the future.

@@ -36,7 +36,7 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
         advertise: options.new.advertise,
         subcluster: options.subcluster,
         cluster: options.cluster_name,
-        config: cluster::node_files::writable_config_dir(),
+        config: cluster::os::node_files::writable_config_dir(),
     };
     let mut report = init::init(&init_options).await.map_err(failure)?;
     if !options.json {

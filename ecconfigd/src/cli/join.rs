@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use cluster::client::{ClientError, ServerUrl};
 use cluster::command_line::Failure;
 use cluster::error::Chain;
-use cluster::http_client::{ClientError, ServerUrl};
 use cluster::identity::{IdentityError, JoinToken};
-use cluster::shutdown::Shutdown;
+use cluster::os::shutdown::Shutdown;
 
 use super::new_server::{NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
 use crate::setup::join;
@@ -51,7 +51,7 @@ pub(super) async fn run(options: Join) -> Result<(), Failure> {
         servers: options.server,
         token,
         learner: options.learner,
-        config: cluster::node_files::writable_config_dir(),
+        config: cluster::os::node_files::writable_config_dir(),
     };
     let shutdown = Shutdown::on_signals().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
     let mut report = tokio::select! {
@@ -88,7 +88,7 @@ fn join_token(options: &Join) -> Result<JoinToken, Failure> {
         (None, Some(path)) => path,
         (None, None) => return Err(Failure::new("no token was given").usage()),
     };
-    let text = cluster::files::read_text(path)
+    let text = cluster::os::files::read_text(path)
         .map_err(|error| Failure::new(format!("cannot read {}: {error}", path.display())))?;
     let token = text.lines().next().unwrap_or_default().trim().parse();
     token.map_err(|error: IdentityError| Failure::new(format!("{}: {}", path.display(), Chain(&error))).usage())

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use cluster::command_line::Failure;
 use cluster::documents::schema::values::HostPort;
-use cluster::installed_units::{self, Started};
+use cluster::enroll::installed_units::{self, Started};
 
 // Not a doc comment, which would replace the help of the commands.
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub(super) fn in_the_way(message: String) -> Failure {
 
 /// Starts the programs of this machine where it has units for them.
 pub(super) fn start_units(data: &Path, node: &str, subcluster: &str) -> Option<Started> {
-    installed_units::start_server(&cluster::node_files::config_dir(), data, node, subcluster)
+    installed_units::start_server(&cluster::os::node_files::config_dir(), data, node, subcluster)
 }
 
 /// Prints the whole report as JSON, or the end of its text.

@@ -12,8 +12,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::client::ServerUrl;
 use cluster::error::Chain;
-use cluster::http_client::ServerUrl;
 use cluster::identity::reissue::reissue;
 use cluster::identity::{Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, ReloadingIdentity};
 use cluster::sync::blocking;

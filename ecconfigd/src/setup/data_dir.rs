@@ -6,10 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cluster::files::{self, FileError};
 use cluster::identity::{Ca, Identity};
 use cluster::lock::{DirLock, LOCK_FILE, LockError, Owner};
-use cluster::new_files::NewFiles;
+use cluster::os::files::{self, FileError};
+use cluster::os::new_files::NewFiles;
 use ecconfigd_replica::core::{BOOTSTRAP_MARKER, Core};
 use ecconfigd_replica::state::has_state;
 

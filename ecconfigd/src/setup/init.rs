@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use cluster::documents::schema::values::HostPort;
 use cluster::identity::{self, Ca, Identity, IdentityError};
-use cluster::{files, node_files};
+use cluster::os::{files, node_files};
 use ecconfigd_api::accounts::password;
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_replica::actor::Actor;

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use cluster::api::{JoinRequest, JoinResponse};
+use cluster::client::{ApiClient, ClientError, ServerUrl};
 use cluster::documents::schema::values::HostPort;
-use cluster::files;
-use cluster::http_client::{ApiClient, ClientError, ServerUrl};
 use cluster::identity::{self, Fingerprint, IdentityError, JoinToken, KeyRequest};
+use cluster::os::files;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::error::Error;

@@ -5,9 +5,10 @@ use std::{fs, io};
 
 use cluster::command_line::shell_word;
 use cluster::documents::schema::values::{Host, HostPort};
+use cluster::enroll::installed_units;
 use cluster::error::Chain;
 use cluster::identity::{Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, NodeRole};
-use cluster::{files, installed_units, node_files};
+use cluster::os::{files, node_files};
 
 use super::data_dir::{CONFIG_FILE, IDENTITY_DIR};
 

@@ -148,7 +148,7 @@ impl TestServer {
 
 /// A client that trusts this CA; `alpn` restricts the protocol.
 pub fn client(ca_pem: &str, identity: Option<Arc<ReloadingIdentity>>, alpn: Option<&[u8]>) -> Client {
-    let mut tls = cluster::tls::client_config(ca_pem, identity).unwrap();
+    let mut tls = cluster::identity::tls::client_config(ca_pem, identity).unwrap();
     if let Some(alpn) = alpn {
         tls.alpn_protocols = vec![alpn.to_vec()];
     }
@@ -169,7 +169,7 @@ pub async fn problem(response: Response) -> Value {
 
 /// A TLS connection for hand-written HTTP/1.1.
 pub async fn raw(server: &TestServer) -> TlsStream<TcpStream> {
-    let mut tls = cluster::tls::client_config(&server.ca_pem, None).unwrap();
+    let mut tls = cluster::identity::tls::client_config(&server.ca_pem, None).unwrap();
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let tcp = TcpStream::connect(server.address).await.unwrap();
     let name = rustls::pki_types::ServerName::from(server.address.ip());

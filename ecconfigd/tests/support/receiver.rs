@@ -48,7 +48,7 @@ impl Receiver {
         let ca_file = dir.join("receiver-ca.pem");
         std::fs::write(&ca_file, ca.certificate_pem()).unwrap();
         let identity = ReloadingIdentity::load(identity).unwrap();
-        let mut tls = cluster::tls::server_config(identity, ca.certificate_pem()).unwrap();
+        let mut tls = cluster::identity::tls::server_config(identity, ca.certificate_pem()).unwrap();
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -15,7 +15,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
-use cluster::accounts::Accounts;
+use cluster::client::accounts::Accounts;
 use cluster::http_server::{HttpError, metrics_response, serve_http1};
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;

@@ -146,7 +146,7 @@ pub(super) fn start_tls(feed: &Feed, address: SocketAddr, identity: Option<Arc<R
         return;
     };
     let ca = identity.current().ca_pem().to_owned();
-    match cluster::tls::server_config(identity, &ca) {
+    match cluster::identity::tls::server_config(identity, &ca) {
         Ok(mut config) => {
             // Syslog senders do not negotiate HTTP.
             config.alpn_protocols.clear();

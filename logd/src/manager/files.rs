@@ -178,8 +178,8 @@ impl Files {
             return Err(FileError { action: "open", path, source: error });
         }
         if let Some(dir) = path.parent() {
-            let made = cluster::files::create_dirs(dir, options.dir).map_err(|error| match error {
-                cluster::files::FileError::Io { source, .. } => source,
+            let made = cluster::os::files::create_dirs(dir, options.dir).map_err(|error| match error {
+                cluster::os::files::FileError::Io { source, .. } => source,
                 other => io::Error::other(other),
             });
             made.map_err(FileError::new("create the directory of", &path))?;

@@ -198,7 +198,7 @@ impl Manager {
 async fn problem_of(dir: PathBuf, mode: u32) -> Option<String> {
     let checked = blocking(move || {
         // If it cannot be created, the first file reports why.
-        let _ = cluster::files::create_dirs(&dir, mode);
+        let _ = cluster::os::files::create_dirs(&dir, mode);
         let error = mount::check(&dir).err().filter(|_| dir.is_dir())?;
         Some(format!("aggregated files: {}", Chain(&error)))
     });

@@ -268,10 +268,11 @@ impl Table {
             return Ok(());
         }
         let dir = root.join(DIRECTORY);
-        let made = cluster::files::create_dirs(&dir, self.configured.load().dir_mode).map_err(|error| match error {
-            cluster::files::FileError::Io { source, .. } => source,
-            other => io::Error::other(other),
-        });
+        let made =
+            cluster::os::files::create_dirs(&dir, self.configured.load().dir_mode).map_err(|error| match error {
+                cluster::os::files::FileError::Io { source, .. } => source,
+                other => io::Error::other(other),
+            });
         let owner = Owner::current(PROGRAM, &self.manager);
         let locked = match made {
             Ok(()) => DirLock::acquire_file(&dir.join(format!(".{}.lock", self.manager)), root, &owner),

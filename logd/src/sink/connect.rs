@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::documents::schema::values::{Host, HostPort};
-use cluster::files::read_text;
 use cluster::identity::ReloadingIdentity;
+use cluster::os::files::read_text;
 use cluster::sync::blocking;
 use nix::sys::socket::{setsockopt, sockopt};
 use rustls_pki_types::ServerName;
@@ -54,7 +54,7 @@ impl Connector<'_> {
                 return Err(SinkError::Tls(format!("there is neither {} nor an identity", path.display())));
             }
         };
-        let mut config = cluster::tls::client_config(&ca, self.identity.cloned())
+        let mut config = cluster::identity::tls::client_config(&ca, self.identity.cloned())
             .map_err(|error| SinkError::Tls(cluster::error::Chain(&error).to_string()))?;
         // Sinks do not negotiate HTTP.
         config.alpn_protocols.clear();

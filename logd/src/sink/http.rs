@@ -23,7 +23,7 @@ pub(super) async fn client(url: &HttpUrl, connector: &Connector<'_>) -> Result<r
         .timeout(REQUEST_TIMEOUT)
         .user_agent(format!("eccluster/{}", env!("CARGO_PKG_VERSION")));
     let tls = match connector.ca().await? {
-        Some(ca) => cluster::tls::client_config(&ca, None).map_err(|error| tls_error(&error))?,
+        Some(ca) => cluster::identity::tls::client_config(&ca, None).map_err(|error| tls_error(&error))?,
         None if url.secure => with_machine_authorities()?,
         // The HTTP client needs a configuration, too, when it does not use it.
         None => plain()?,
@@ -32,8 +32,8 @@ pub(super) async fn client(url: &HttpUrl, connector: &Connector<'_>) -> Result<r
 }
 
 fn with_machine_authorities() -> Result<rustls::ClientConfig, SinkError> {
-    let verifier = Verifier::new(cluster::tls::provider()).map_err(|error| tls_error(&error))?;
-    let builder = rustls::ClientConfig::builder_with_provider(cluster::tls::provider());
+    let verifier = Verifier::new(cluster::identity::tls::provider()).map_err(|error| tls_error(&error))?;
+    let builder = rustls::ClientConfig::builder_with_provider(cluster::identity::tls::provider());
     let builder = builder.with_protocol_versions(rustls::ALL_VERSIONS).map_err(|error| tls_error(&error))?;
     let verified = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = verified.with_no_client_auth();
@@ -42,7 +42,7 @@ fn with_machine_authorities() -> Result<rustls::ClientConfig, SinkError> {
 }
 
 fn plain() -> Result<rustls::ClientConfig, SinkError> {
-    let builder = rustls::ClientConfig::builder_with_provider(cluster::tls::provider());
+    let builder = rustls::ClientConfig::builder_with_provider(cluster::identity::tls::provider());
     let builder = builder.with_protocol_versions(rustls::ALL_VERSIONS).map_err(|error| tls_error(&error))?;
     Ok(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())
 }

@@ -266,5 +266,5 @@ async fn open(
 
 /// The default directory of sinks' node-local files.
 pub fn default_secrets() -> PathBuf {
-    cluster::node_files::config_dir().join("sinks")
+    cluster::os::node_files::config_dir().join("sinks")
 }

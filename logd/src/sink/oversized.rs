@@ -27,7 +27,7 @@ pub(super) fn path_of(data: &Path, sink: &str, log: &str) -> PathBuf {
 /// Appends a line and syncs it.
 pub(super) fn append(path: &Path, message: &Message) -> io::Result<()> {
     if let Some(dir) = path.parent() {
-        cluster::files::create_dirs(dir, 0o750).map_err(io::Error::other)?;
+        cluster::os::files::create_dirs(dir, 0o750).map_err(io::Error::other)?;
     }
     let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o640).open(path)?;
     let length = file.metadata()?.len();

@@ -8,9 +8,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster::identity::{ClusterKey, IdentityError, Peer, ReloadingIdentity};
-use cluster::node_connection::{self, ConnectError};
-use cluster::tls;
+use cluster::client::node_connection::{self, ConnectError};
+use cluster::identity::{ClusterKey, IdentityError, Peer, ReloadingIdentity, tls};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::client::TlsStream;

@@ -13,9 +13,9 @@ use cluster::api::{
     ChangeRequest, CommitRequest, CommitResponse, Head, NodeReport, NodeTokenResponse, ReportState, Rollout,
     RolloutStage, RolloutState, Target,
 };
+use cluster::client::{ApiClient, Call, ServerUrl};
 use cluster::control::Router;
 use cluster::delegation::{ApiUplink, Delegate};
-use cluster::http_client::{ApiClient, Call, ServerUrl};
 use cluster::identity::{Identity, ReloadingIdentity, enroll};
 use futures::StreamExt as _;
 use tokio::task::JoinHandle;

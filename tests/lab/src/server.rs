@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head, NodeInfo, NodeReport, ReportState};
-use cluster::http_client::{ApiClient, ClientError, Credentials};
+use cluster::client::{ApiClient, ClientError, Credentials};
 use tempfile::TempDir;
 
 use crate::{DEADLINE, assert_success, binary, eccluster, git, memory_dir, signal};

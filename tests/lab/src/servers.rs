@@ -10,7 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Instant;
 
 use cluster::api::{ClusterInfo, Head, NodeRole};
-use cluster::http_client::{ApiClient, ClientError, Credentials, ServerUrl};
+use cluster::client::{ApiClient, ClientError, Credentials, ServerUrl};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 

@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use cluster::api::{ChangeRequest, ClusterInfo, CommitRequest, CommitResponse, Head, NodeRole};
-use cluster::http_client::{ApiClient, ClientError, Credentials, ServerUrl};
+use cluster::client::{ApiClient, ClientError, Credentials, ServerUrl};
 
 use crate::{DEADLINE, assert_success, eccluster, reserve_port};
 

@@ -48,7 +48,7 @@ impl Listener {
         let tls = match identity {
             Some(identity) => {
                 let ca = identity.current().ca_pem().to_owned();
-                Some(TlsAcceptor::from(Arc::new(cluster::tls::server_config(identity.clone(), &ca)?)))
+                Some(TlsAcceptor::from(Arc::new(cluster::identity::tls::server_config(identity.clone(), &ca)?)))
             }
             None if is_loopback => None,
             None => {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster::error::Chain;
-use cluster::service_manager::Pulse;
+use cluster::os::service_manager::Pulse;
 use duravip_core::{
     Action, AdminReply, Event, HardState, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem, Time,
     Version,

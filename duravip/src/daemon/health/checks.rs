@@ -244,7 +244,7 @@ mod tests {
         identity.store(&dir.path().join("n1")).unwrap();
         let shown = ReloadingIdentity::load(dir.path().join("n1")).unwrap();
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(
-            cluster::tls::server_config(shown, ca.certificate_pem()).unwrap(),
+            cluster::identity::tls::server_config(shown, ca.certificate_pem()).unwrap(),
         ));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap();

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cluster::documents::schema::values::{Host, HostPort};
 use cluster::error::Chain;
-use cluster::files;
+use cluster::os::files;
 use cluster::sync::blocking;
 use duravip_core::MemberId;
 use tokio::sync::watch;

@@ -244,7 +244,7 @@ impl ControlService {
             version: table.version.to_string(),
             committed: member.commit().to_string(),
             configuration: Configuration {
-                revision: cluster::epoch::parts(table.config.revision).1,
+                revision: cluster::api::epoch::parts(table.config.revision).1,
                 commit: hex::encode(&table.config.commit[..20]),
             },
             lease_ms: lease,

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 pub use cluster::api::daemons::duravip::HistoryEntry as Entry;
-use cluster::files;
+use cluster::os::files;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

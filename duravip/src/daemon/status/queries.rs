@@ -85,7 +85,7 @@ pub fn members(member: &Member) -> Vec<answers::Member> {
 /// Names a configuration by its revision and commit, or in a plain directory by its content.
 pub fn configuration_text(id: &ConfigId) -> String {
     let commit = hex::encode(&id.commit[..4]);
-    let (_, revision) = cluster::epoch::parts(id.revision);
+    let (_, revision) = cluster::api::epoch::parts(id.revision);
     if revision == 0 { commit } else { format!("r{revision} {commit}") }
 }
 

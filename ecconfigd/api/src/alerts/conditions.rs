@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster::api::{NodeReport, ReportState};
 use cluster::documents::schema::outbound::AlertEvent;
-use ecconfigd_replica::applied::printable;
+use cluster::text::printable;
 use ecconfigd_replica::entry::{NodeName, RepoName, RevertRecord};
 use ecconfigd_replica::rollout::why_blocked;
 

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::api::NodeReport;
+use cluster::backoff::Backoff;
 use cluster::documents::schema::outbound::{AlertEvent, Webhook};
 use cluster::sync::blocking;
 use cluster::version::Feature;
@@ -55,9 +56,9 @@ const MAX_PAUSE: Duration = Duration::from_secs(300);
 const UNSENT_MS: u64 = 3600 * 1000;
 
 /// When something that has failed is tried again.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Retry {
-    pause: Duration,
+    backoff: Backoff,
     next: Option<Instant>,
 }
 
@@ -84,14 +85,19 @@ enum SendError {
     Refused(StatusCode),
 }
 
+impl Default for Retry {
+    fn default() -> Self {
+        Self { backoff: Backoff::new(MIN_PAUSE, MAX_PAUSE), next: None }
+    }
+}
+
 impl Retry {
     fn is_due(&self) -> bool {
         self.next.is_none_or(|next| next <= Instant::now())
     }
 
     fn failed(&mut self) {
-        self.pause = (self.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
-        self.next = Some(Instant::now() + self.pause);
+        self.next = Some(Instant::now() + self.backoff.next_delay());
     }
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use cluster::backup::{BadKey, Encryption};
 use cluster::documents::schema::ecconfigd::BackupSchedule;
 use cluster::error::Chain;
-use cluster::files;
+use cluster::os::files;
 use cluster::sync::{blocking, locked};
 use cluster::version::Feature;
 use ecconfigd_replica::core::{Core, Readiness};

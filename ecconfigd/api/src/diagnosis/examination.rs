@@ -12,8 +12,9 @@ use bytes::Bytes;
 use cluster::api::{
     Checkup, CheckupEvent, DoctorLine, Level, NodeHealth, Problem, ReportState, Target, missing_entries,
 };
+use cluster::text::printable;
 use cluster::version::Obstacle;
-use ecconfigd_replica::applied::{AGENT, Agent, parse_reports, printable};
+use ecconfigd_replica::applied::{AGENT, Agent, parse_reports};
 use ecconfigd_replica::core::Disagreement;
 use ecconfigd_replica::entry::{NodeKind, rfc3339};
 use ecconfigd_replica::environment::now_ms;

@@ -141,10 +141,9 @@ fn client(settings: &Settings) -> Result<reqwest::Client, SetupError> {
     let tls = match &settings.ca {
         Some(file) => {
             let file = file.to_owned();
-            match cluster::files::read_text(&file) {
-                Ok(pem) => {
-                    cluster::tls::client_config(&pem, None).map_err(|error| SetupError::Authorities { file, error })?
-                }
+            match cluster::os::files::read_text(&file) {
+                Ok(pem) => cluster::identity::tls::client_config(&pem, None)
+                    .map_err(|error| SetupError::Authorities { file, error })?,
                 Err(error) => return Err(SetupError::File { file, error }),
             }
         }
@@ -163,8 +162,8 @@ fn client(settings: &Settings) -> Result<reqwest::Client, SetupError> {
 }
 
 fn with_machine_authorities() -> Result<rustls::ClientConfig, rustls::Error> {
-    let verifier = Verifier::new(cluster::tls::provider())?;
-    let builder = rustls::ClientConfig::builder_with_provider(cluster::tls::provider());
+    let verifier = Verifier::new(cluster::identity::tls::provider())?;
+    let builder = rustls::ClientConfig::builder_with_provider(cluster::identity::tls::provider());
     let builder = builder.with_protocol_versions(rustls::ALL_VERSIONS)?;
     let mut config = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

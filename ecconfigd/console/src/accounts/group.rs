@@ -2,7 +2,7 @@
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{AccountRole, Grant, GroupInfo, GroupRequest};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;

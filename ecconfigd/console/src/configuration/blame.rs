@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use cluster::api::{Blame, BlamedLines};
-use cluster::http_client::escape_path;
+use cluster::client::escape_path;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;

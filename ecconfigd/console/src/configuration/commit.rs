@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use cluster::api::{CommitDetail, NodeHealth, NodeInfo, Rollout};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;

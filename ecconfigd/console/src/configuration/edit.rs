@@ -10,7 +10,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{
     ChangeRequest, CommitRequest, CommitResponse, Diff, DryRun, Finding, Head, LogEntry, NodeInfo, Preview,
 };
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};

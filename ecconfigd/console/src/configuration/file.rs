@@ -1,7 +1,7 @@
 //! One file.
 
 use axum::response::Response;
-use cluster::http_client::escape_path;
+use cluster::client::escape_path;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use cluster::api::{Diff, LogEntry};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;

@@ -3,8 +3,8 @@
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Diff, DiffEntry, Head, RevisionSpec};
+use cluster::client::{escape, escape_path};
 use cluster::documents::schema::version_plan;
-use cluster::http_client::{escape, escape_path};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;

@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use cluster::api::{EntryKind, TreeEntry};
-use cluster::http_client::{escape, escape_path};
+use cluster::client::{escape, escape_path};
 use cluster::units::HumanSize;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};

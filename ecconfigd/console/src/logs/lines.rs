@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use cluster::api::daemons::logd::{Line, Remainder};
+use cluster::client::escape;
 use cluster::command_line::shell_word;
-use cluster::http_client::escape;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Markup, html};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster::api::{
     ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo, ReportState, Rollout, RolloutStage,
 };
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::terms::AGENT;
 use maud::{Markup, html};
 use serde::Serialize;

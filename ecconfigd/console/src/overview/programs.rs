@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster::api::daemons::logd::NodeLogs;
 use cluster::api::{AccountRole, NodeHealth, RepoInfo, Rollout};
-use cluster::http_client::escape;
+use cluster::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::coarse;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use cluster::api::released_texts::ServerTrouble;
 use cluster::api::{ClusterInfo, MemberState, NodeRole};
-use cluster::http_client::escape;
+use cluster::client::escape;
 
 use super::concerns::{Concern, names};
 use crate::parts::Tone;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::actor::Actor;
 use cluster::documents::files::MAX_DOCUMENT_BYTES;
-use cluster::gate::{self, Controls, controlled_change, controls};
+use cluster::plan::gate::{self, Controls, controlled_change, controls};
 use repos::{Change, Mode, ObjectKind, Oid, Reader, RepoPath};
 
 use super::build::BatchBuilder;

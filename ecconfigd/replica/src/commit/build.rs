@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::api::{ConflictPath, Finding, RevisionSpec};
-use cluster::gate::GateLimits;
+use cluster::plan::gate::GateLimits;
 use cluster::version::Feature;
 use repos::{
     ApplyError, ApplyProblem, Change, Conflict, ConflictKind, Content, Draft, MergeMode, NewCommit, ObjectKind, Oid,

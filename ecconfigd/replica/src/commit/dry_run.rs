@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::actor::Actor;
 use cluster::api::{DryRun, Preview};
 use cluster::documents::{ConfError, EffectiveFile, Files, Mounted};
-use cluster::gate::GateLimits;
-use cluster::templates::{Renderer, rendered_name};
+use cluster::plan::gate::GateLimits;
+use cluster::plan::templates::{Renderer, rendered_name};
 use repos::{PatchOptions, Reader};
 
 use super::build::{BatchBuilder, Candidate};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use cluster::documents::files::MAX_DOCUMENT_BYTES;
-use cluster::gate::{self, ChangeKind, GateLimits, ProposedRepo, RegisteredNode};
+use cluster::plan::gate::{self, ChangeKind, GateLimits, ProposedRepo, RegisteredNode};
 use cluster::version::Reached;
 use repos::{Change, CheckError, Mode, Oid, Reader, TreeRules, Violation};
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crate::actor::Actor;
 use cluster::api::{Finding, RevisionSpec};
 use cluster::documents::DocumentKind;
-use cluster::gate::GateLimits;
+use cluster::plan::gate::GateLimits;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use cluster::documents::FileKind;
-use cluster::gate::{self, Files, FilesError, Finding};
+use cluster::plan::gate::{self, Files, FilesError, Finding};
 use repos::{Oid, Reader};
 
 use super::build::BatchBuilder;

@@ -90,7 +90,7 @@ async fn delete(holder: &KeyHolder<'_>, client: &Client) -> Result<(), CaKeyErro
         let answer = client.call(target, Method::CA_KEY, Bytes::from_static(HOLD), CALL_TIMEOUT).await;
         if answer.is_ok_and(|answer| answer[..] == [1]) {
             let file = Ca::key_file(holder.data);
-            let removed = blocking(move || cluster::files::remove(&file));
+            let removed = blocking(move || cluster::os::files::remove(&file));
             let removed = removed.await.map_err(|error| CaKeyError::Delete(error.into()))?;
             removed.map_err(|error| CaKeyError::Delete(error.into()))?;
             tracing::info!("this node is no longer a voter: its copy of the CA's key is deleted");

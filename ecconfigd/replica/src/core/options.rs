@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::commit::TemplateFile;
 use cluster::api::released_texts::ServerTrouble;
-use cluster::gate::GateLimits;
+use cluster::plan::gate::GateLimits;
 use repos::Oid;
 
 use crate::entry::{NodeName, NodeRecord, RepoName, UserRecord};

@@ -16,12 +16,13 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use super::Core;
-use crate::applied::{AGENT, Agent, Contacts, printable};
+use crate::applied::{AGENT, Agent, Contacts};
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _};
 use crate::entry::{AuditEvent, NodeName, Op, Outcome, RepoName, RevertRecord};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Confirmed, Observation, Observed, Work};
 use crate::state::View;
+use cluster::text::printable;
 
 /// How often the leader looks for work without a running rollout.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);

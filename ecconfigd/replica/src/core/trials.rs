@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::actor::Actor;
-use cluster::gate::GateLimits;
+use cluster::plan::gate::GateLimits;
 use cluster::sync::blocking;
 use repos::{Oid, RefName};
 

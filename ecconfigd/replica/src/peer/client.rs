@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::client::node_connection::{self, ConnectError};
 use cluster::error::Chain;
 use cluster::identity::ReloadingIdentity;
-use cluster::node_connection::{self, ConnectError};
 use cluster::sync::locked;
 use tokio::io::BufStream;
 use tokio::net::TcpStream;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::api::{NodeHealth, RevisionSpec, SubclusterRollout};
-use cluster::gate::GateLimits;
+use cluster::plan::gate::GateLimits;
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use repos::{RefName, RepoPath, TreeChange};

@@ -5,7 +5,7 @@
 //! * The restored server is the only member, with a Raft id that no other ever had. So no message of an old
 //!   member is taken for one of the new group.
 //! * Other servers become nodes without a server: their agents and daemons go on, and they can join again.
-//! * Targets get serials of a new [epoch](cluster::epoch), which every node takes for newer than its own.
+//! * Targets get serials of a new [epoch](cluster::api::epoch), which every node takes for newer than its own.
 //!   Programs of the first release do not know epochs. A cluster that has some continues at higher revisions
 //!   and serials instead, [`GAP`] above those of the backup.
 //! * One-time tokens are removed: some may have been used since the backup.
@@ -17,8 +17,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter};
 
-use cluster::api::{AuditEntry, AuditResult};
-use cluster::epoch;
+use cluster::api::{AuditEntry, AuditResult, epoch};
 use cluster::version::Feature;
 
 use super::apply::AuditState;

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster::api::{Problem, RenderedFile};
 use cluster::documents::{FileKind, Files as _};
-use cluster::templates::Renderer;
+use cluster::plan::templates::Renderer;
 use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use http::{HeaderValue, header};

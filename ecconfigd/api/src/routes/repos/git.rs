@@ -18,7 +18,7 @@ use bytes::Bytes;
 use cluster::api::X_REVISION;
 use cluster::api::released_texts::{NOTE, PUSH_OVER_LIMIT};
 use cluster::error::Chain;
-use cluster::gate::{self, GateLimits};
+use cluster::plan::gate::{self, GateLimits};
 use cluster::sync::blocking;
 use cluster::units::HumanSize;
 use ecconfigd_replica::commit::{NO_RIGHT, PushCommand, PushOutcome, PushRequest};

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::error::Chain;
-use cluster::files::FileError;
+use cluster::os::files::FileError;
 use cluster::sync::{blocking, locked};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -34,16 +34,13 @@ use crate::error::{Error, Result};
 use crate::peer::{Method, Refusal, Target};
 use crate::state::{Hash, State};
 use cluster::api::released_texts::ServerTrouble;
+use cluster::backoff::Backoff;
 
 /// How often the members are asked for their hashes: one small message to each.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 /// In large groups less often, so that no node gets more requests per second than this.
 const MAX_REQUESTS_PER_S: u32 = 8;
 const HASHES_TIMEOUT: Duration = Duration::from_secs(1);
-/// The backoff after a failed repair, doubled each time …
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// … up to this.
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// How long [`SelfCheck::replicas_agree`] waits until all replicas have applied the compared entry, and how often
 /// it asks.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -352,7 +349,7 @@ impl SelfCheck<'_> {
         // The marker first: a crash from here on must not put the node back into service.
         let marker = Marker { version: 1, outage: outage.clone() };
         let json = serde_json::to_vec_pretty(&marker).expect("strings and numbers are JSON");
-        self.update_marker(move |path| cluster::files::write_atomic(path, &json, 0o600)).await;
+        self.update_marker(move |path| cluster::os::files::write_atomic(path, &json, 0o600)).await;
         self.health.outage.send_replace(Some(outage));
         drop(transition);
         self.core.inner.proposer.state.hub().disconnect_watchers();
@@ -386,7 +383,7 @@ impl SelfCheck<'_> {
     /// Returns this node to service.
     pub(super) async fn return_to_service(self) {
         let _transition = self.health.transition.lock().await;
-        self.update_marker(cluster::files::remove).await;
+        self.update_marker(cluster::os::files::remove).await;
         self.health.outage.send_replace(None);
         self.health.healed.fetch_add(1, Ordering::Relaxed);
         self.core.inner.proposer.raft.runtime_config().elect(self.core.read_only().is_none());
@@ -507,11 +504,16 @@ fn decode(hash: &str) -> Option<Hash> {
     hex::decode(hash).ok()?.try_into().ok()
 }
 
+/// The delays after failed repairs.
+fn repair_backoff() -> Backoff {
+    Backoff::new(Duration::from_secs(2), Duration::from_secs(30))
+}
+
 /// Compares this node with the other members, and replaces its state while that is wrong. Runs until the core
 /// stops.
 pub(super) async fn run(core: Core) {
     let mut previous = HashesRequest::default();
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = repair_backoff();
     let mut wait = COMPARE_INTERVAL;
     while core.inner.stopping.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {
         let members = u32::try_from(core.other_members().len()).unwrap_or(u32::MAX);
@@ -521,7 +523,7 @@ pub(super) async fn run(core: Core) {
         // Repeated in every round: another member may have returned to service meanwhile.
         core.self_check().yield_leadership().await;
         if !core.health().is_out_for(Component::State) {
-            backoff = MIN_BACKOFF;
+            backoff.reset();
             continue;
         }
         match state_transfer::replace_state(&core).await {
@@ -534,8 +536,7 @@ pub(super) async fn run(core: Core) {
             }
             Err(error) => {
                 tracing::error!("this node stays out of service: its state could not be replaced: {}", Chain(&error));
-                backoff = (backoff * 2).min(MAX_BACKOFF);
-                wait = backoff;
+                wait = backoff.next_delay();
             }
         }
     }

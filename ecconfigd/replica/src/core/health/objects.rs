@@ -12,7 +12,7 @@ use cluster::error::Chain;
 use cluster::sync::{blocking, locked};
 use repos::{Oid, Problem, ProblemKind, VerifyProgress};
 
-use super::{Component, Core, MAX_BACKOFF, MIN_BACKOFF, SelfCheck};
+use super::{Component, Core, SelfCheck, repair_backoff};
 use crate::core::catchup::{self, CatchUpError};
 use crate::core::rate::RateLimit;
 use crate::entry::RepoName;
@@ -160,7 +160,7 @@ pub(in crate::core) async fn run(core: Core) {
     let mut damaged_reads: BTreeMap<RepoName, u64> = BTreeMap::new();
     let interval = || Duration::from_millis(core.inner.options.limits.scrub_interval_ms.get());
     let mut scrubbed = tokio::time::Instant::now();
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = repair_backoff();
     let mut wait = Duration::ZERO;
     loop {
         tokio::select! {
@@ -194,12 +194,11 @@ pub(in crate::core) async fn run(core: Core) {
                     has_new_damaged_reads(&core, &mut damaged_reads);
                     state.suspect_repos().iter().for_each(|repo| state.clear_suspect(repo));
                     core.self_check().return_to_service().await;
-                    backoff = MIN_BACKOFF;
+                    backoff.reset();
                 }
                 Err(error) => {
                     tracing::error!("this node stays out of service: {}", Chain(&error));
-                    backoff = (backoff * 2).min(MAX_BACKOFF);
-                    wait = backoff;
+                    wait = backoff.next_delay();
                 }
             }
         }
