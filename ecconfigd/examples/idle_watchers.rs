@@ -2,7 +2,8 @@
 //! connection, and reads the server's memory.
 //!
 //! ```text
-//! cargo run --release -p ecconfigd --example idle_watchers -- DATA ADDR:PORT SERVER_PID [COUNT] [sse|poll] [http/1.1|h2]
+//! cargo run --release -p ecconfigd --example idle_watchers -- DATA ADDR:PORT SERVER_PID [COUNT] [sse|poll]
+//! [http/1.1|h2]
 //! ```
 //! `DATA` is the server's data directory (for the CA and the password). The output has the server's memory
 //! before and with all watchers, in total (RSS) and with shared pages divided among their processes (PSS),

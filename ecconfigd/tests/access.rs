@@ -401,9 +401,9 @@ async fn check_git(caller: &Caller<'_>, clone: &Path) {
     assert_eq!(has_branch, caller.row.rights.contains('w'), "{name}: a refused push leaves no branch");
 }
 
-/// Other branches are judged by what they add to `main`.
+/// Other branches are validated by what they add to `main`.
 #[tokio::test(flavor = "multi_thread")]
-async fn branches_are_judged_by_their_own_changes() {
+async fn branches_are_validated_by_their_own_changes() {
     let server = TestServer::start().await;
     let account = json!({"role": "committer", "paths": ["default:default/web"], "password": PASSWORD});
     assert_eq!(server.post("/api/v1/users/web", &account).await.status(), 201);

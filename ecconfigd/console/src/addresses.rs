@@ -18,7 +18,7 @@ use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
-use super::ask::{Told, heard_groups_with};
+use super::ask::{NodeReply, heard_groups_with};
 use super::daemons::Notices;
 use super::failure::message;
 use super::frame::{Page, Section};
@@ -88,7 +88,7 @@ impl Filter {
 #[serde(transparent)]
 struct Addresses {
     /// As a member of each subcluster says it.
-    told: Vec<Arc<Told>>,
+    told: Vec<Arc<NodeReply>>,
     #[serde(skip)]
     assignments: Assignments,
     #[serde(skip)]
@@ -102,7 +102,7 @@ struct Addresses {
 }
 
 /// All addresses, as the members say it and as the console reads it. Each subcluster has members of its own.
-pub(super) async fn read(visit: &Visit, nodes: &[NodeInfo]) -> Result<(Vec<Arc<Told>>, Assignments), ApiError> {
+pub(super) async fn read(visit: &Visit, nodes: &[NodeInfo]) -> Result<(Vec<Arc<NodeReply>>, Assignments), ApiError> {
     let told = visit.ask_groups(&heard_groups_with(nodes, PROGRAM), "duravip show").await?;
     let groups = told.iter().map(|told| told.read()).collect::<Result<Vec<Overview>, _>>()?;
     Ok((told, merged(groups)))

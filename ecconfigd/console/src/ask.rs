@@ -33,15 +33,15 @@ type Answers = Result<Arc<BTreeMap<String, NodeAnswer>>, ApiError>;
 
 /// What nodes have answered lately, for all pages.
 #[derive(Default)]
-pub(super) struct Asked {
-    one: Questions<Result<Arc<Told>, ApiError>>,
+pub(super) struct RecentAnswers {
+    one: Questions<Result<Arc<NodeReply>, ApiError>>,
     all: Questions<Answers>,
 }
 
 /// The answer of a node.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-pub(super) struct Told {
+pub(super) struct NodeReply {
     #[serde(skip)]
     pub(super) node: String,
     /// The parts of a streamed answer.
@@ -50,7 +50,7 @@ pub(super) struct Told {
     pub(super) value: Value,
 }
 
-impl Told {
+impl NodeReply {
     /// A streamed text.
     pub(super) fn text(&self) -> String {
         self.parts.iter().filter_map(Value::as_str).collect()
@@ -114,7 +114,7 @@ impl Visit {
     }
 
     /// Asks nodes of which any can answer.
-    pub(super) async fn ask_any(&self, nodes: &[String], line: &str) -> Result<Arc<Told>, ApiError> {
+    pub(super) async fn ask_any(&self, nodes: &[String], line: &str) -> Result<Arc<NodeReply>, ApiError> {
         let asked: Vec<_> = nodes.iter().take(ASKED).map(|node| Box::pin(self.ask(node, line))).collect();
         if asked.is_empty() {
             let program = line.split(' ').next().unwrap_or_default();
@@ -128,7 +128,7 @@ impl Visit {
         &self,
         groups: &BTreeMap<String, Vec<String>>,
         line: &str,
-    ) -> Result<Vec<Arc<Told>>, ApiError> {
+    ) -> Result<Vec<Arc<NodeReply>>, ApiError> {
         let (mut told, mut problem) = (Vec::new(), None);
         for answer in join_all(groups.values().map(|nodes| self.ask_any(nodes, line))).await {
             match answer {
@@ -158,7 +158,7 @@ impl Visit {
         latest.read(&ALL, ask).await.map_or_else(|| Err(late()), |answers| (*answers.answer).clone())
     }
 
-    pub(super) async fn ask(&self, node: &str, line: &str) -> Result<Arc<Told>, ApiError> {
+    pub(super) async fn ask(&self, node: &str, line: &str) -> Result<Arc<NodeReply>, ApiError> {
         // The same for all who may ask at all.
         authorize(&self.caller, Action::Command(AccountRole::Reader))?;
         let (visit, node, line) = (self.clone(), node.to_owned(), format!("{OF_PAGE}{line}"));
@@ -168,7 +168,7 @@ impl Visit {
     }
 
     /// Has a node do something, and waits until it has.
-    pub(super) async fn tell(&self, node: &str, line: &str) -> Result<Told, ApiError> {
+    pub(super) async fn tell(&self, node: &str, line: &str) -> Result<NodeReply, ApiError> {
         let request = CommandRequest {
             command: line.to_owned(),
             nodes: vec![node.to_owned()],
@@ -178,7 +178,7 @@ impl Visit {
         let mut info = self.command(&request, WAIT_S).await?;
         let answer = info.answers.remove(node).unwrap_or_default();
         match (answer.ok, answer.error) {
-            (Some(value), _) => Ok(Told { node: node.to_owned(), parts: answer.parts, value }),
+            (Some(value), _) => Ok(NodeReply { node: node.to_owned(), parts: answer.parts, value }),
             (None, error) => {
                 let message = error.unwrap_or_else(|| "no answer".to_owned());
                 let error = ApiError::new(Code::NotPossible, format!("{node}: {message}"));

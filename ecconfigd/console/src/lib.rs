@@ -61,10 +61,10 @@ pub struct Console {
     api: Router,
     editors: configuration::Editors,
     /// What open pages share.
-    asked: ask::Asked,
+    asked: ask::RecentAnswers,
     /// What pages show without waiting for it.
     servers: Arc<Latest<Vec<MemberState>>>,
-    daemons: Arc<Latest<overview::Heard>>,
+    daemons: Arc<Latest<overview::DaemonSummary>>,
     past_lag: Arc<Latest<Vec<PastLag>>>,
     examined: Arc<Latest<Vec<examination::Finding>>>,
 }
@@ -76,7 +76,7 @@ impl Console {
             app: app.clone(),
             api,
             editors: configuration::Editors::default(),
-            asked: ask::Asked::default(),
+            asked: ask::RecentAnswers::default(),
             servers: Arc::default(),
             daemons: Arc::default(),
             past_lag: Arc::default(),

@@ -21,8 +21,8 @@ use serde::Serialize;
 
 use self::concerns::concerns;
 pub(super) use self::concerns::{Concern, names};
-use self::programs::{Coverage, Lag, LastHeard, Owned};
-pub(super) use self::programs::{Heard, heard};
+use self::programs::{Coverage, Lag, LatestSummary, Owned};
+pub(super) use self::programs::{DaemonSummary, heard};
 use super::examination::{self, EXAMINED, latest_findings};
 use super::frame::{Page, Section};
 use super::latest::Age;
@@ -106,7 +106,7 @@ pub(super) async fn page(
         None if authorize(&visit.caller, Action::ManageNodes).is_ok() => Coverage::Awaited,
         None => Coverage::Hidden,
     };
-    let LastHeard { heard, coverage: daemons, age } = last;
+    let LatestSummary { heard, coverage: daemons, age } = last;
     let age = findings.as_ref().map_or(age, |findings| findings.age.max(age));
     let mut concerns = concerns(&cluster, &servers, &nodes, &repos);
     concerns.extend(heard.concerns.iter().cloned());

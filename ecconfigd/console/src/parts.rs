@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 pub(super) use patch::patch;
-pub(super) use picture::{Course, bars, courses, owners};
+pub(super) use picture::{TimeSeries, bars, courses, owners};
 pub(super) use source::{highlighted, lines, source};
 
 /// How much a state matters. The style has a color and a symbol for each, and the text says the same.

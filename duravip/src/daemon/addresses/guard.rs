@@ -4,7 +4,8 @@
 //! incarnation has not ended.
 //!
 //! ```text
-//! daemon ── socket (standard input): u32 bytes · postcard of GuardMessage; end of file without Dismiss is the daemon's death
+//! daemon ── socket (standard input): u32 bytes · postcard of GuardMessage; end of file without Dismiss is the daemon's
+//! death
 //!        ── memory file (standard output): u64 nanoseconds at which the lease ends, and the same bits inverted
 //! ```
 //! The guard accepts the content of the memory file only if both halves match: the daemon may be stopped

@@ -5,12 +5,8 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::extract::State;
-use axum::response::Response;
-use bytes::Bytes;
 use cluster::api::{
-    Checkup, CheckupEvent, DoctorLine, Level, NodeHealth, Problem, ReportState, Target, missing_entries,
+    Checkup, CheckupEvent, DoctorLine, Level, NodeHealth, ReportState, Target, missing_entries,
 };
 use cluster::text::printable;
 use cluster::version::Obstacle;
@@ -19,17 +15,11 @@ use ecconfigd_replica::core::Disagreement;
 use ecconfigd_replica::entry::{NodeKind, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use futures::Stream;
-use http::{HeaderValue, header};
-use serde::Deserialize;
 use time::OffsetDateTime;
 use tokio::sync::mpsc;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::extract::Query;
 use crate::problem::ApiError;
 
 /// Events that wait for the client. When the channel is full, the examination pauses.

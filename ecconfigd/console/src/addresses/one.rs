@@ -19,7 +19,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::{PROGRAM, hidden};
-use crate::ask::{Told, groups_with, is_heard};
+use crate::ask::{NodeReply, groups_with, is_heard};
 use crate::frame::{Page, Section};
 use crate::parts::{Tone, badge, moment, owners};
 use crate::visit::Visit;
@@ -37,7 +37,7 @@ const HISTORY_WAIT_S: u64 = 2;
 #[derive(Serialize)]
 struct Address {
     #[serde(flatten)]
-    told: Arc<Told>,
+    told: Arc<NodeReply>,
     events: Vec<Event>,
     #[serde(skip)]
     explained: Explanation,
@@ -67,7 +67,7 @@ pub(crate) async fn page(visit: Visit, Path(address): Path<String>) -> Result<Re
 }
 
 /// Asks the members of every subcluster, of which one knows the answer. The others may be silent.
-async fn ask(visit: &Visit, nodes: &[NodeInfo], line: &str) -> Result<Arc<Told>, ApiError> {
+async fn ask(visit: &Visit, nodes: &[NodeInfo], line: &str) -> Result<Arc<NodeReply>, ApiError> {
     let groups = groups_with(nodes, PROGRAM);
     let asked: Vec<_> = groups.values().map(|members| Box::pin(visit.ask_any(members, line))).collect();
     if asked.is_empty() {

@@ -14,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use super::{PROGRAM, managers};
-use crate::ask::{Told, nodes_with};
+use crate::ask::{NodeReply, nodes_with};
 use crate::frame::{Page, Section};
 use crate::visit::Visit;
 
@@ -196,7 +196,7 @@ impl Page for Lines {
 
 impl Lines {
     /// Asks the manager that was chosen, or else always the same one as long as it answers.
-    async fn ask(&self, visit: &Visit, line: &str) -> Result<Arc<Told>, ApiError> {
+    async fn ask(&self, visit: &Visit, line: &str) -> Result<Arc<NodeReply>, ApiError> {
         if !self.search.manager.is_empty() {
             return visit.ask(&self.search.manager, line).await;
         }

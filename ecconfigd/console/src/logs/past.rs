@@ -15,7 +15,7 @@ use time::OffsetDateTime;
 use super::PROGRAM;
 use crate::ask::nodes_with;
 use crate::latest::Age;
-use crate::parts::{Course, courses};
+use crate::parts::{TimeSeries, courses};
 use crate::visit::Visit;
 
 const AGE: Age = Age { fresh: Duration::from_secs(60), outdated: Duration::from_secs(600), wait: Duration::ZERO };
@@ -63,7 +63,7 @@ pub(super) fn pictures(past: &[PastLag]) -> Markup {
     let now = OffsetDateTime::now_utc().unix_timestamp();
     html! {
         @for (log, readers) in logs.iter().take(PICTURED) {
-            @let lines: Vec<_> = readers.iter().map(|one| Course { name: one.name, steps: &one.steps }).collect();
+            @let lines: Vec<_> = readers.iter().map(|one| TimeSeries { name: one.name, steps: &one.steps }).collect();
             @let title = match most(readers) {
                 Some(seconds) if seconds >= 60 => format!("The readers of {log} were at most {} behind", words(seconds)),
                 _ => format!("The readers of {log} were never a minute behind"),

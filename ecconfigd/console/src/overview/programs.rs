@@ -70,7 +70,7 @@ pub(super) enum Coverage {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct DaemonSummary {
     pub(super) addresses: Vec<Owned>,
     pub(super) logs: Vec<Lag>,
     pub(super) concerns: Vec<Concern>,
@@ -79,13 +79,13 @@ pub(crate) struct Heard {
 
 /// What the daemons said last, and how long ago.
 #[derive(Debug, Default)]
-pub(crate) struct LastHeard {
-    pub(super) heard: Arc<Heard>,
+pub(crate) struct LatestSummary {
+    pub(super) heard: Arc<DaemonSummary>,
     pub(super) coverage: Coverage,
     pub(super) age: Duration,
 }
 
-impl LastHeard {
+impl LatestSummary {
     /// What is wrong with a daemon, for its page.
     pub(crate) fn notices(&self, program: &str) -> Notices {
         Notices::of_program(self.silences(), program)
@@ -102,21 +102,21 @@ impl LastHeard {
     }
 }
 
-pub(crate) async fn heard(visit: &Visit) -> LastHeard {
+pub(crate) async fn heard(visit: &Visit) -> LatestSummary {
     if authorize(&visit.caller, Action::Command(AccountRole::Reader)).is_err() {
-        return LastHeard::default();
+        return LatestSummary::default();
     }
     let age = if visit.wants_json() { &AGE_FOR_PROGRAM } else { &AGE };
     match visit.console.daemons.read(age, ask(visit.clone())).await {
-        None => LastHeard { coverage: Coverage::Awaited, ..LastHeard::default() },
+        None => LatestSummary { coverage: Coverage::Awaited, ..LatestSummary::default() },
         Some(Dated { answer: heard, age }) => {
             let coverage = if age < CURRENT { Coverage::Complete } else { Coverage::Outdated };
-            LastHeard { heard, coverage, age }
+            LatestSummary { heard, coverage, age }
         }
     }
 }
 
-async fn ask(visit: Visit) -> Option<Heard> {
+async fn ask(visit: Visit) -> Option<DaemonSummary> {
     let nodes = visit.nodes().await.ok()?;
     let (silences, addresses, logs, rollouts) = tokio::join!(
         silences(&visit, &nodes),
@@ -129,7 +129,7 @@ async fn ask(visit: Visit) -> Option<Heard> {
         Ok(silences) => silences,
         Err(error) => {
             concerns.push(unasked(&error));
-            return Some(Heard { concerns, ..Heard::default() });
+            return Some(DaemonSummary { concerns, ..DaemonSummary::default() });
         }
     };
     concerns.extend(silences.iter().map(|silence| silence.concern.clone()));
@@ -148,7 +148,7 @@ async fn ask(visit: Visit) -> Option<Heard> {
     concerns.extend(logs::concerns(&journals, runs_logd));
     let owned = |vip: Vip| Owned { tone: vip.tone(), address: vip.address.clone(), owner: vip.owner.clone() };
     let addresses = shown.vips.into_iter().map(owned).collect();
-    Some(Heard { addresses, logs: lags(&journals), concerns, silences })
+    Some(DaemonSummary { addresses, logs: lags(&journals), concerns, silences })
 }
 
 /// Those of the newest revisions.

@@ -75,7 +75,7 @@ pub(crate) fn owners(title: &str, turns: &[(String, i64)], end: i64) -> Markup {
 }
 
 /// A number over time, with its name: when each step began, in seconds, and the value until the next one.
-pub(crate) struct Course<'a> {
+pub(crate) struct TimeSeries<'a> {
     pub(crate) name: &'a str,
     pub(crate) steps: &'a [(i64, i64)],
 }
@@ -85,7 +85,7 @@ pub(crate) struct Course<'a> {
 /// as `show` says them.
 pub(crate) fn courses(
     title: &str,
-    courses: &[Course<'_>],
+    courses: &[TimeSeries<'_>],
     step_s: i64,
     end: i64,
     height: i64,
@@ -99,7 +99,7 @@ pub(crate) fn courses(
     let across = |second: i64| (second.clamp(begin, end) - begin) * WIDTH / (end - begin).max(1);
     // The line at the top and that at the bottom are as thick as the others.
     let down = |value: i64| HEIGHT - MARGIN - value * (HEIGHT - 2 * MARGIN) / most;
-    let path = |course: &Course<'_>| {
+    let path = |course: &TimeSeries<'_>| {
         let mut path = String::new();
         let mut known_until = None;
         for (begin, value) in course.steps {
@@ -128,7 +128,7 @@ pub(crate) fn courses(
 }
 
 /// The numbers of all courses, the newest first. Rows that say the same are one.
-fn table(courses: &[Course<'_>], step_s: i64, end: i64, show: impl Fn(i64) -> String) -> Markup {
+fn table(courses: &[TimeSeries<'_>], step_s: i64, end: i64, show: impl Fn(i64) -> String) -> Markup {
     let known: Vec<BTreeMap<i64, i64>> = courses.iter().map(|course| course.steps.iter().copied().collect()).collect();
     let begins = known.iter().flat_map(|steps| steps.keys().copied());
     let times: BTreeSet<i64> = begins.flat_map(|begin| [begin, begin + step_s]).filter(|time| *time < end).collect();
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn course_has_gaps_where_it_is_unknown() {
         let (one, two) = ([(0, 0), (100, 94), (300, 47)], [(0, 0), (100, 94)]);
-        let all = [Course { name: "n1", steps: &one }, Course { name: "n2", steps: &two }];
+        let all = [TimeSeries { name: "n1", steps: &one }, TimeSeries { name: "n2", steps: &two }];
         let picture = courses("Lag", &all, 100, 400, 0, |value| format!("{value}s")).into_string();
         assert!(picture.contains(r#"d="M0 97H250V3H500M750 50H1000""#), "{picture}");
         let low = courses("Lag", &all, 100, 400, 940, |value| format!("{value}s")).into_string();

@@ -1,4 +1,4 @@
-//! Rights for paths: judged where changes are built, so that they hold for every way in.
+//! Rights for paths: validated where changes are built, so that they hold for every way in.
 //!
 //! A change may touch only what its client may write. For `main` that is the difference to the tree before. Other
 //! references are compared by what they add to `main`: merging `main` into a branch, or deleting a branch that was
@@ -20,7 +20,7 @@ use crate::state::{Action, RepoView, Rights, refusal};
 /// Paths that a refusal names.
 const NAMED: usize = 10;
 
-/// On whose behalf a request is judged.
+/// On whose behalf a request is validated.
 pub(super) struct Client {
     pub(super) actor: Actor,
     /// `None` for the servers' own requests, and for accounts that may do everything.
@@ -31,7 +31,7 @@ pub(super) struct Client {
 type File = Option<(Mode, Oid)>;
 
 impl BatchBuilder {
-    /// Judges the next requests on behalf of this client. An error if its account was removed meanwhile.
+    /// Validates the next requests on behalf of this client. An error if its account was removed meanwhile.
     pub(crate) fn on_behalf_of(&mut self, actor: Actor) -> Result<()> {
         let rights = match actor.client().and_then(|client| Some((client.account()?, client.token.as_deref()))) {
             None => None,

@@ -59,7 +59,7 @@ pub(crate) enum Decision<T> {
     Proposed(usize),
     /// It depends on another request of this batch, and goes into the next one.
     Deferred,
-    /// Others have changed what the gate's verdict on it depends on: it has to be judged again.
+    /// Others have changed what the gate's verdict on it depends on: it has to be validated again.
     Stale,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct BatchBuilder {
     pub(super) sealed: bool,
     /// Begins the rollouts of a subcluster, if the newest push brings their policy.
     pub(super) new_policy: Option<Op>,
-    /// True for a builder that only judges: its batch is never proposed.
+    /// True for a builder that only validates: its batch is never proposed.
     pub(super) is_beside_queue: bool,
     /// On the newest request.
     pub(super) verdict: Option<Arc<Verdict>>,
@@ -132,7 +132,7 @@ impl BatchBuilder {
         }
     }
 
-    /// A builder that judges a request beside the queue.
+    /// A builder that validates a request beside the queue.
     pub(super) fn beside_queue(state: Arc<State>, limits: GateLimits, time_ms: u64) -> BatchBuilder {
         BatchBuilder { is_beside_queue: true, ..Self::new(state, limits, time_ms) }
     }
@@ -142,7 +142,7 @@ impl BatchBuilder {
         self.creates.push(op);
     }
 
-    /// `verdict` is what is known about the request from judging it before.
+    /// `verdict` is what is known about the request from validating it before.
     pub(crate) fn commit(&mut self, request: &CommitRequest, verdict: Option<&Arc<Verdict>>) -> Decision<CommitAnswer> {
         match self.try_commit(request, verdict) {
             Ok(decision) => decision,
@@ -355,7 +355,7 @@ impl BatchBuilder {
         Ok((commit, pending.draft.tree_of(commit).map_err(Error::internal)?))
     }
 
-    /// Returns the gate's notes, or an error with its findings. `None` if the request has to be judged again.
+    /// Returns the gate's notes, or an error with its findings. `None` if the request has to be validated again.
     pub(super) fn ask_gate(
         &mut self,
         candidates: &BTreeMap<RepoName, Candidate>,
@@ -371,7 +371,7 @@ impl BatchBuilder {
             let part = Proposed { reader: &pending.draft, tree: candidate.tree, changes: &candidate.changes, is_copy };
             proposed.insert(name.clone(), part);
         }
-        let Some(verdict) = self.judge(&proposed, former)? else { return Ok(None) };
+        let Some(verdict) = self.validate(&proposed, former)? else { return Ok(None) };
         if let Some(report) = verdict.refusal() {
             return Err(gate_check::refused(&self.client.shown(report)));
         }

@@ -1,6 +1,6 @@
 //! What a commit would do: the difference that it makes, what the gate says, and what a node would get.
 //!
-//! The commit is built and judged as in the queue, on a draft that is dropped afterwards.
+//! The commit is built and validated as in the queue, on a draft that is dropped afterwards.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::tree_files::{LazyFiles, TreeFiles};
 /// Where the patch is truncated. It is for people.
 const PATCH_LIMIT_BYTES: usize = 1 << 20;
 
-/// Builds and judges a commit to one repository. With a node, also what that node would get of the first file
+/// Builds and validates a commit to one repository. With a node, also what that node would get of the first file
 /// that the commit changes. Blocks.
 pub(crate) fn dry_run(
     state: Arc<State>,

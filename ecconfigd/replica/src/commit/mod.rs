@@ -3,10 +3,10 @@
 //! It is one task with a bounded queue. It drains the queue, builds all requests in memory (one draft per
 //! repository, each commit on the head that the one before it will leave), asks the gate about each, proposes
 //! ONE log entry with everything that passed, and answers all. So a burst of commits shares one sync of the
-//! log; and since nothing else moves refs, the state that was judged is the state that the entry is applied
+//! log; and since nothing else moves refs, the state that was validated is the state that the entry is applied
 //! to. A rejected request leaves nothing behind: the pack holds only what the accepted commits reach.
 //!
-//! Changes that the gate may need long for are judged before that, on threads of their own, so that no other
+//! Changes that the gate may need long for are validated before that, on threads of their own, so that no other
 //! commit waits for it. In the queue the verdict is only compared with what has changed meanwhile.
 //!
 //! Non-goals: pipelining a second batch while one is in flight. It would have to read objects that are not

@@ -1,7 +1,7 @@
-//! Judges git pushes.
+//! Validates git pushes.
 //!
 //! `main` only moves forward and is never deleted. Its newest tree is the only one that nodes check out, so
-//! the path rules and the gate judge that. Other branches, tags and notes move freely, and commits behind a
+//! the path rules and the gate validate that. Other branches, tags and notes move freely, and commits behind a
 //! tip stay as they are: they only must not harm a git client.
 
 use std::cell::RefCell;
@@ -70,8 +70,8 @@ pub(crate) fn open_pack(path: &Path) -> io::Result<(File, Option<Bytes>)> {
     Ok((file, Some(bytes.into())))
 }
 
-/// A judged push: its outcome, and the accepted updates.
-pub(crate) struct JudgedPush {
+/// A validated push: its outcome, and the accepted updates.
+pub(crate) struct ValidatedPush {
     pub(crate) outcome: PushOutcome,
     refs: Vec<RefUpdate>,
     revision: Option<NewRevision>,
@@ -81,7 +81,7 @@ pub(crate) struct JudgedPush {
     is_checked: bool,
 }
 
-impl JudgedPush {
+impl ValidatedPush {
     pub(crate) fn moves_refs(&self) -> bool {
         !self.refs.is_empty()
     }
@@ -94,7 +94,7 @@ enum Accepted {
     Ref(RefUpdate),
     /// With notes for the client's terminal.
     Main(RefUpdate, NewRevision, Vec<String>),
-    /// It has to be judged again.
+    /// It has to be validated again.
     Stale,
 }
 
@@ -110,11 +110,11 @@ impl From<&str> for Refused {
     }
 }
 
-type Judgement = Result<std::result::Result<Accepted, Refused>>;
+type Validation = Result<std::result::Result<Accepted, Refused>>;
 
 impl BatchBuilder {
-    /// Judges a push and adds it to the batch if a ref moves. The second value is the outcome if the log
-    /// accepts it. `verdict` is what is known about the push from judging it before.
+    /// Validates a push and adds it to the batch if a ref moves. The second value is the outcome if the log
+    /// accepts it. `verdict` is what is known about the push from validating it before.
     pub(crate) fn push(
         &mut self,
         request: &PushRequest,
@@ -124,13 +124,13 @@ impl BatchBuilder {
         if self.sealed {
             return (Decision::Deferred, None);
         }
-        let judged = match self.judge_push(request, verdict) {
-            Ok(judged) if judged.is_stale => return (Decision::Stale, None),
-            Ok(judged) => judged,
+        let validated = match self.validate_push(request, verdict) {
+            Ok(validated) if validated.is_stale => return (Decision::Stale, None),
+            Ok(validated) => validated,
             Err(error) => return (Decision::Answered(Err(error)), None),
         };
-        if !judged.moves_refs() {
-            return (Decision::Answered(Ok(judged.outcome)), None);
+        if !validated.moves_refs() {
+            return (Decision::Answered(Ok(validated.outcome)), None);
         }
         let source = match pack {
             PushPack::None => None,
@@ -142,24 +142,28 @@ impl BatchBuilder {
             PushPack::Upload(id) => Some(PackSource::Upload(*id)),
         };
         self.packs.extend(source.map(|source| Op::Pack { repo: request.repo.clone(), source }));
-        let moves_main = judged.revision.is_some();
-        let update = RepoUpdate { repo: request.repo.clone(), refs: judged.refs, revision: judged.revision };
+        let moves_main = validated.revision.is_some();
+        let update = RepoUpdate { repo: request.repo.clone(), refs: validated.refs, revision: validated.revision };
         let set = ChangeSet { updates: vec![update], unchanged: BTreeMap::new(), idempotency: None };
         let decision = self.push_change(set);
         self.changes.extend(self.new_policy.take().filter(|_| moves_main));
         self.sealed = true;
-        (decision, Some(judged.outcome))
+        (decision, Some(validated.outcome))
     }
 
-    /// Judges every command. With `atomic`, one refused command refuses all.
-    pub(crate) fn judge_push(&mut self, request: &PushRequest, former: Option<&Arc<Verdict>>) -> Result<JudgedPush> {
+    /// Validates every command. With `atomic`, one refused command refuses all.
+    pub(crate) fn validate_push(
+        &mut self,
+        request: &PushRequest,
+        former: Option<&Arc<Verdict>>,
+    ) -> Result<ValidatedPush> {
         let repo = self.view.repos.get(&request.repo).ok_or_else(|| Error::no_repo(&request.repo))?.clone();
         let reader = match &request.quarantine {
             Some(quarantine) => quarantine.reader(),
             None => repo.store.reader(),
         };
         let reader = reader.map_err(Error::internal)?;
-        let mut judged = JudgedPush {
+        let mut validated = ValidatedPush {
             outcome: PushOutcome { refs: Vec::new(), lines: Vec::new(), head: None },
             refs: Vec::new(),
             revision: None,
@@ -185,40 +189,40 @@ impl BatchBuilder {
         for command in &request.commands {
             let result = if repo.record.frozen {
                 Err("the repository is in CONFLICT".into())
-            } else if judged.refs.iter().any(|one| one.name == command.name) {
+            } else if validated.refs.iter().any(|one| one.name == command.name) {
                 Err("the push updates it twice".into())
-            } else if let Some(other) = judged.refs.iter().find(|one| clash(one, command)) {
+            } else if let Some(other) = validated.refs.iter().find(|one| clash(one, command)) {
                 Err(Refused { reason: format!("its name conflicts with {}", other.name), lines: Vec::new() })
             } else {
-                self.judge_command(request, &repo, &reader, command, &check_one, former)?
+                self.validate_command(request, &repo, &reader, command, &check_one, former)?
             };
-            judged.record(&command.name, result);
+            validated.record(&command.name, result);
         }
         // Otherwise each accepted command was checked alone.
-        judged.is_checked = is_checked || judged.outcome.refs.iter().all(|(_, result)| result.is_ok());
+        validated.is_checked = is_checked || validated.outcome.refs.iter().all(|(_, result)| result.is_ok());
         // A push with a file that its client may not write is refused as a whole, branches and tags included.
-        if judged.outcome.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| why == NO_RIGHT)) {
-            judged.refuse_all("another reference of the push was refused");
+        if validated.outcome.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| why == NO_RIGHT)) {
+            validated.refuse_all("another reference of the push was refused");
         }
-        if request.atomic && judged.outcome.refs.iter().any(|(_, result)| result.is_err()) {
-            judged.refuse_all(ATOMIC_PUSH_FAILED);
+        if request.atomic && validated.outcome.refs.iter().any(|(_, result)| result.is_err()) {
+            validated.refuse_all(ATOMIC_PUSH_FAILED);
         }
-        judged.outcome.lines.extend(unfollowed_branches(&repo, &judged.refs));
-        Ok(judged)
+        validated.outcome.lines.extend(unfollowed_branches(&repo, &validated.refs));
+        Ok(validated)
     }
 
-    /// What is known about the push that was judged last.
-    pub(crate) fn verdict_on(&mut self, judged: &JudgedPush) -> Arc<Verdict> {
+    /// What is known about the push that was validated last.
+    pub(crate) fn verdict_on(&mut self, validated: &ValidatedPush) -> Arc<Verdict> {
         let mut verdict = self.verdict.take().unwrap_or_else(|| Arc::new(Verdict::without_gate(&self.view)));
         // A former one that still holds is shared, and says this about the state that it is from.
         if let Some(new) = Arc::get_mut(&mut verdict) {
-            new.is_push_checked = judged.is_checked;
+            new.is_push_checked = validated.is_checked;
         }
         verdict
     }
 
     /// `check` applies the rules for histories to the objects behind a tip.
-    fn judge_command(
+    fn validate_command(
         &mut self,
         request: &PushRequest,
         repo: &RepoView,
@@ -226,7 +230,7 @@ impl BatchBuilder {
         command: &PushCommand,
         check: &dyn Fn(Oid) -> std::result::Result<(), CheckError>,
         former: Option<&Arc<Verdict>>,
-    ) -> Judgement {
+    ) -> Validation {
         let main = repo.record.head_ref == command.name;
         // An accepted commit of this batch moves `main` before this push is applied.
         let pending = self.pending.get(&request.repo).map(|pending| pending.head.commit).filter(|_| main);
@@ -260,7 +264,7 @@ impl BatchBuilder {
             return Ok(Err(refused));
         }
         if main {
-            return self.judge_main(request, reader, update, former);
+            return self.validate_main(request, reader, update, former);
         }
         let refused = self.refuse_ref(&request.repo, repo, reader, command)?;
         Ok(refused.map_or(Ok(Accepted::Ref(update)), Err))
@@ -303,14 +307,14 @@ impl BatchBuilder {
         access_refusal(self.check_ref_access(name, repo, reader, command.old, command.new))
     }
 
-    /// Judges an update of `main`: fast-forward only, and the gate has to pass the new tree.
-    fn judge_main(
+    /// Validates an update of `main`: fast-forward only, and the gate has to pass the new tree.
+    fn validate_main(
         &mut self,
         request: &PushRequest,
         reader: &Reader,
         update: RefUpdate,
         former: Option<&Arc<Verdict>>,
-    ) -> Judgement {
+    ) -> Validation {
         if !update.old.is_null() && !reader.is_ancestor(update.old, update.new).map_err(Error::internal)? {
             let lines = vec![
                 "main only moves forward: a forced push to it is refused.".to_owned(),
@@ -340,7 +344,7 @@ impl BatchBuilder {
         let mut proposed = self.pending_trees();
         proposed
             .insert(request.repo.clone(), Proposed { reader, tree: commit.tree, changes: &changes, is_copy: false });
-        let Some(verdict) = self.judge(&proposed, former)? else { return Ok(Ok(Accepted::Stale)) };
+        let Some(verdict) = self.validate(&proposed, former)? else { return Ok(Ok(Accepted::Stale)) };
         let verdict = self.verdict.insert(verdict);
         if let Some(report) = verdict.refusal() {
             return Ok(Err(Refused { reason: "refused by the gate".into(), lines: self.client.shown(report).lines() }));
@@ -443,7 +447,7 @@ fn check_object(reader: &Reader, command: &PushCommand) -> Result<Option<Refused
     })
 }
 
-impl JudgedPush {
+impl ValidatedPush {
     fn record(&mut self, name: &RefName, result: std::result::Result<Accepted, Refused>) {
         let result = match result {
             Ok(accepted) => {

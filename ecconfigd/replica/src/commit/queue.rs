@@ -1,6 +1,6 @@
 //! The Committer's queue and its loop.
 //!
-//! Changes that the gate may need long for are judged beside the queue first ([`verdict`](super::verdict)).
+//! Changes that the gate may need long for are validated beside the queue first ([`verdict`](super::verdict)).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -32,11 +32,11 @@ use crate::state::{State, View};
 /// The most requests in one batch. With more, the first one would wait too long for the last one to be built.
 const BATCH_REQUESTS: usize = 256;
 
-/// Changes that are judged at the same time, each on a thread. More would only take the processors from the
+/// Changes that are validated at the same time, each on a thread. More would only take the processors from the
 /// others.
-const JUDGES: usize = 4;
+const VALIDATORS: usize = 4;
 /// The same for changes that probably take next to no time. They do not wait for the others.
-const BRIEF_JUDGES: usize = 2;
+const BRIEF_VALIDATORS: usize = 2;
 
 /// A batch that is built faster than this is not worth moving to another thread, …
 const INLINE_TIME: Duration = Duration::from_millis(1);
@@ -51,7 +51,7 @@ type Answer<T> = oneshot::Sender<Result<T>>;
 pub(crate) struct PushJob {
     pub(crate) request: PushRequest,
     pub(crate) pack: PushPack,
-    /// From judging it before its pack was uploaded.
+    /// From validating it before its pack was uploaded.
     pub(crate) verdict: Option<Arc<Verdict>>,
 }
 
@@ -83,7 +83,7 @@ impl Job {
 pub(super) struct Queued {
     pub(super) job: Job,
     pub(super) actor: Actor,
-    /// From judging it beside the queue.
+    /// From validating it beside the queue.
     pub(super) verdict: Option<Arc<Verdict>>,
 }
 
@@ -103,7 +103,7 @@ pub struct CommitterStats {
     pub entries: AtomicU64,
     /// Requests in the queue.
     pub queued: AtomicU64,
-    /// Time spent on judging and building commits, in nanoseconds.
+    /// Time spent on validating and building commits, in nanoseconds.
     pub build_ns: AtomicU64,
     /// Time from proposing entries until they were applied, in nanoseconds.
     pub propose_ns: AtomicU64,
@@ -125,7 +125,7 @@ fn add_elapsed(counter: &AtomicU64, since: Instant) {
 pub(crate) struct CommitQueue {
     /// Has as much space as `length`, so it is never full.
     jobs: mpsc::Sender<Queued>,
-    /// The most jobs that wait, wherever they do: to be judged, or for the next batch.
+    /// The most jobs that wait, wherever they do: to be validated, or for the next batch.
     length: u64,
     pub(crate) stats: Arc<CommitterStats>,
 }
@@ -169,50 +169,50 @@ pub(super) struct Committer<C: RaftTypes = TypeConfig> {
     pub(super) limits: GateLimits,
     pub(super) stats: Arc<CommitterStats>,
     /// The first jobs of the next batch: those that could not be in the same batch as others, and those that
-    /// were judged meanwhile.
+    /// were validated meanwhile.
     pub(super) deferred: VecDeque<Queued>,
-    brief: Judges,
-    long: Judges,
+    brief: Validators,
+    long: Validators,
     /// Whether the last batch was built in less than [`INLINE_TIME`].
     pub(super) last_was_fast: bool,
 }
 
-/// Jobs that are judged beside the queue, in the order of their arrival.
-struct Judges {
+/// Jobs that are validated beside the queue, in the order of their arrival.
+struct Validators {
     waiting: VecDeque<Queued>,
     /// At most `threads`. A job that was answered already is `None`.
-    running: FuturesUnordered<BoxFuture<'static, Judged>>,
+    running: FuturesUnordered<BoxFuture<'static, Validated>>,
     threads: usize,
 }
 
-type Judged = io::Result<Option<Queued>>;
+type Validated = io::Result<Option<Queued>>;
 
 /// What a job needs before it is in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Course {
-    /// Nothing: it is judged while the batch is built.
+enum Lane {
+    /// Nothing: it is validated while the batch is built.
     Direct,
-    /// To be judged, which is certainly or probably brief.
+    /// To be validated, which is certainly or probably brief.
     Brief,
     /// The gate may need long for it.
     Long,
 }
 
-impl Judges {
+impl Validators {
     fn new(threads: usize) -> Self {
         Self { waiting: VecDeque::new(), running: FuturesUnordered::new(), threads }
     }
 
-    fn start(&mut self, judge: impl Fn(Queued) -> BoxFuture<'static, Judged>) {
+    fn start(&mut self, validate: impl Fn(Queued) -> BoxFuture<'static, Validated>) {
         while self.running.len() < self.threads
             && let Some(queued) = self.waiting.pop_front()
         {
-            self.running.push(judge(queued));
+            self.running.push(validate(queued));
         }
     }
 
-    /// A job that was judged by now. This also starts the new ones.
-    fn next(&mut self) -> Option<Judged> {
+    /// A job that was validated by now. This also starts the new ones.
+    fn next(&mut self) -> Option<Validated> {
         self.running.next().now_or_never().flatten()
     }
 }
@@ -229,13 +229,13 @@ struct Built {
     batch: Result<Batch>,
     waiting: Vec<PendingAnswer>,
     deferred: VecDeque<Queued>,
-    /// They have to be judged again, once this batch is applied.
+    /// They have to be validated again, once this batch is applied.
     stale: Vec<Queued>,
 }
 
 impl<C: RaftTypes> Committer<C> {
     pub(super) fn of(proposer: Proposer<C>, limits: GateLimits, stats: Arc<CommitterStats>) -> Self {
-        let (brief, long) = (Judges::new(BRIEF_JUDGES), Judges::new(JUDGES));
+        let (brief, long) = (Validators::new(BRIEF_VALIDATORS), Validators::new(VALIDATORS));
         Committer { proposer, limits, stats, deferred: VecDeque::new(), brief, long, last_was_fast: false }
     }
 
@@ -243,7 +243,7 @@ impl<C: RaftTypes> Committer<C> {
         let mut is_open = true;
         loop {
             let batch = self.next_batch(&mut jobs);
-            self.judge();
+            self.validate();
             if !batch.is_empty() {
                 self.serve(batch).await;
                 continue;
@@ -257,8 +257,8 @@ impl<C: RaftTypes> Committer<C> {
             tokio::select! {
                 // In a simulation, the order must not depend on chance.
                 biased;
-                Some(judged) = self.brief.running.next(), if !self.brief.running.is_empty() => self.take_judged(judged),
-                Some(judged) = self.long.running.next(), if !self.long.running.is_empty() => self.take_judged(judged),
+                Some(validated) = self.brief.running.next(), if !self.brief.running.is_empty() => self.take_validated(validated),
+                Some(validated) = self.long.running.next(), if !self.long.running.is_empty() => self.take_validated(validated),
                 job = jobs.recv(), if is_open => match job {
                     Some(queued) => self.admit(queued),
                     None => is_open = false,
@@ -283,42 +283,42 @@ impl<C: RaftTypes> Committer<C> {
         batch
     }
 
-    /// Decides whether a new job is judged first.
+    /// Decides whether a new job is validated first.
     fn admit(&mut self, queued: Queued) {
-        let next = match course(&self.proposer.state.view(), &queued.job) {
-            Course::Direct => &mut self.deferred,
-            Course::Brief => &mut self.brief.waiting,
-            Course::Long => &mut self.long.waiting,
+        let next = match lane(&self.proposer.state.view(), &queued.job) {
+            Lane::Direct => &mut self.deferred,
+            Lane::Brief => &mut self.brief.waiting,
+            Lane::Long => &mut self.long.waiting,
         };
         next.push_back(queued);
     }
 
-    /// Starts judging jobs, and takes those that were judged.
-    fn judge(&mut self) {
+    /// Starts validating jobs, and takes those that were validated.
+    fn validate(&mut self) {
         let (proposer, limits, stats) = (&self.proposer, self.limits, &self.stats);
-        let start = |queued| -> BoxFuture<'static, Judged> {
+        let start = |queued| -> BoxFuture<'static, Validated> {
             let (state, time_ms, stats) = (proposer.state.clone(), proposer.wall_ms(), stats.clone());
             let environment = state.clone();
-            let work = move || judge(state, limits, time_ms, &stats, queued);
+            let work = move || validate(state, limits, time_ms, &stats, queued);
             Box::pin(async move { environment.environment().blocking(work).await })
         };
         let mut all = Vec::new();
         loop {
             self.brief.start(start);
             self.long.start(start);
-            let Some(judged) = self.brief.next().or_else(|| self.long.next()) else { break };
-            all.push(judged);
+            let Some(validated) = self.brief.next().or_else(|| self.long.next()) else { break };
+            all.push(validated);
         }
-        all.into_iter().for_each(|judged| self.take_judged(judged));
+        all.into_iter().for_each(|validated| self.take_validated(validated));
     }
 
-    fn take_judged(&mut self, judged: Judged) {
-        match judged {
+    fn take_validated(&mut self, validated: Validated) {
+        match validated {
             Ok(queued) => self.deferred.extend(queued),
             // The client gets an error from its closed channel.
             Err(_) => {
                 self.stats.add_answered(1);
-                tracing::error!("judging a commit panicked");
+                tracing::error!("validating a commit panicked");
             }
         }
     }
@@ -345,7 +345,7 @@ impl<C: RaftTypes> Committer<C> {
         };
         add_elapsed(&self.stats.build_ns, begin);
         self.stats.add_answered(taken - deferred.len() - stale.len());
-        // They come before those that were judged meanwhile.
+        // They come before those that were validated meanwhile.
         deferred.into_iter().rev().for_each(|queued| self.deferred.push_front(queued));
         match batch {
             Ok(batch) if batch.is_empty() => {}
@@ -366,9 +366,9 @@ impl<C: RaftTypes> Committer<C> {
         }
         // They are the next, or each would wait for all others at every attempt.
         for queued in stale.into_iter().rev() {
-            let is_brief = course(&self.proposer.state.view(), &queued.job) == Course::Brief;
-            let judges = if is_brief { &mut self.brief } else { &mut self.long };
-            judges.waiting.push_front(queued);
+            let is_brief = lane(&self.proposer.state.view(), &queued.job) == Lane::Brief;
+            let validators = if is_brief { &mut self.brief } else { &mut self.long };
+            validators.waiting.push_front(queued);
         }
     }
 }
@@ -383,13 +383,13 @@ async fn propose<C: RaftTypes>(proposer: &Proposer<C>, mut batch: Batch) -> Resu
 }
 
 /// Whether building is certainly brief: a single commit of a few plain files on the current head. An older
-/// base would have to be merged and found in the history, a document is judged for every node that reads it,
+/// base would have to be merged and found in the history, a document is validated for every node that reads it,
 /// and any file may be part of a template.
 pub(super) fn can_build_inline(view: &View, jobs: &VecDeque<Queued>) -> bool {
     let alone = jobs.front().filter(|_| jobs.len() == 1);
     let Some(Queued { job: Job::Commit(request, _), verdict, .. }) = alone else { return false };
-    let is_judged = verdict.as_ref().is_some_and(|verdict| verdict.spares_queue());
-    if !is_judged && !view.installs.is_empty() {
+    let is_validated = verdict.as_ref().is_some_and(|verdict| verdict.spares_queue());
+    if !is_validated && !view.installs.is_empty() {
         return false;
     }
     let on_head = |(name, change): (&RepoName, &RepoChange)| {
@@ -407,22 +407,22 @@ pub(super) fn can_build_inline(view: &View, jobs: &VecDeque<Queued>) -> bool {
 
 /// The gate validates documents for all nodes that read them, and renders templates for those that install them.
 /// Any file may be part of a template, but few are outside of the installed directories.
-fn course(view: &View, job: &Job) -> Course {
+fn lane(view: &View, job: &Job) -> Lane {
     let request = match job {
         Job::Commit(request, _) => request,
         // What it changes is not known yet.
-        Job::Push(..) => return Course::Long,
+        Job::Push(..) => return Lane::Long,
         // No node has a new repository.
-        Job::Create(..) => return Course::Direct,
+        Job::Create(..) => return Lane::Direct,
     };
     let mut changes = request.repos.values().flat_map(|change| &change.changes);
     let is_small = request.content_bytes() <= INLINE_BYTES && changes.clone().count() <= INLINE_FILES;
     match is_small && changes.all(is_plain_file) {
-        true if view.installs.is_empty() => Course::Direct,
+        true if view.installs.is_empty() => Lane::Direct,
         true if !may_be_installed(&view.installs.values().flatten().map(String::as_str).collect(), request) => {
-            Course::Brief
+            Lane::Brief
         }
-        _ => Course::Long,
+        _ => Lane::Long,
     }
 }
 
@@ -441,8 +441,8 @@ pub(super) fn may_be_installed(directories: &BTreeSet<&str>, request: &CommitReq
     })
 }
 
-/// Judges a job on the present state, and answers it if it is refused or changes nothing. Blocks.
-fn judge(
+/// Validates a job on the present state, and answers it if it is refused or changes nothing. Blocks.
+fn validate(
     state: Arc<State>,
     limits: GateLimits,
     time_ms: u64,
@@ -457,7 +457,7 @@ fn judge(
         stats.add_answered(1);
         return None;
     }
-    let judged = match queued.job {
+    let validated = match queued.job {
         Job::Commit(request, answer) => match builder.commit(&request, former) {
             Decision::Answered(result) => {
                 drop(answer.send(result));
@@ -465,17 +465,19 @@ fn judge(
             }
             _ => Some((Job::Commit(request, answer), builder.verdict.take())),
         },
-        Job::Push(push, answer) => match builder.judge_push(&push.request, former) {
-            Ok(judged) if judged.moves_refs() => Some((Job::Push(push, answer), Some(builder.verdict_on(&judged)))),
+        Job::Push(push, answer) => match builder.validate_push(&push.request, former) {
+            Ok(validated) if validated.moves_refs() => {
+                Some((Job::Push(push, answer), Some(builder.verdict_on(&validated))))
+            }
             other => {
-                drop(answer.send(other.map(|judged| judged.outcome)));
+                drop(answer.send(other.map(|validated| validated.outcome)));
                 None
             }
         },
         job @ Job::Create(..) => Some((job, None)),
     };
     add_elapsed(&stats.build_ns, begin);
-    match judged {
+    match validated {
         // Without a new verdict, the former one holds.
         Some((job, verdict)) => Some(Queued { job, verdict: verdict.or(queued.verdict), actor: queued.actor }),
         None => {
@@ -509,7 +511,7 @@ fn approximate_bytes(job: &Job) -> u64 {
     }
 }
 
-/// Judges and builds all jobs. Blocks.
+/// Validates and builds all jobs. Blocks.
 fn build(mut builder: BatchBuilder, jobs: VecDeque<Queued>) -> Built {
     let (mut waiting, mut stale) = (Vec::new(), Vec::new());
     let mut deferred = VecDeque::new();
@@ -574,7 +576,7 @@ fn commit_answer(outcome: &Outcome, notes: Vec<Finding>) -> Result<CommitAnswer>
 
 fn change_error(outcome: &Outcome) -> Error {
     match outcome {
-        // Possible only if another leader moved the ref between judging and applying.
+        // Possible only if another leader moved the ref between validating and applying.
         Outcome::Stale { repo, name } => Error::NotDone(format!("{name} of {repo} moved meanwhile; try again")),
         Outcome::NotFound => Error::NotDone("a repository was deleted meanwhile; try again".into()),
         Outcome::Refused(why) => {

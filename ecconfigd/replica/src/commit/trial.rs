@@ -1,4 +1,4 @@
-//! Revisions for trial runs: built and judged like commits, but `main` does not move to them.
+//! Revisions for trial runs: built and validated like commits, but `main` does not move to them.
 
 use std::collections::BTreeMap;
 

@@ -37,7 +37,7 @@ pub struct PushRequest {
     pub author: Author,
     /// In the client's order.
     pub commands: Vec<PushCommand>,
-    /// All or nothing. Otherwise each command is judged alone; the accepted ones still share one log entry.
+    /// All or nothing. Otherwise each command is validated alone; the accepted ones still share one log entry.
     pub atomic: bool,
     /// The received pack; `None` if the push has none (deletions, refs to existing objects).
     pub quarantine: Option<Quarantine>,

@@ -1,9 +1,9 @@
-//! Judges a change before its turn in the queue, against the state of that moment, while other commits go on.
+//! Validates a change before its turn in the queue, against the state of that moment, while other commits go on.
 //!
 //! The gate's result depends on the change and on the files that it reads. So when the change's turn comes,
 //! the Committer only has to compare: the verdict holds unless others have changed one of these files
-//! meanwhile. If they have, the change is judged again beside the queue, and only for what both changes
-//! affect. After a few such attempts it is judged in the queue, so that a stream of other commits cannot keep
+//! meanwhile. If they have, the change is validated again beside the queue, and only for what both changes
+//! affect. After a few such attempts it is validated in the queue, so that a stream of other commits cannot keep
 //! it out.
 
 use std::cell::RefCell;
@@ -20,16 +20,16 @@ use crate::entry::RepoName;
 use crate::error::{Error, Result};
 use crate::state::View;
 
-/// How often a change is judged beside the queue. If four are judged concurrently and affect each other, the
+/// How often a change is validated beside the queue. If four are validated concurrently and affect each other, the
 /// last one passes with its fourth verdict.
 const MAX_ATTEMPTS: u32 = 4;
 
 /// Changed paths by repository.
 type Paths = BTreeMap<String, Vec<String>>;
 
-/// What is known about a change from judging it.
+/// What is known about a change from validating it.
 pub(crate) struct Verdict {
-    /// The state that it was judged on.
+    /// The state that it was validated on.
     view: Arc<View>,
     /// `None` if the gate was not asked.
     report: Option<gate::Report>,
@@ -122,9 +122,9 @@ fn changed_paths(reader: &Reader, commit: Oid, tree: Oid) -> repos::Result<Vec<S
 
 impl BatchBuilder {
     /// Asks the gate about proposed trees, unless a `former` verdict on the same change still holds. `None`
-    /// if others have changed what the change depends on, so that it has to be judged again beside the
+    /// if others have changed what the change depends on, so that it has to be validated again beside the
     /// queue.
-    pub(super) fn judge(
+    pub(super) fn validate(
         &self,
         proposed: &BTreeMap<RepoName, Proposed<'_>>,
         former: Option<&Arc<Verdict>>,
@@ -141,7 +141,7 @@ impl BatchBuilder {
         if former.is_some() && !self.is_beside_queue && attempts < MAX_ATTEMPTS {
             return Ok(None);
         }
-        // After a refusal everything is judged again: the findings may be gone.
+        // After a refusal everything is validated again: the findings may be gone.
         let former = former.filter(|former| meanwhile.is_some() && former.refusal().is_none());
         let meanwhile = meanwhile.filter(|_| former.is_some());
         let reads = Recorder::default();
@@ -149,7 +149,7 @@ impl BatchBuilder {
         let mut report = gate_check::run(&self.view, version, proposed, &self.limits, meanwhile, &reads)?;
         let mut reads = reads.0.into_inner();
         if let Some(former) = former {
-            // What was not judged again is still known from then.
+            // What was not validated again is still known from then.
             for (repo, known) in &former.reads {
                 reads.entry(repo.clone()).or_default().extend(known);
             }

@@ -1,6 +1,6 @@
 //! Forwarding of certificate requests to a voter: only voters hold the CA's key.
 //!
-//! Invariant: a learner gains no rights by forwarding. The voter judges the request again (a token against
+//! Invariant: a learner gains no rights by forwarding. The voter validates the request again (a token against
 //! the state, a renewal against the identity in the certificate of the forwarding connection). Requests and
 //! responses are opaque bytes here; [`Certifier`] defines them.
 
@@ -21,7 +21,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Issues certificates on this node.
 pub trait Certifier: Send + Sync + 'static {
-    /// Judges and answers a request that `caller` forwards; [`RefusalCode::Unavailable`] if this node lacks
+    /// Validates and answers a request that `caller` forwards; [`RefusalCode::Unavailable`] if this node lacks
     /// the key.
     fn certify(self: Arc<Self>, caller: Peer, request: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 }

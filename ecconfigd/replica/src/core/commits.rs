@@ -30,7 +30,8 @@ impl Core {
         self.commit_contents(actor, request).await
     }
 
-    /// What a commit to one repository would do, and what a node would get of it. Judged on the state of this server.
+    /// What a commit to one repository would do, and what a node would get of it. Validated on the state of this
+    /// server.
     pub async fn dry_run(
         &self,
         actor: &Actor,
@@ -39,8 +40,8 @@ impl Core {
     ) -> Result<cluster::api::DryRun> {
         let (state, time_ms) = (self.inner.proposer.state.clone(), self.inner.proposer.wall_ms());
         let (gate, actor) = (self.inner.options.limits.gate, actor.clone());
-        let judged = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), actor));
-        judged.await.map_err(Error::internal)?
+        let validated = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), actor));
+        validated.await.map_err(Error::internal)?
     }
 
     /// Executes a push whose pack was received. Refused refs are reported in the outcome, not as errors.
@@ -55,8 +56,8 @@ impl Core {
                 match opened.map_err(Error::internal)? {
                     (_, Some(bytes)) => PushPack::Inline(bytes),
                     (file, None) => {
-                        // Judged before the upload: a push that is refused anyway is not replicated.
-                        (request, verdict) = match self.judge_before_upload(actor, request).await? {
+                        // Validated before the upload: a push that is refused anyway is not replicated.
+                        (request, verdict) = match self.validate_before_upload(actor, request).await? {
                             Ok((request, verdict)) => (request, Some(verdict)),
                             Err(refused) => return Ok(refused),
                         };
@@ -81,7 +82,7 @@ impl Core {
     async fn push_with(&self, actor: &Actor, job: PushJob) -> Result<PushOutcome> {
         let forwarded = ForwardedPush::new(&job.request, &job.pack);
         if self.inner.proposer.raft.is_leader() {
-            // Judged on the quarantine that the pack was received into.
+            // Validated on the quarantine that the pack was received into.
             match self.enqueue(actor, |answer| Job::Push(Box::new(job), answer)).await {
                 // The leadership has moved: the successor executes it.
                 Err(Error::NotDone(_)) => {}
@@ -91,8 +92,8 @@ impl Core {
         self.write(actor, Write::Push(Box::new(forwarded))).await?.pushed()
     }
 
-    /// Judges a push before its pack is uploaded: returns it with the verdict, or the outcome if no ref can move.
-    async fn judge_before_upload(
+    /// Validates a push before its pack is uploaded: returns it with the verdict, or the outcome if no ref can move.
+    async fn validate_before_upload(
         &self,
         actor: &Actor,
         request: PushRequest,
@@ -100,13 +101,17 @@ impl Core {
         let (state, gate) = (self.inner.proposer.state.clone(), self.inner.options.limits.gate);
         let time_ms = self.inner.proposer.wall_ms();
         let actor = actor.clone();
-        let judged = blocking(move || {
+        let validated = blocking(move || {
             let mut builder = BatchBuilder::new(state, gate, time_ms);
             builder.on_behalf_of(actor)?;
-            let judged = builder.judge_push(&request, None)?;
-            Ok(if judged.moves_refs() { Ok((request, builder.verdict_on(&judged))) } else { Err(judged.outcome) })
+            let validated = builder.validate_push(&request, None)?;
+            Ok(if validated.moves_refs() {
+                Ok((request, builder.verdict_on(&validated)))
+            } else {
+                Err(validated.outcome)
+            })
         });
-        judged.await.map_err(Error::internal)?
+        validated.await.map_err(Error::internal)?
     }
 
     /// How long a write may take. The objects of an uploaded pack are checked, and stored by every server.

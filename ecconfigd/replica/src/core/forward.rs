@@ -222,7 +222,7 @@ impl ForwardedPush {
     }
 
     /// The push as if this node had received it: the pack goes through a quarantine here, too, so that the
-    /// leader judges everything itself. Blocks.
+    /// leader validates everything itself. Blocks.
     pub(crate) fn unpack(self, state: &State) -> Result<PushJob> {
         let store = match state.view().repos.get(&self.repo) {
             Some(repo) => repo.store.clone(),
@@ -254,7 +254,7 @@ fn unexpected<T>(response: &WriteResponse) -> Result<T> {
 impl WriteResponse {
     /// Whether the log decided this, now or when the request was first executed; otherwise the leader
     /// answered from what it had applied. A push counts as decided: its refs were compared with those that a
-    /// quorum had confirmed, and judging it a second time would find the refs moved by itself.
+    /// quorum had confirmed, and validating it a second time would find the refs moved by itself.
     fn is_decided_by_log(&self) -> bool {
         match self {
             WriteResponse::Committed(answer) => {
@@ -401,21 +401,21 @@ pub(crate) async fn submit(node: &impl WriteNode, write: Write) -> Result<WriteR
 /// partition, or may not have applied yet what its predecessor committed. So such an answer counts only if a
 /// quorum confirms the leadership afterwards, and nothing was applied meanwhile that this node did not know.
 async fn execute_as_leader(node: &impl WriteNode, write: &Write) -> Result<WriteResponse, Failure> {
-    // A push is judged only once. Its client may have seen refs on another node that a new leader has not
+    // A push is validated only once. Its client may have seen refs on another node that a new leader has not
     // applied.
     if write.is_push() {
         node.confirm_leadership().await.map_err(Failure::NotExecuted)?;
     }
     let known = node.applied_index();
-    let judged = match node.execute(write.clone()).await {
+    let validated = match node.execute(write.clone()).await {
         Ok(response) if response.is_decided_by_log() => return Ok(response),
         Err(error @ Error::Unavailable(_)) => return Err(Failure::Unknown(error)),
         Err(error @ Error::NotDone(_)) => return Err(Failure::NotExecuted(error)),
-        judged => judged,
+        validated => validated,
     };
     node.confirm_leadership().await.map_err(Failure::NotExecuted)?;
     if node.applied_index() == known {
-        return judged.map_err(Failure::Rejected);
+        return validated.map_err(Failure::Rejected);
     }
     // Once is enough: the state is now at least as new as the request.
     node.execute(write.clone()).await.map_err(|error| match error {
@@ -700,7 +700,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_leader_judges_pushes_by_everything_committed() {
+    async fn new_leader_validates_pushes_by_everything_committed() {
         let author = Author { user: "u".into(), name: "N".into(), email: "e".into() };
         let repo = "default".parse().unwrap();
         let push = ForwardedPush { repo, author, commands: Vec::new(), atomic: false, pack: PushPack::None };

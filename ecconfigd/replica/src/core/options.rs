@@ -239,7 +239,7 @@ pub struct CoreFigures {
     pub entries: u64,
     /// Requests in the Committer's queue.
     pub queued: u64,
-    /// Time spent on judging and building commits.
+    /// Time spent on validating and building commits.
     pub build_time: Duration,
     /// Time from proposing their entries until those were applied.
     pub propose_time: Duration,

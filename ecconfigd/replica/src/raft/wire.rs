@@ -4,12 +4,11 @@
 //! `codec.rs` has votes, log ids and entries.
 //!
 //! ```text
-//! append            vote, optional previous log id, optional committed log id, u32 count, then u32 length and entry each
-//! append response   u8: 0 all written · 1 written up to an optional log id · 2 conflict · 3 a higher vote, which follows
-//! vote request      vote, optional last log id, u8 1 for a leadership transfer
-//! vote response     vote, optional last log id, u8 granted
-//! transfer          vote of the leader, u64 to, optional last log id
-//! snapshot          vote, then the meta as JSON
+//! append            vote, optional previous log id, optional committed log id, u32 count, then u32 length and entry
+//! each append response   u8: 0 all written · 1 written up to an optional log id · 2 conflict · 3 a higher vote, which
+//! follows vote request      vote, optional last log id, u8 1 for a leadership transfer vote response     vote,
+//! optional last log id, u8 granted transfer          vote of the leader, u64 to, optional last log id snapshot
+//! vote, then the meta as JSON
 //! ```
 //!
 //! An optional log id is preceded by u8 0 (absent) or 1.

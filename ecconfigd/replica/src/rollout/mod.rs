@@ -16,9 +16,9 @@
 //!
 //! Non-goals: rings across subclusters, and going back further than to the last revisions that all nodes had.
 
+mod assessment;
 mod confirm;
 mod history;
-mod judge;
 mod operator;
 mod plan;
 mod revert;
@@ -27,8 +27,8 @@ mod simulation;
 mod status;
 mod step;
 
+pub(crate) use assessment::Observation;
 pub(crate) use confirm::{Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, is_announced};
-pub(crate) use judge::Observation;
 pub(crate) use operator::{abort, kept_by_resume, pause, promote, resume};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};

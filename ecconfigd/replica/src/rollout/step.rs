@@ -11,9 +11,9 @@ use cluster::documents::{MemoryFiles, Mounted, conf};
 use cluster::version::Feature;
 use repos::{Change, Mode, Oid, Reader, RepoPath};
 
+use super::assessment::{Observation, Verdict, assess};
 use super::confirm;
 use super::history::{STOPPED, open_changes, other_parts};
-use super::judge::{Observation, Verdict, judge};
 use super::plan::{self, Traits};
 use super::revert::{self, Prepared};
 use crate::entry::{
@@ -139,7 +139,7 @@ fn proceed(
 ) -> Result<Option<Vec<Op>>> {
     let concerned = observed.nodes.iter().filter(|(node, _)| is_in(view, node, name));
     let nodes = concerned.map(|(node, seen)| (node.clone(), seen.clone())).collect();
-    match judge(rollout, &nodes, observed.clock_ms, observed.is_early) {
+    match assess(rollout, &nodes, observed.clock_ms, observed.is_early) {
         Verdict::Wait => Ok(None),
         Verdict::Hold => {
             let held = Rollout { healthy_clock_ms: Some(observed.clock_ms), ..rollout.clone() };
@@ -387,8 +387,8 @@ fn traits(view: &View, name: &RepoName, heads: &BTreeMap<RepoName, Head>) -> Res
 
 /// The members of DuraVIP, if `duravip.toml` changes or the members do: they agree on one configuration. A
 /// witness of another subcluster reads no `duravip.toml` of this one, and asks the members who they are
-/// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for each
-/// other for ever.
+/// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for
+/// each other for ever.
 fn changed_members(
     view: &View,
     name: &RepoName,

@@ -183,7 +183,7 @@ impl PushToSend {
         let request = PushRequest { repo, author: author(), commands: push.commands, atomic, quarantine };
         let leads = proposer.raft.is_leader();
         let result = if leads {
-            // Judged on the quarantine that the pack was received into.
+            // Validated on the quarantine that the pack was received into.
             let (answer, answered) = oneshot::channel();
             let submitted = node
                 .queue

@@ -192,7 +192,7 @@ async fn atomic_pushes_are_all_or_nothing() {
     core.shutdown().await;
 }
 
-/// Such a push is judged twice: beside the queue, and in it.
+/// Such a push is validated twice: beside the queue, and in it.
 #[tokio::test(flavor = "multi_thread")]
 async fn incomplete_branches_beside_main_are_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -210,7 +210,7 @@ async fn incomplete_branches_beside_main_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_newest_tree_of_main_is_judged() {
+async fn only_the_newest_tree_of_main_is_validated() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
     let start = core.repos().head(&name("default")).unwrap().commit;

@@ -1,4 +1,4 @@
-//! Judging beside the queue.
+//! Validating beside the queue.
 
 use std::collections::VecDeque;
 
@@ -73,7 +73,7 @@ async fn slow_templates_delay_no_other_commit() {
         others += 1;
     }
     assert!(slow.await.unwrap().unwrap().repos[&name("default")].changed);
-    assert!(others > 5, "{others} commits while ten slow templates were judged");
+    assert!(others > 5, "{others} commits while ten slow templates were validated");
     core.shutdown().await;
 }
 
@@ -87,7 +87,7 @@ fn word<T>(decision: &Decision<T>) -> &'static str {
     }
 }
 
-/// What the queue says about a change that was judged before another one, and judging it again after that.
+/// What the queue says about a change that was validated before another one, and validating it again after that.
 async fn after(core: &Core, request: &CommitRequest, other: TreeChange) -> [&'static str; 2] {
     let state = core.proposer().state;
     let mut beside = BatchBuilder::beside_queue(state.clone(), Default::default(), 0);
@@ -114,7 +114,7 @@ async fn verdicts_hold_until_inputs_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn merged_changes_are_judged_again() {
+async fn merged_changes_are_validated_again() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
     commit(&core, vec![put("default/x", "0")]).await.unwrap();
@@ -128,7 +128,7 @@ async fn merged_changes_are_judged_again() {
 
 /// The gate may render templates for any file.
 #[tokio::test(flavor = "multi_thread")]
-async fn unjudged_commits_are_not_built_inline() {
+async fn unvalidated_commits_are_not_built_inline() {
     let dir = tempfile::tempdir().unwrap();
     let core = started(dir.path()).await;
     for (directories, is_inline) in [(&[][..], true), (&["nginx"], false)] {

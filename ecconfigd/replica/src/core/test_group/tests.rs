@@ -282,8 +282,8 @@ fn voter_sets(member: &Member) -> usize {
     metrics.membership_config.membership().get_joint_config().len()
 }
 
-/// Crashes the leader in joint consensus, while it removes itself or another voter. That lasts, because the change needs
-/// a third voter, which is down. False if the leader could not begin, because it was replaced for example.
+/// Crashes the leader in joint consensus, while it removes itself or another voter. That lasts, because the change
+/// needs a third voter, which is down. False if the leader could not begin, because it was replaced for example.
 async fn crash_in_joint_consensus(group: &mut Group, leader: &str, removes_itself: bool) -> bool {
     let mut down = group.others(leader);
     let follower = down.remove(0);

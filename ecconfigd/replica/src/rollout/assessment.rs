@@ -42,7 +42,7 @@ struct Count {
 
 /// `nodes` are those of the subcluster that have an agent. While the servers have just started, none of them is
 /// late: it may have finished long ago.
-pub(super) fn judge(
+pub(super) fn assess(
     rollout: &Rollout,
     nodes: &BTreeMap<NodeName, Observation>,
     clock_ms: u64,
@@ -158,7 +158,7 @@ mod tests {
     fn verdict(rollout: &Rollout, states: [NodeHealth; 2], clock_ms: u64) -> Verdict {
         let observed = |health| Observation { health, reason: None };
         let nodes = [("a", states[0]), ("b", states[1]), ("c", NodeHealth::Failed)];
-        judge(rollout, &nodes.map(|(name, health)| (node(name), observed(health))).into(), clock_ms, false)
+        assess(rollout, &nodes.map(|(name, health)| (node(name), observed(health))).into(), clock_ms, false)
     }
 
     #[test]
@@ -185,8 +185,8 @@ mod tests {
     fn restarted_servers_hear_nodes_first() {
         let running = rollout(ring(&["a"], &[]));
         let nodes = BTreeMap::from([(node("a"), Observation { health: NodeHealth::Unknown, reason: None })]);
-        assert_eq!(judge(&running, &nodes, 5000, true), Verdict::Wait);
-        assert!(matches!(judge(&running, &nodes, 5000, false), Verdict::Stop(_)));
+        assert_eq!(assess(&running, &nodes, 5000, true), Verdict::Wait);
+        assert!(matches!(assess(&running, &nodes, 5000, false), Verdict::Stop(_)));
     }
 
     #[test]
