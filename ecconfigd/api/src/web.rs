@@ -26,7 +26,7 @@ use crate::problem::{ApiError, Code};
 use crate::routes::Route;
 use crate::transport::activity::{ConnectionInfo, InFlight};
 use crate::transport::body_drain::DrainedBody;
-use crate::transport::connection::{Deferred, Handler, Reply, add_request_id};
+use crate::transport::connection::{Handler, add_request_id};
 
 /// The router with the outermost layer.
 pub struct Web {
@@ -41,7 +41,7 @@ impl Web {
 }
 
 impl Handler for Web {
-    async fn handle(self: Arc<Self>, request: Request<Incoming>, info: Arc<ConnectionInfo>) -> Reply {
+    async fn handle(self: Arc<Self>, request: Request<Incoming>, info: Arc<ConnectionInfo>) -> Response<Body> {
         let id = RequestId::accept(request.headers().get(X_REQUEST_ID).and_then(|value| value.to_str().ok()));
         let span = id.span();
         let (method, path) = (request.method().clone(), request.uri().path().into());
@@ -57,16 +57,7 @@ impl Handler for Web {
         // Boxed: a connection reserves memory for the largest future that it may ever hold.
         let mut response = Box::pin(self.route(request, info)).instrument(span.clone()).await;
         context.route = response.extensions_mut().remove::<Route>();
-        match response.extensions_mut().remove::<Deferred>().and_then(Deferred::take) {
-            None => Reply::Ready(span.in_scope(|| self.finish(response, context))),
-            Some(deferred) => {
-                let finished = async move {
-                    let response = AssertUnwindSafe(deferred).catch_unwind().await.unwrap_or_else(|_| panicked());
-                    self.finish(response, context)
-                };
-                Reply::Deferred(Box::pin(finished.instrument(span)))
-            }
-        }
+        span.in_scope(|| self.finish(response, context))
     }
 }
 

@@ -5,9 +5,7 @@
 
 use std::sync::Arc;
 
-use cluster::api::{
-    Checkup, CheckupEvent, DoctorLine, Level, NodeHealth, ReportState, Target, missing_entries,
-};
+use cluster::api::{Checkup, CheckupEvent, DoctorLine, Level, NodeHealth, ReportState, Target, missing_entries};
 use cluster::text::printable;
 use cluster::version::Obstacle;
 use ecconfigd_replica::applied::{AGENT, Agent, parse_reports};

@@ -3,15 +3,14 @@
 //!
 //! Ten thousand connections are open concurrently and most are idle, so their memory counts: only the state
 //! of the protocol that ALPN chose is kept, buffers are small, and one timer per connection watches for
-//! idleness. Long-lived HTTP/1.1 responses are detached from hyper and its buffers (see [`super::http1`]). A
-//! connection over the limits still gets a 429 or 503, as long as there are few of them; beyond that it is
-//! dropped before it costs a TLS handshake. A connection that was opened with a node's certificate is closed
-//! when the certificate expires.
+//! idleness. A connection over the limits still gets a 429 or 503, as long as there are few of them; beyond that it
+//! is dropped before it costs a TLS handshake. A connection that was opened with a node's certificate is closed when
+//! the certificate expires.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ use tokio_util::task::TaskTracker;
 
 use super::activity::ConnectionInfo;
 use super::alpn::TlsConfigs;
-use super::wire;
+use super::parse_errors;
 use crate::limits::{ConnectionLimiter, ConnectionPermit, LiveLimits};
 use crate::problem::ProblemBody;
 
@@ -58,16 +57,6 @@ pub struct FinalResponse;
 #[derive(Debug, Clone, Copy)]
 pub struct PausingClient(pub Duration);
 
-/// A response that may take minutes to become available.
-pub type DeferredResponse = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
-
-/// What a handler returns.
-pub enum Reply {
-    Ready(Response<Body>),
-    /// The response comes later; the handler's own state is dropped meanwhile.
-    Deferred(DeferredResponse),
-}
-
 /// Handles requests; the interface between connections and the router.
 pub trait Handler: Send + Sync + 'static {
     /// Returns a response for every request, for failed ones too.
@@ -75,7 +64,7 @@ pub trait Handler: Send + Sync + 'static {
         self: Arc<Self>,
         request: Request<Incoming>,
         info: Arc<ConnectionInfo>,
-    ) -> impl Future<Output = Reply> + Send;
+    ) -> impl Future<Output = Response<Body>> + Send;
 }
 
 /// State that all connections share.
@@ -167,7 +156,7 @@ impl<H: Handler> Acceptor<H> {
             if is_http2 {
                 Box::pin(self.serve_http2(stream, info.clone())).await;
             } else {
-                self.serve_http1(stream, info.clone()).await;
+                Box::pin(self.serve_http1(stream, info.clone())).await;
             }
         };
         match info.peer.as_ref().map(|peer| peer.not_after) {
@@ -227,12 +216,7 @@ impl<H: Handler> Acceptor<H> {
     async fn serve_http2(&self, stream: Box<Tls>, info: Arc<ConnectionInfo>) {
         let service = service_fn(|request| {
             let (handler, info) = (self.handler.clone(), info.clone());
-            async move {
-                match handler.handle(request, info).await {
-                    Reply::Ready(response) => Ok::<_, Infallible>(response),
-                    Reply::Deferred(deferred) => Ok(deferred.await),
-                }
-            }
+            async move { Ok::<_, Infallible>(handler.handle(request, info).await) }
         });
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
@@ -323,7 +307,7 @@ async fn drain_after_alert(mut stream: TcpStream) {
 
 /// The response to plain HTTP on the TLS port.
 fn plain_http() -> bytes::Bytes {
-    wire::response_bytes(cluster::api::Problem {
+    parse_errors::response_bytes(cluster::api::Problem {
         kind: "urn:eccluster:problem:plain_http".into(),
         title: "This port speaks HTTPS".into(),
         status: 400,
@@ -365,24 +349,6 @@ fn tune(stream: &TcpStream, stall_timeout: Duration) {
 pub(super) fn limit_pauses(socket: &impl AsFd, timeout: Duration) {
     let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(0);
     let _ = nix::sys::socket::setsockopt(socket, nix::sys::socket::sockopt::TcpUserTimeout, &timeout_ms);
-}
-
-/// Response extension: the response itself comes later. Replaces the handler, whose state and layers are
-/// dropped while the client waits.
-#[derive(Clone)]
-pub(crate) struct Deferred(Arc<Mutex<Option<DeferredResponse>>>);
-
-impl Deferred {
-    /// An empty response that stands for the deferred one.
-    pub(crate) fn response(deferred: impl Future<Output = Response<Body>> + Send + 'static) -> Response<Body> {
-        let mut response = Response::new(Body::empty());
-        response.extensions_mut().insert(Self(Arc::new(Mutex::new(Some(Box::pin(deferred))))));
-        response
-    }
-
-    pub(crate) fn take(self) -> Option<DeferredResponse> {
-        locked(&self.0).take()
-    }
 }
 
 /// Puts the request id into the headers, and into the body of a problem document.

@@ -25,7 +25,7 @@ nix::getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, libc::tcp_info
 
 impl FollowAnswers {
     /// Reports the answers on this socket until it is dropped.
-    pub(super) async fn run(self, socket: BorrowedFd<'_>) {
+    pub(super) async fn run(&self, socket: BorrowedFd<'_>) {
         while let Some(ago) = last_answer(socket) {
             self.0.answered(ago);
             tokio::time::sleep(INTERVAL).await;

@@ -7,6 +7,4 @@ pub mod bridge;
 pub mod connection;
 mod http1;
 pub(crate) mod liveness;
-mod self_wake;
-mod stream;
-mod wire;
+mod parse_errors;

@@ -36,7 +36,7 @@ use crate::app::App;
 use crate::extract;
 use crate::extract::{Path, Query, accepts, preferred_wait_s, revision_number};
 use crate::problem::{ApiError, Code};
-use crate::transport::connection::Deferred;
+use crate::transport::connection::FinalResponse;
 use crate::transport::liveness::FollowAnswers;
 
 /// How long a long poll waits without `Prefer: wait=`.
@@ -166,26 +166,23 @@ async fn watch(
         return Ok(event_stream(app, caller, position, events, permit));
     }
     let wait = wait(&app, &headers);
-    Ok(Deferred::response(async move {
-        let _permit = permit;
-        let deadline = tokio::time::Instant::now() + wait;
-        let event = loop {
-            let event = tokio::select! {
-                event = watch.next() => event,
-                () = tokio::time::sleep_until(deadline) => return not_modified(watch.position()),
-                () = app.draining.cancelled() => None,
-            };
-            let Some(event) = event else { break None };
-            let json = match &limited {
-                None => Some(event.json.clone()),
-                Some(limited) => Box::pin(limited.show(&app, &event)).await,
-            };
-            if let Some(json) = json {
-                break Some((event.record.revision, json));
-            }
+    let deadline = tokio::time::Instant::now() + wait;
+    let event = loop {
+        let event = tokio::select! {
+            event = watch.next() => event,
+            () = tokio::time::sleep_until(deadline) => return Ok(not_modified(watch.position())),
+            () = app.draining.cancelled() => None,
         };
-        poll_response(&app, &caller, event)
-    }))
+        let Some(event) = event else { break None };
+        let json = match &limited {
+            None => Some(event.json.clone()),
+            Some(limited) => Box::pin(limited.show(&app, &event)).await,
+        };
+        if let Some(json) = json {
+            break Some((event.record.revision, json));
+        }
+    };
+    Ok(poll_response(&app, &caller, event))
 }
 
 /// The response of a long poll; no event means that the watch was ended.
@@ -275,16 +272,13 @@ async fn target(
     }
     let mut targets = app.core.watches().watch_target(&node, now.record.serial)?;
     let (wait, serial) = (wait(&app, &headers), now.record.serial);
-    Ok(Deferred::response(async move {
-        let _permit = permit;
-        let event = tokio::select! {
-            event = targets.next() => event,
-            () = tokio::time::sleep(wait) => return not_modified(serial),
-            () = app.draining.cancelled() => None,
-        };
-        let event = event.map(|event| (event.record.serial, event.json.clone()));
-        poll_response(&app, &caller, event)
-    }))
+    let event = tokio::select! {
+        event = targets.next() => event,
+        () = tokio::time::sleep(wait) => return Ok(not_modified(serial)),
+        () = app.draining.cancelled() => None,
+    };
+    let event = event.map(|event| (event.record.serial, event.json.clone()));
+    Ok(poll_response(&app, &caller, event))
 }
 
 /// The events of a target watch. An agent also gets the event `retry` when it is to try its target again, and
@@ -416,7 +410,7 @@ pub fn event_stream(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-    response.extensions_mut().insert(crate::transport::connection::FinalResponse);
+    response.extensions_mut().insert(FinalResponse);
     response
 }
 

@@ -1,9 +1,7 @@
-//! The byte stream of an HTTP/1.1 connection, between TLS and hyper, for two things that hyper cannot be
-//! configured to do.
+//! Problem documents for requests that hyper cannot parse.
 //!
-//! hyper itself responds to a header section that cannot be parsed or is too large, without a body; here that
-//! response is replaced by a problem document like every other. And bytes that were read while a long poll
-//! waited outside of hyper (see [`super::http1`]) are put back in front of the stream.
+//! hyper itself responds to a header section that is malformed or too large, without a body, and cannot be configured
+//! otherwise. So the byte stream between TLS and hyper replaces that response.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -19,12 +17,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::activity::ConnectionInfo;
 use crate::problem::{ApiError, Code};
 
-/// A byte stream that can replace hyper's own responses and take read bytes back.
-pub(super) struct WireStream<T> {
+/// A byte stream that replaces hyper's own responses.
+pub(super) struct WithProblems<T> {
     io: T,
     info: Arc<ConnectionInfo>,
-    /// Bytes that were put back, to be read first.
-    unread: Bytes,
     /// The response that is written in place of hyper's own.
     replacement: Bytes,
     /// The number of requests so far when everything was last flushed and none was in flight. Data that is
@@ -32,22 +28,9 @@ pub(super) struct WireStream<T> {
     quiet_since: u64,
 }
 
-impl<T> WireStream<T> {
+impl<T> WithProblems<T> {
     pub(super) fn new(io: T, info: Arc<ConnectionInfo>) -> Self {
-        Self { io, info, unread: Bytes::new(), replacement: Bytes::new(), quiet_since: 0 }
-    }
-
-    pub(super) fn get_ref(&self) -> &T {
-        &self.io
-    }
-
-    /// Puts read bytes back, in front of those that were put back earlier and not read yet. Copies them,
-    /// because they may be a few bytes of a large buffer, or none.
-    pub(super) fn put_back(&mut self, bytes: &[u8]) {
-        self.unread = match (bytes, &*self.unread) {
-            ([], []) => Bytes::new(),
-            (bytes, unread) => [bytes, unread].concat().into(),
-        };
+        Self { io, info, replacement: Bytes::new(), quiet_since: 0 }
     }
 
     /// The problem document for a response that hyper is about to write by itself.
@@ -84,7 +67,7 @@ pub(super) fn response_bytes(mut problem: Problem) -> Bytes {
     response.into()
 }
 
-impl<T: AsyncWrite + Unpin> WireStream<T> {
+impl<T: AsyncWrite + Unpin> WithProblems<T> {
     fn poll_write_replacement(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.replacement.is_empty() {
             let count = ready!(Pin::new(&mut self.io).poll_write(cx, &self.replacement))?;
@@ -97,18 +80,13 @@ impl<T: AsyncWrite + Unpin> WireStream<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for WireStream<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for WithProblems<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.unread.is_empty() {
-            return Pin::new(&mut self.io).poll_read(cx, buf);
-        }
-        let count = self.unread.len().min(buf.remaining());
-        buf.put_slice(&self.unread.split_to(count));
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.io).poll_read(cx, buf)
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for WireStream<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for WithProblems<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_write_replacement(cx))?;
         if let Some(replacement) = self.replacement_for(data) {
@@ -159,9 +137,9 @@ mod tests {
 
     const OWN: &[u8] = b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\n\r\n";
 
-    async fn written(wire: &mut WireStream<tokio::io::DuplexStream>, far: &mut tokio::io::DuplexStream) -> String {
-        wire.write_all(OWN).await.unwrap();
-        wire.flush().await.unwrap();
+    async fn written(stream: &mut WithProblems<tokio::io::DuplexStream>, far: &mut tokio::io::DuplexStream) -> String {
+        stream.write_all(OWN).await.unwrap();
+        stream.flush().await.unwrap();
         let mut text = vec![0; 4096];
         let count = far.read(&mut text).await.unwrap();
         String::from_utf8_lossy(&text[..count]).into_owned()
@@ -171,34 +149,21 @@ mod tests {
     async fn only_unsolicited_responses_are_replaced() {
         let info = ConnectionInfo::new(([127, 0, 0, 1], 1).into(), None);
         let (near, mut far) = tokio::io::duplex(4096);
-        let mut wire = WireStream::new(near, info.clone());
-        let first = written(&mut wire, &mut far).await;
+        let mut stream = WithProblems::new(near, info.clone());
+        let first = written(&mut stream, &mut far).await;
         assert!(first.starts_with("HTTP/1.1 431 ") && first.contains("\"code\":\"head_too_large\""), "{first}");
 
         // A file whose content looks like a response, in the response to a request.
         let request = InFlight::begin(&info);
-        assert_eq!(written(&mut wire, &mut far).await.as_bytes(), OWN);
+        assert_eq!(written(&mut stream, &mut far).await.as_bytes(), OWN);
         drop(request);
         let request = InFlight::begin(&info);
         drop(request);
         assert_eq!(
-            written(&mut wire, &mut far).await.as_bytes(),
+            written(&mut stream, &mut far).await.as_bytes(),
             OWN,
             "a response may be written after its request has ended"
         );
-        assert!(written(&mut wire, &mut far).await.contains("head_too_large"), "there was no request since");
-    }
-
-    #[tokio::test]
-    async fn put_back_bytes_are_read_first() {
-        let info = ConnectionInfo::new(([127, 0, 0, 1], 1).into(), None);
-        let (near, mut far) = tokio::io::duplex(4096);
-        let mut wire = WireStream::new(near, info);
-        wire.put_back(b"ET ");
-        wire.put_back(b"G");
-        far.write_all(b"/").await.unwrap();
-        let mut text = [0; 5];
-        wire.read_exact(&mut text).await.unwrap();
-        assert_eq!(&text, b"GET /");
+        assert!(written(&mut stream, &mut far).await.contains("head_too_large"), "there was no request since");
     }
 }
