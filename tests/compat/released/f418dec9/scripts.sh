@@ -117,7 +117,8 @@ ask_nodes() {
 }
 
 token_id() { eccfg token list --json | grep -B1 '"name": "ci"' | head -n 1 | cut -d'"' -f4; }
-is_rolled_out() { eccfg rollout --repo default --json | grep '"state": "done"'; }
+# The newest revision comes last. Before it stands the one that it waited for, which may be done by now.
+is_rolled_out() { eccfg rollout --repo default --json | grep '^  "state"' | tail -n 1 | grep done; }
 
 # What the data were waiting for, and the commands that change something.
 ask_to_continue() {
