@@ -160,7 +160,7 @@ fn prometheus_rules_fire_on_our_metrics() {
         assert_success(&Command::new("promtool").args([what, "rules"]).arg(file).output().unwrap());
     }
     let mut sources = String::new();
-    for dir in ["ecconfigd", "eccfg", "duravip", "logd", "cidr", "cluster"] {
+    for dir in ["ecconfigd/api", "ecconfigd/replica", "eccfg", "duravip", "logd", "cidr", "cluster"] {
         read_sources(&here.join(dir).join("src"), &mut sources);
     }
     let text = std::fs::read_to_string(rules).unwrap();
@@ -185,7 +185,7 @@ fn alerts_page_lists_every_metric() {
     let read = |path: &str| std::fs::read_to_string(here.join(path)).unwrap();
     let (page, mut found) = (read("docs/alerts.md"), 0);
     for (source, program) in [
-        ("ecconfigd/api/src/metrics.rs", "ecconfigd_"),
+        ("ecconfigd/api/src/app/metrics.rs", "ecconfigd_"),
         ("ecconfigd/replica/src/core/metrics.rs", "ecconfigd_"),
         ("eccfg/src/agent/control/metrics.rs", "eccfg_agent_"),
         ("duravip/src/daemon/status/metrics.rs", "duravip_"),

@@ -3,18 +3,18 @@
 use std::path::{Path, PathBuf};
 
 /// The directories of the workspace's crates.
-fn crates() -> Vec<PathBuf> {
+pub fn crates() -> Vec<PathBuf> {
     let manifest: toml::Table = read(&tiers::checkout().join("Cargo.toml")).parse().unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap().iter().map(|member| member.as_str().unwrap());
     members.chain([""]).map(|member| tiers::checkout().join(member)).collect()
 }
 
-fn read(path: &Path) -> String {
+pub fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
 /// The Rust files below a directory, without those of other crates.
-fn sources(dir: &Path) -> Vec<PathBuf> {
+pub fn sources(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()) {
         if path.extension() == Some("rs".as_ref()) {

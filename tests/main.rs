@@ -13,6 +13,7 @@ mod eccfg;
 mod ecconfigd;
 mod first_steps;
 mod git;
+mod imports;
 mod layout;
 mod logd;
 mod recipes;

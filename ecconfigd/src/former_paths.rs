@@ -14,8 +14,8 @@ pub mod backup {
 
 pub mod http {
     pub use crate::server::router;
-    pub use ecconfigd_api::app::App;
+    pub use ecconfigd_api::app::{App, metrics};
     pub use ecconfigd_api::routes::openapi_json;
     pub use ecconfigd_api::transport::{activity, alpn, bridge, connection};
-    pub use ecconfigd_api::{extract, metrics, web};
+    pub use ecconfigd_api::{extract, web};
 }

@@ -14,7 +14,6 @@ pub mod backup;
 pub mod diagnosis;
 pub mod extract;
 pub mod limits;
-pub mod metrics;
 pub mod outbound;
 pub mod problem;
 pub mod routes;

@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::failure::message;
 use super::frame::{Page, Section};
-use super::overview::names;
-use super::parts::{Tone, ago, badge};
+use super::parts::{Tone, ago, badge, names};
 use super::submission::Submission;
 use super::visit::Visit;
 

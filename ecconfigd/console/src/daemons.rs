@@ -9,8 +9,7 @@ use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Markup, html};
 
 use super::ask::is_heard;
-use super::overview::{Concern, names};
-use super::parts::Tone;
+use super::parts::{Concern, Tone, names};
 use super::visit::Visit;
 
 /// Each daemon, what it is for, and the page about it.

@@ -19,8 +19,7 @@ use serde::Serialize;
 
 use super::frame::{Page, Section};
 use super::latest::{Age, Dated};
-use super::overview::{Concern, names};
-use super::parts::{Tone, badge};
+use super::parts::{Concern, Tone, badge, names};
 use super::visit::Visit;
 
 /// Nodes on the page, those with problems first.

@@ -1,10 +1,12 @@
 //! The frame around all pages: navigation, the user, and what scripts have to know.
 
+use axum::Json;
 use axum::response::{IntoResponse as _, Response};
 use cluster::api::AccountRole;
 use ecconfigd_api::accounts::{Action, authorize};
 use http::{HeaderValue, header};
 use maud::{DOCTYPE, Markup, html};
+use serde::Serialize;
 
 use super::visit::Visit;
 use super::{Console, assets};
@@ -92,7 +94,7 @@ impl Section {
 }
 
 /// Returns a page as HTML.
-pub(super) fn respond(visit: &Visit, page: &impl Page) -> Response {
+fn respond(visit: &Visit, page: &impl Page) -> Response {
     let user = Some((visit, page.section()));
     html_response(&visit.console, document(&visit.console, user, &page.title(), page.main(visit)))
 }
@@ -173,4 +175,16 @@ pub(super) fn html_response(console: &Console, document: Markup) -> Response {
         headers.insert(header::CONTENT_SECURITY_POLICY, policy);
     }
     response
+}
+
+impl Visit {
+    /// Returns a page, or its data as JSON.
+    pub(super) fn show<P: Page + Serialize>(&self, page: &P) -> Response {
+        let mut response = if self.wants_json() { Json(page).into_response() } else { respond(self, page) };
+        let headers = response.headers_mut();
+        // Not `no-store`: after a step back, a browser would have lost the text of a form.
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
+        headers.insert(header::VARY, HeaderValue::from_static("accept, cookie"));
+        response
+    }
 }

@@ -27,8 +27,8 @@ use super::ask::nodes_with;
 use super::daemons::Notices;
 use super::failure::message;
 use super::frame::{Page, Section};
-use super::overview::{heard, names};
-use super::parts::{Tone, badge, with_code};
+use super::overview::heard;
+use super::parts::{Tone, badge, names, with_code};
 use super::visit::Visit;
 
 const PROGRAM: &str = "logd";

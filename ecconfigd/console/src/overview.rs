@@ -20,13 +20,12 @@ use maud::{Markup, html};
 use serde::Serialize;
 
 use self::concerns::concerns;
-pub(super) use self::concerns::{Concern, names};
 use self::programs::{Coverage, Lag, LatestSummary, Owned};
 pub(super) use self::programs::{DaemonSummary, heard};
 use super::examination::{self, EXAMINED, latest_findings};
 use super::frame::{Page, Section};
 use super::latest::Age;
-use super::parts::{Tone, ago, badge, commit_link, person, subject};
+use super::parts::{Concern, Tone, ago, badge, commit_link, person, subject};
 use super::visit::Visit;
 use super::{Console, login};
 

@@ -1,5 +1,6 @@
 //! Parts that several pages share: states, times, commits, differences, source text.
 
+mod concern;
 mod patch;
 mod picture;
 mod source;
@@ -13,6 +14,7 @@ use maud::{Markup, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+pub(super) use concern::{Concern, names};
 pub(super) use patch::patch;
 pub(super) use picture::{TimeSeries, bars, courses, owners};
 pub(super) use source::{highlighted, lines, source};

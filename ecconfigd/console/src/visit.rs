@@ -2,19 +2,15 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::FromRequestParts;
-use axum::response::{IntoResponse as _, Response};
 use ecconfigd_api::accounts::{Action, Caller, Session, authorize};
 use ecconfigd_api::extract::{accepts, connection};
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::transport::activity::ConnectionInfo;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, header};
-use serde::Serialize;
+use http::{HeaderMap, header};
 
 use super::Console;
-use super::frame::{self, Page};
 
 /// A request of a user who is logged in.
 #[derive(Clone)]
@@ -66,15 +62,5 @@ impl Visit {
 
     pub(super) fn wants_json(&self) -> bool {
         self.wants_json
-    }
-
-    /// Returns a page, or its data as JSON.
-    pub(super) fn show<P: Page + Serialize>(&self, page: &P) -> Response {
-        let mut response = if self.wants_json { Json(page).into_response() } else { frame::respond(self, page) };
-        let headers = response.headers_mut();
-        // Not `no-store`: after a step back, a browser would have lost the text of a form.
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
-        headers.insert(header::VARY, HeaderValue::from_static("accept, cookie"));
-        response
     }
 }

@@ -9,7 +9,7 @@
 //! A write without a response may have taken effect at any time after its invocation, or never. One that did
 //! take effect is part of the history as [`Op::maybe`].
 //!
-//! Used by the simulation (`ecconfigd/src/sim/`) and by the tests of whole clusters.
+//! Used by the simulation (`ecconfigd/replica/src/sim/`) and by the tests of whole clusters.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

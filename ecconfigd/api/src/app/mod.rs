@@ -2,6 +2,7 @@
 
 mod authentication;
 pub(crate) mod certify;
+pub mod metrics;
 pub(crate) mod node_repos;
 pub(crate) mod required_daemons;
 
@@ -21,13 +22,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::certify::{CertificateRequest, Issued};
+use self::metrics::Metrics;
 use self::required_daemons::RequiredDaemonsCache;
 use crate::accounts::Accounts;
 use crate::accounts::password::PasswordError;
 use crate::audit::Events;
 use crate::backup::schedule::Schedule;
 use crate::limits::{ConnectionLimiter, Limits, LiveLimits, Permits};
-use crate::metrics::Metrics;
 use crate::outbound::Outbound;
 use crate::problem::ApiError;
 

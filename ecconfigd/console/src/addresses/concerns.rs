@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use cluster::api::daemons::duravip::AddressState;
 
 use super::{Assignments, Vip};
-use crate::overview::{Concern, names};
-use crate::parts::Tone;
+use crate::parts::{Concern, Tone, names};
 
 /// Addresses that clients may not reach. Thousands may have one cause.
 pub(crate) fn concerns(assignments: &Assignments) -> Vec<Concern> {

@@ -7,8 +7,7 @@ use cluster::api::daemons::logd::{LogStatus, NodeLogs, NoteCode};
 use cluster::command_line::shell_word;
 use ecconfigd_api::terms::coarse;
 
-use crate::overview::{Concern, names};
-use crate::parts::Tone;
+use crate::parts::{Concern, Tone, names};
 
 /// A reader that is so far behind is a problem.
 pub(crate) const LATE_S: u64 = 300;

@@ -15,11 +15,11 @@ use futures::future::join_all;
 use maud::Markup;
 use serde::Serialize;
 
-use super::concerns::{Concern, of_rollouts};
+use super::concerns::of_rollouts;
 use crate::addresses::Vip;
 use crate::daemons::{Notices, Silence, silences};
 use crate::latest::{Age, Dated};
-use crate::parts::{Tone, badge};
+use crate::parts::{Concern, Tone, badge};
 use crate::visit::Visit;
 use crate::{addresses, logs};
 

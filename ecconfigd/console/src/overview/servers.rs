@@ -7,8 +7,7 @@ use cluster::api::released_texts::ServerTrouble;
 use cluster::api::{ClusterInfo, MemberState, NodeRole};
 use cluster::client::escape;
 
-use super::concerns::{Concern, names};
-use crate::parts::Tone;
+use crate::parts::{Concern, Tone, names};
 
 pub(super) fn of_servers(cluster: &ClusterInfo, servers: &[MemberState]) -> Vec<Concern> {
     let mut found = Vec::new();

@@ -33,7 +33,7 @@ use crate::peer::{Client, Method, PeerError, Refusal, Target};
 /// How often a server collects the others' knowledge: often enough that the nodes of a server that ended have
 /// found another one before they count as silent.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
-/// A machine that is up answers at least so often, and is heard now: see `http::last_answer`.
+/// A machine that is up answers at least so often, and is heard now: see the API's `liveness`.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(16);
 /// How much later than announced an agent may ask for its target.
 const POLL_TOLERANCE: Duration = Duration::from_secs(20);

@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use crate::app::App;
+use super::App;
 
 /// The HTTP server's metrics, and the registry that `/metrics` renders.
 pub struct Metrics {
@@ -102,7 +102,7 @@ impl Metrics {
     }
 
     /// Updates the gauges that are sampled instead of counted.
-    pub(super) fn sample(&self, app: &App) {
+    pub(crate) fn sample(&self, app: &App) {
         let used = |total: usize, available: usize| total.saturating_sub(available) as i64;
         let (limits, permits) = (app.limits.current(), &app.permits);
         self.connections.set(app.connections.open() as i64);
