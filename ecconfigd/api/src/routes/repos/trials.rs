@@ -53,7 +53,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 
 /// Has nodes check a change that is not committed.
 ///
-/// The change is put on top of the newest revisions and validated like a commit. Then the nodes stage it, run the
+/// The change is put on top of the newest revisions and judged like a commit. Then the nodes stage it, run the
 /// checks of the services that it affects, and discard it. Their answers are read like those of a command.
 #[utoipa::path(post, path = "/api/v1/trials", tag = "commits", operation_id = "tryChange",
     request_body = TrialRequest, responses(
