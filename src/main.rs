@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use cluster::command_line;
+use cluster::plan::templates;
 
 /// A program in this binary. `main` takes the arguments, beginning with the program's name.
 pub(crate) struct Program {
@@ -53,6 +54,11 @@ enum Command {
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
+    if arguments.get(1).is_some_and(|first| first == templates::WORKER_ARGUMENT) && chosen_program(&arguments).is_none()
+    {
+        return templates::worker_main(arguments.get(2));
+    }
+    templates::use_workers();
     if let Some((program, rest)) = chosen_program(&arguments) {
         return (program.main)(rest);
     }

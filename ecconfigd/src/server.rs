@@ -19,6 +19,7 @@ use cluster::error::Chain;
 use cluster::identity::{IdentityError, ReloadingIdentity};
 use cluster::lock::{DirLock, LockError, Owner};
 use cluster::os::shutdown::Drained;
+use cluster::plan::templates;
 use cluster::sync::locked;
 use ecconfigd_api::accounts::password::PasswordError;
 use ecconfigd_api::app::App;
@@ -122,6 +123,7 @@ impl Server {
             peers: options.peers,
             limits: core_limits(&settings),
         };
+        template_limits(&settings).apply();
         let core = Core::open_with(core_options, identity.clone()).await?;
         let app = App::new(core, identity, &in_force)?;
         let tls = ecconfigd_replica::peer::server_tls(&app.identity)?;
@@ -167,6 +169,7 @@ impl Server {
         reload.changed.extend((config.backup != fresh.backup).then_some("backup"));
         reload.changed.extend((config.outbound != fresh.outbound).then_some("outbound"));
         reload.changed.extend((config.webhook != fresh.webhook).then_some("webhook"));
+        template_limits(&limits).apply();
         self.app.core.adjust(&core_limits(&limits));
         (config.limits, config.log, config.backup) = (limits, fresh.log, fresh.backup);
         (config.outbound, config.webhook) = (fresh.outbound, fresh.webhook);
@@ -282,6 +285,10 @@ fn open_data_dir(options: &Options) -> Result<(DirLock, Arc<ReloadingIdentity>, 
     let identity = ReloadingIdentity::load(data.join(IDENTITY_DIR))?;
     let lock = DirLock::acquire(data, &Owner::current("ecconfigd", identity.current().node()))?;
     Ok((lock, identity, config))
+}
+
+fn template_limits(settings: &Settings) -> templates::Limits {
+    templates::Limits { time: settings.template_time, memory: settings.template_memory }
 }
 
 fn core_limits(settings: &Settings) -> CoreLimits {

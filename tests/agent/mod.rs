@@ -4,6 +4,7 @@
 mod install;
 #[cfg(debug_assertions)] // a release has no fault points
 mod kill;
+mod templates;
 mod trial;
 
 use std::os::unix::fs::PermissionsExt as _;

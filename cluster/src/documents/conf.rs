@@ -30,7 +30,7 @@ use super::search_path::{SearchPath, SearchPathError};
 #[derive(Debug, thiserror::Error)]
 pub enum ConfError {
     #[error(transparent)]
-    Files(#[from] FilesError),
+    Files(FilesError),
     /// The documents are invalid. One finding per line.
     #[error("{0}")]
     Refused(Findings),
@@ -39,10 +39,19 @@ pub enum ConfError {
     SearchPath(#[from] SearchPathError),
 }
 
+impl From<FilesError> for ConfError {
+    fn from(error: FilesError) -> Self {
+        if error.is_too_large() {
+            return Self::Refused(Finding::whole(&error.path, error.source.to_string()).into());
+        }
+        Self::Files(error)
+    }
+}
+
 impl From<EffectiveError> for ConfError {
     fn from(error: EffectiveError) -> Self {
         match error {
-            EffectiveError::Files(error) => Self::Files(error),
+            EffectiveError::Files(error) => error.into(),
             EffectiveError::Refused(findings) => Self::Refused(findings),
         }
     }

@@ -8,6 +8,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::units::HumanSize;
+
 /// The largest document. 10,240 addresses with all their settings need a fifth of it; the limit bounds the
 /// memory that a hostile commit can take.
 pub const MAX_DOCUMENT_BYTES: u64 = 8 << 20;
@@ -21,9 +23,22 @@ pub struct FilesError {
     pub source: Box<dyn std::error::Error + Send + Sync>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the file is larger than {}, the limit of documents and templates", HumanSize::from_bytes(MAX_DOCUMENT_BYTES))]
+struct TooLarge;
+
 impl FilesError {
     pub fn new(path: &str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self { path: path.to_owned(), source: source.into() }
+    }
+
+    /// A file over [`MAX_DOCUMENT_BYTES`]. Unlike the other errors, this is a fault of the tree.
+    pub fn too_large(path: &str) -> Self {
+        Self::new(path, TooLarge)
+    }
+
+    pub fn is_too_large(&self) -> bool {
+        self.source.is::<TooLarge>()
     }
 }
 

@@ -6,6 +6,7 @@ use cluster::api::ServerUrl;
 use cluster::documents::schema::agent::Agent;
 use cluster::documents::schema::boot::Boot;
 use cluster::documents::{LocalError, load_local};
+use cluster::plan::templates;
 use repos::worktree::Ownership;
 
 use super::services::Services;
@@ -45,6 +46,10 @@ pub enum ConfigError {
 }
 
 impl Config {
+    pub(crate) fn template_limits(&self) -> templates::Limits {
+        templates::Limits { time: self.boot.template_time, memory: self.boot.template_memory }
+    }
+
     /// Reads both files. A missing file counts as empty.
     pub(crate) fn load(dir: &Path) -> Result<Config, ConfigError> {
         let found = FILES.iter().map(|name| dir.join(name)).filter(|path| path.exists()).collect();

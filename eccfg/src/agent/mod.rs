@@ -133,6 +133,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         .map_err(AgentError::Client)?;
 
     let stop = shutdown.token();
+    config.template_limits().apply();
     let (poll, polls) = watch::channel(config.boot.poll.get());
     let retries = Arc::new(Notify::new());
     let seen = SeenEpoch::open(&data, &identity.current().peer().cluster_id);
@@ -562,6 +563,7 @@ impl Agent {
     fn reload_config(&mut self, event: &Wake) -> Result<(), AgentError> {
         match self.load_config(event) {
             Ok(config) => {
+                config.template_limits().apply();
                 self.config = config;
                 self.poll.send_replace(self.config.boot.poll.get());
                 tracing::info!("read boot.toml and agent.toml again");

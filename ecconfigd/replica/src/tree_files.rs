@@ -79,7 +79,10 @@ impl<R: Borrow<Reader>> Files for TreeFiles<R> {
             Some((mode, id)) if mode.is_file() => self.reader.borrow().blob(id, MAX_DOCUMENT_BYTES).map(Some),
             _ => Ok(None),
         };
-        read().map_err(|error: repos::Error| FilesError::new(path, error))
+        read().map_err(|error| match error {
+            repos::Error::TooLarge { .. } => FilesError::too_large(path),
+            error => FilesError::new(path, error),
+        })
     }
 
     fn list(&self, directory: &str) -> Result<Vec<String>, FilesError> {

@@ -6,7 +6,13 @@ use super::values::FileMode;
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::documents::location::KeyPath;
 use crate::names;
-use crate::units::HumanDuration;
+use crate::units::{HumanDuration, HumanSize};
+
+/// What one template may cost for one node, by default and at least. `ecconfigd.toml` has the same keys.
+pub(crate) const TEMPLATE_TIME: HumanDuration = HumanDuration::from_secs(10);
+pub(crate) const TEMPLATE_MEMORY: HumanSize = HumanSize::from_mib(512);
+pub(super) const MIN_TEMPLATE_TIME: HumanDuration = HumanDuration::from_millis(100);
+pub(super) const MIN_TEMPLATE_MEMORY: HumanSize = HumanSize::from_mib(16);
 
 /// `boot.toml` as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -20,6 +26,8 @@ pub struct RawBoot {
     pub poll: Option<HumanDuration>,
     pub owner: Option<String>,
     pub umask: Option<FileMode>,
+    pub template_time: Option<HumanDuration>,
+    pub template_memory: Option<HumanSize>,
 }
 
 /// When a working copy is updated to its target.
@@ -91,6 +99,10 @@ pub struct Boot {
     pub owner: Option<String>,
     /// Permissions of group and others that are removed from everything in the working copy.
     pub umask: FileMode,
+    /// The time for one template. One that takes longer is tried again.
+    pub template_time: HumanDuration,
+    /// The memory for one template.
+    pub template_memory: HumanSize,
 }
 
 impl Default for Boot {
@@ -104,6 +116,8 @@ impl Default for Boot {
             poll: HumanDuration::from_secs(60),
             owner: None,
             umask: FileMode(0o022),
+            template_time: TEMPLATE_TIME,
+            template_memory: TEMPLATE_MEMORY,
         }
     }
 }
@@ -130,6 +144,18 @@ impl Schema for Boot {
         if umask.0 & !0o077 != 0 {
             check.refuse(&KeyPath::keys(["umask"]), "only permissions of group and others can be removed");
         }
+        let template_time = raw.template_time.unwrap_or(default.template_time);
+        if template_time < MIN_TEMPLATE_TIME {
+            check.refuse(
+                &KeyPath::keys(["template_time"]),
+                format!("template_time must be at least {MIN_TEMPLATE_TIME}"),
+            );
+        }
+        let template_memory = raw.template_memory.unwrap_or(default.template_memory);
+        if template_memory < MIN_TEMPLATE_MEMORY {
+            let message = format!("template_memory must be at least {MIN_TEMPLATE_MEMORY}");
+            check.refuse(&KeyPath::keys(["template_memory"]), message);
+        }
         Self {
             autoupdate: raw.autoupdate.unwrap_or_default(),
             node: raw.node,
@@ -139,6 +165,8 @@ impl Schema for Boot {
             poll,
             owner: raw.owner,
             umask,
+            template_time,
+            template_memory,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::boot::{MIN_TEMPLATE_MEMORY, MIN_TEMPLATE_TIME, TEMPLATE_MEMORY, TEMPLATE_TIME};
 use serde::{Deserialize, Serialize};
 
 use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
@@ -195,6 +196,10 @@ limits! {
     /// The time for rendering the templates that a commit affects, on all nodes together. What takes longer
     /// is accepted with a note.
     render_time: HumanDuration = HumanDuration::from_secs(10), at least HumanDuration::from_millis(1);
+    /// The time for one template on one node.
+    template_time: HumanDuration = TEMPLATE_TIME, at least MIN_TEMPLATE_TIME;
+    /// The memory for one template on one node.
+    template_memory: HumanSize = TEMPLATE_MEMORY, at least MIN_TEMPLATE_MEMORY;
     /// The time for a request's head to arrive.
     header_timeout: HumanDuration = HumanDuration::from_secs(10), at least HumanDuration::from_millis(100);
     /// The time that a connection may stay open without a request.

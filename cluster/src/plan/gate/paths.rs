@@ -71,7 +71,10 @@ fn raise(setting: &str) -> String {
 }
 
 fn is_document(repo: &str, change: &Change) -> bool {
-    std::str::from_utf8(&change.path).is_ok_and(|path| nodes::layer_of(repo, path).is_some())
+    std::str::from_utf8(&change.path).is_ok_and(|path| {
+        nodes::layer_of(repo, path).is_some()
+            || nodes::file_of_layer(repo, path).is_some_and(|(name, _)| name == VARIABLES)
+    })
 }
 
 /// Another repository is mounted at `global/` in a working copy and would hide an entry of this name.

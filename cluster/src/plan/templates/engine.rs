@@ -18,8 +18,8 @@ use crate::sync::locked;
 /// What one template may cost: instructions, and 64 bytes of data each. A loop over 10,240 addresses with all
 /// their settings takes a third of it.
 const FUEL: u64 = 3_000_000;
-/// Includes and macros within each other. Each level takes a few KiB of the thread's stack.
-const MAX_RECURSION: usize = 64;
+/// Includes and macros within each other: an include counts 10, a macro 4. This is the most that the engine allows.
+const MAX_RECURSION: usize = 500;
 
 /// Texts by path. The environment's loader needs them, too.
 type Texts = Arc<Mutex<HashMap<String, Arc<str>>>>;

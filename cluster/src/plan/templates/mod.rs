@@ -5,7 +5,7 @@
 //!
 //! Invariants: the result depends on nothing but the trees of files and the node's name: no clock,
 //! environment variable, randomness or other file. So the gate, an agent and `eccfg render` get the same
-//! bytes. The time and memory of one template are bounded.
+//! bytes. The time, memory and stack of one template are bounded, by a process of its own (`worker/`).
 //!
 //! Non-goals: installing the result.
 
@@ -16,6 +16,7 @@ mod inputs;
 mod install;
 mod references;
 mod shared;
+mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -26,10 +27,12 @@ use minijinja::ErrorKind;
 
 pub(crate) use self::inputs::VARIABLES;
 pub use self::install::{LayerFile, install_set};
+pub use self::worker::{Limits, WORKER_ARGUMENT, use_workers, worker_main};
 
 use self::inputs::{Input, Inputs, Scope, Used};
 use self::shared::{Identity, Shared};
-use crate::documents::{ConfError, DocumentKind, Files, Finding, NodeConf, Position};
+use self::worker::{Node, Session, Task, WorkerError};
+use crate::documents::{ConfError, DocumentKind, Files, FilesError, Finding, NodeConf, Position};
 
 /// The ending of a template's name.
 pub const EXTENSION: &str = ".j2";
@@ -45,20 +48,21 @@ pub struct Renderer<'a> {
     conf: NodeConf<'a>,
     /// Made for the first template.
     inputs: Option<Arc<Inputs>>,
+    is_worth_retrying: bool,
 }
 
 impl<'a> Renderer<'a> {
     /// `subcluster` is that of the node's certificate, if it is known.
     pub fn new(files: &'a dyn Files, node: &str, subcluster: Option<&str>) -> Result<Self, ConfError> {
         let conf = NodeConf::read(files, node, subcluster)?;
-        Ok(Self { shared: Rc::new(Shared::new(files)), conf, inputs: None })
+        Ok(Self { shared: Rc::new(Shared::new(files)), conf, inputs: None, is_worth_retrying: false })
     }
 
     /// Another node's renderer, which shares the files that this one has read. `subcluster` is that of a
     /// node that `cluster.toml` does not name.
     pub fn for_node(&self, node: &str, subcluster: &str) -> Renderer<'a> {
         let conf = self.conf.for_node(node).or_subcluster(subcluster);
-        Self { shared: Rc::clone(&self.shared), conf, inputs: None }
+        Self { shared: Rc::clone(&self.shared), conf, inputs: None, is_worth_retrying: false }
     }
 
     pub fn conf(&self) -> &NodeConf<'a> {
@@ -77,13 +81,25 @@ impl<'a> Renderer<'a> {
 
     /// Renders one template, by its path in the tree: `default/nginx/nginx.conf.j2`.
     pub fn render(&mut self, path: &str) -> Result<String, ConfError> {
+        if let Some(result) = self.in_worker(path, true) {
+            return result;
+        }
         self.load(path)?;
         self.attempt(path)?.0.map_err(refused)
+    }
+
+    /// Whether the last template has failed for the state of this machine, and may succeed later: it ran out of time,
+    /// or there was no worker for it.
+    pub fn is_worth_retrying(&self) -> bool {
+        self.is_worth_retrying
     }
 
     /// Checks that a template can be rendered. A node for which all its inputs are the same as for a former
     /// one gets that one's result.
     pub fn check(&mut self, path: &str) -> Result<(), ConfError> {
+        if let Some(result) = self.in_worker(path, false) {
+            return result.map(drop);
+        }
         self.load(path)?;
         for used in self.shared.used_by(path) {
             let identities = self.identities(&used)?;
@@ -125,6 +141,29 @@ impl<'a> Renderer<'a> {
             }
         }
         Ok(false)
+    }
+
+    /// Has a worker render a template; `None` in a process without workers.
+    fn in_worker(&mut self, path: &str, wants_text: bool) -> Option<Result<String, ConfError>> {
+        let session: &Session = self.shared.session.as_ref()?;
+        if let Some(finding) = self.shared.exceeded(path).filter(|_| !wants_text) {
+            return Some(Err(refused(finding)));
+        }
+        let node = Node { name: self.conf.node().to_owned(), subcluster: self.conf.subcluster().to_owned() };
+        let result = session.run(self.shared.files, &Task { node, path: path.to_owned(), wants_text });
+        self.is_worth_retrying = matches!(result, Err(WorkerError::Time(_) | WorkerError::Unavailable(_)));
+        Some(result.unwrap_or_else(|error| {
+            let hint = match error {
+                WorkerError::Unavailable(_) => return Err(FilesError::new(path, error).into()),
+                WorkerError::Time(_) => "template_time sets that limit, in ecconfigd.toml and in boot.toml",
+                WorkerError::Memory(_) => "template_memory sets that limit, in ecconfigd.toml and in boot.toml",
+                WorkerError::Stack => "put the cases into a table in vars.toml, and look them up",
+                WorkerError::Crash => "`eccfg render` with parts of it finds the place",
+            };
+            let finding = Finding::whole(path, error.to_string()).with_hint(hint);
+            self.shared.add_exceeded(path, finding.clone());
+            Err(refused(finding))
+        }))
     }
 
     /// Reads the template itself.

@@ -13,6 +13,7 @@ use minijinja::Value;
 use super::engine::Engine;
 use super::inputs::{Input, Loaded, Used, nodes_of};
 use super::references::References;
+use super::worker::Session;
 use crate::documents::schema::cluster::Cluster;
 use crate::documents::{
     ConfError, DocumentKind, EffectiveFile, FileKind, Files, FilesError, Finding, Findings, NodeConf, SearchPath,
@@ -35,6 +36,11 @@ pub(super) struct Shared<'a> {
     documents: RefCell<HashMap<(String, Identity), Loaded>>,
     /// By path.
     outcomes: RefCell<HashMap<String, Outcomes>>,
+    /// With workers, these render, and keep the documents and outcomes.
+    pub session: Option<Session>,
+    /// The templates that have exceeded a limit of a worker. They are not checked for further nodes, each of which
+    /// could take the whole time.
+    exceeded: RefCell<HashMap<String, Finding>>,
 }
 
 impl<'a> Shared<'a> {
@@ -46,6 +52,8 @@ impl<'a> Shared<'a> {
             references: RefCell::default(),
             documents: RefCell::default(),
             outcomes: RefCell::default(),
+            session: Session::new(),
+            exceeded: RefCell::default(),
         }
     }
 
@@ -130,6 +138,14 @@ impl<'a> Shared<'a> {
         let loaded = Loaded::new(name, found);
         self.documents.borrow_mut().insert(key, loaded.clone());
         Ok(loaded)
+    }
+
+    pub(super) fn exceeded(&self, path: &str) -> Option<Finding> {
+        self.exceeded.borrow().get(path).cloned()
+    }
+
+    pub(super) fn add_exceeded(&self, path: &str, finding: Finding) {
+        self.exceeded.borrow_mut().insert(path.to_owned(), finding);
     }
 
     /// The sets of inputs that former renderings of a template used.

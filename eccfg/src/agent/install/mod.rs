@@ -39,6 +39,7 @@ pub(crate) use wanted::{Target, wanted_files};
 
 use access::{AccessError, Ownership, Stamp};
 use change::{Changer, Side};
+use cluster::documents::ConfError;
 use inventory::Inventory;
 use journal::{Journal, JournalError};
 use saved::Saved;
@@ -83,6 +84,8 @@ pub(crate) enum InstallError {
     File(#[from] FileError),
     #[error(transparent)]
     Access(#[from] AccessError),
+    #[error(transparent)]
+    Template(ConfError),
 }
 
 /// Where a check finds the files that are about to be installed.
@@ -142,6 +145,11 @@ impl Installer {
         });
         let (wanted, plan) = match planned {
             Ok(planned) => planned,
+            // The target is not at fault, so it is not rejected.
+            Err(Refusal::Wanted(wanted::WantedError::Unfinished(error))) => {
+                self.discarded = std::mem::take(&mut self.replaceable);
+                return Err(InstallError::Template(error));
+            }
             Err(refusal) => return Ok(Err(refusal)),
         };
         if plan.changes.is_empty() {

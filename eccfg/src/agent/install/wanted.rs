@@ -52,6 +52,9 @@ impl WantedFile {
 pub(crate) enum WantedError {
     #[error(transparent)]
     Conf(#[from] ConfError),
+    /// A template that may succeed later.
+    #[error(transparent)]
+    Unfinished(ConfError),
     #[error("{service}: the owner of {to}")]
     Owner { service: String, to: String, source: OwnershipError },
     #[error("{layer}: the link to {target} leads out of {to}")]
@@ -147,7 +150,10 @@ fn read(
         }
         FileKind::File { executable } => {
             let data = if is_template {
-                renderer.render(&file.path)?.into_bytes()
+                match renderer.render(&file.path) {
+                    Err(error) if renderer.is_worth_retrying() => return Err(WantedError::Unfinished(error)),
+                    rendered => rendered?.into_bytes(),
+                }
             } else {
                 files.read(&file.path).map_err(ConfError::from)?.unwrap_or_default()
             };

@@ -1,0 +1,132 @@
+//! No template ends a server or an agent: both render in worker processes with limits.
+
+use std::io::Write as _;
+use std::path::Path;
+
+use nix::sys::signal::Signal;
+
+use super::eventually;
+use super::install::Service;
+
+const TEMPLATE: &str = "default/app/main.conf.j2";
+
+/// A service with a template, and a server with these limits.
+fn started(limits: &str) -> Service {
+    let mut service = Service::new("0644");
+    let server = &mut service.node.server;
+    server.terminate();
+    append(&server.data().join("ecconfigd.toml"), &format!("[limits]\n{limits}\n"));
+    server.run();
+    service.commit(&[(TEMPLATE, "{{ node.name }}\n")]);
+    service.node.start();
+    service
+}
+
+fn append(file: &Path, text: &str) {
+    let mut file = std::fs::File::options().create(true).append(true).open(file).unwrap();
+    file.write_all(text.as_bytes()).unwrap();
+}
+
+/// The findings for which a commit is refused.
+fn refusal(service: &Service, files: &[(&str, &str)]) -> String {
+    let error = service.node.server.commit("default", "Change", files).unwrap_err();
+    let cluster::client::ClientError::Api(problem) = &error else { panic!("{error}") };
+    assert_eq!(problem.status, 422, "{error}");
+    format!("{error:?}")
+}
+
+/// The workers of a process.
+fn workers(parent: u32) -> Vec<u32> {
+    let is_worker = |pid: &u32| {
+        std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains("render-templates"))
+    };
+    lab::children_of(parent).into_iter().filter(is_worker).collect()
+}
+
+/// The server has survived, and still renders.
+fn assert_serves(service: &Service) {
+    let revision = service.commit(&[(TEMPLATE, "again {{ node.name }}\n")]);
+    service.node.wait_healthy(revision);
+    assert_eq!(service.read("main.conf"), "again n1\n");
+}
+
+#[test]
+fn templates_over_stack_or_memory_are_refused() {
+    let service = started("template_memory = \"128MiB\"\ntemplate_time = \"10m\"");
+    let chain = format!("{{% if false %}}{}{{% endif %}}", "{% elif false %}".repeat(100_000));
+    let large = "{% set text = 'x' * 1000000 %}{{ ([text] * 1000) | to_json | length }}";
+    for (template, reason) in [(chain.as_str(), "nested too deeply"), (large, "more than 128MiB of memory")] {
+        let refusal = refusal(&service, &[(TEMPLATE, template)]);
+        assert!(refusal.contains(TEMPLATE) && refusal.contains(reason), "{refusal}");
+    }
+    assert_serves(&service);
+}
+
+#[test]
+fn endless_template_is_refused_and_ended() {
+    let service = started("template_time = \"3s\"\ntemplate_memory = \"4GiB\"");
+    let doubled = "{% set ns = namespace(a=[1], b=[1]) %}{% for i in range(60) %}\
+                   {% set ns.a = [ns.a, ns.a] %}{% set ns.b = [ns.b, ns.b] %}{% endfor %}{{ ns.a == ns.b }}";
+    let refusal = refusal(&service, &[(TEMPLATE, doubled)]);
+    assert!(refusal.contains(TEMPLATE) && refusal.contains("longer than 3s"), "{refusal}");
+    for worker in workers(service.node.server.pid()) {
+        // The worker that has checked the former template waits for the next one.
+        let is_idle = || std::fs::read_to_string(format!("/proc/{worker}/status")).unwrap().contains("State:\tS");
+        eventually("no worker goes on rendering", || is_idle().then_some(()));
+    }
+    assert_serves(&service);
+}
+
+#[test]
+fn workers_are_reused_and_replaced() {
+    let service = started("");
+    let (server, agent) = (service.node.server.pid(), service.node.agent.pid());
+    service.node.wait_healthy(service.commit(&[(TEMPLATE, "one {{ node.name }}\n")]));
+    let before = [workers(server), workers(agent)].concat();
+    assert_eq!(before.len(), 2);
+    service.node.wait_healthy(service.commit(&[(TEMPLATE, "two {{ node.name }}\n")]));
+    assert_eq!([workers(server), workers(agent)].concat(), before);
+    for worker in before {
+        lab::signal(worker, Signal::SIGKILL);
+    }
+    assert_serves(&service);
+}
+
+#[test]
+fn agent_tries_again_after_running_out_of_time() {
+    let service = started("");
+    append(&service.node.agent.config.join("boot.toml"), "template_time = \"2s\"\n");
+    service.node.reload_config();
+    service.node.wait_idle();
+    let [worker] = workers(service.node.agent.pid())[..] else { panic!("the agent has one worker") };
+    lab::signal(worker, Signal::SIGSTOP);
+    assert_serves(&service);
+    let log = service.node.agent.log();
+    assert!(log.contains("the template takes longer than 2s"), "{log}");
+}
+
+#[test]
+fn includes_nest_forty_levels() {
+    let service = started("");
+    let part = |level: usize| (format!("default/parts/{level}.j2"), format!("{{% include '{}.j2' %}}", level + 1));
+    let parts: Vec<(String, String)> = (1..40).map(part).collect();
+    let mut files = vec![(TEMPLATE, "{% include '/parts/1.j2' %}"), ("default/parts/40.j2", "deep\n")];
+    files.extend(parts.iter().map(|(path, text)| (path.as_str(), text.as_str())));
+    service.node.wait_healthy(service.commit(&files));
+    assert_eq!(service.read("main.conf"), "deep\n");
+}
+
+#[test]
+fn inputs_over_the_limit_are_refused() {
+    let service = started("");
+    let large = "# a comment that fills the file\n".repeat(300_000);
+    for (template, input) in [
+        ("{{ node.name }}", "default/vars.toml"),
+        ("{{ document('own.toml') }}", "default/own.toml"),
+        ("{% include '/part' %}", "default/part"),
+        ("{{ node.name }}", "default/app/other.conf.j2"),
+    ] {
+        let refusal = refusal(&service, &[(TEMPLATE, template), (input, &large)]);
+        assert!(refusal.contains(input) && refusal.contains("8MiB"), "{refusal}");
+    }
+}
