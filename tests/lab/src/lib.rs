@@ -39,7 +39,9 @@ mod wait;
 pub use agent::Agent;
 pub use dirs::{kept_dir, memory_dir};
 pub use port::reserve_port;
-pub use process::{Program, assert_success, binary, clean, eccluster, fails, git, ok, signal, systemd_below};
+pub use process::{
+    Program, assert_success, binary, children_of, clean, eccluster, fails, git, ok, signal, systemd_below,
+};
 pub use promtool::check_metrics;
 pub use random::Random;
 pub use server::Server;

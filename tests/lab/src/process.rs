@@ -100,9 +100,11 @@ impl Drop for Program {
     }
 }
 
-/// The children of a process's main thread.
+/// The children of a process, whichever of its threads has started them.
 pub fn children_of(pid: u32) -> Vec<u32> {
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let children: String =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
     children.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
