@@ -280,6 +280,49 @@ async fn long_poll_keeps_its_http1_connection_open() {
 }
 
 #[tokio::test]
+async fn watchers_with_pipelined_requests_end_with_their_clients() {
+    let server = TestServer::start().await;
+    let wait_for_watchers = async |count: usize| {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let metrics = server.anonymous(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
+            if metrics.contains(&format!("ecconfigd_watchers {count}\n")) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{metrics}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let (login, mut clients) = (support::basic(&server), Vec::new());
+    for field in ["Prefer: wait=300", "Accept: text/event-stream"] {
+        let requests = format!(
+            "GET /api/v1/repos/default/watch HTTP/1.1\r\nHost: x\r\nAuthorization: {login}\r\n{field}\r\n\r\n\
+             GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"
+        );
+        let mut client = support::raw(&server).await;
+        client.write_all(requests.as_bytes()).await.unwrap();
+        clients.push(client);
+    }
+    wait_for_watchers(2).await;
+    drop(clients);
+    wait_for_watchers(0).await;
+}
+
+#[tokio::test]
+async fn http_1_0_stream_closes_its_connection() {
+    let server = TestServer::start().await;
+    let mut client = support::raw_with(&server, b"http/1.0").await;
+    let request = format!(
+        "GET /api/v1/repos/default/watch HTTP/1.0\r\nAuthorization: {}\r\nConnection: keep-alive\r\n\
+         Accept: text/event-stream\r\n\r\n",
+        support::basic(&server)
+    );
+    client.write_all(request.as_bytes()).await.unwrap();
+    let head = support::read_head(&mut client).await;
+    assert!(head.starts_with("HTTP/1.0 200 ") && head.contains("connection: close\r\n"), "{head}");
+}
+
+#[tokio::test]
 async fn watches_wait_for_min_revision() {
     let server = TestServer::start().await;
     let waiting =

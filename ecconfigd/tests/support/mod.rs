@@ -169,8 +169,13 @@ pub async fn problem(response: Response) -> Value {
 
 /// A TLS connection for hand-written HTTP/1.1.
 pub async fn raw(server: &TestServer) -> TlsStream<TcpStream> {
+    raw_with(server, b"http/1.1").await
+}
+
+/// The same for a client that offers only this protocol.
+pub async fn raw_with(server: &TestServer, protocol: &[u8]) -> TlsStream<TcpStream> {
     let mut tls = cluster::identity::tls::client_config(&server.ca_pem, None).unwrap();
-    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    tls.alpn_protocols = vec![protocol.to_vec()];
     let tcp = TcpStream::connect(server.address).await.unwrap();
     let name = rustls::pki_types::ServerName::from(server.address.ip());
     TlsConnector::from(Arc::new(tls)).connect(name, tcp).await.unwrap()

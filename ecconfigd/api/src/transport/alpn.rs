@@ -21,7 +21,9 @@ pub struct TlsConfigs {
 
 impl TlsConfigs {
     /// `config` prefers HTTP/2.
-    pub fn new(config: ServerConfig) -> Self {
+    pub fn new(mut config: ServerConfig) -> Self {
+        // A client that offers only this one would fail the handshake.
+        config.alpn_protocols.push(b"http/1.0".to_vec());
         let mut http1_first = config.clone();
         // A stable sort: the other protocols keep their order.
         http1_first.alpn_protocols.sort_by_key(|protocol| protocol.as_slice() != HTTP1);

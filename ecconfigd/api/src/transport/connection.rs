@@ -249,19 +249,19 @@ impl<H: Handler> Acceptor<H> {
                     closing = true;
                     connection.as_mut().graceful_shutdown();
                 }
-                () = self.idle_timeout(&info, || false) => return,
+                () = self.idle_timeout(&info) => return,
             }
         }
     }
 
     /// Returns when the connection has been idle for longer than the idle timeout, or has sent no request at
-    /// all within the header timeout, or when its client has vanished during a request.
-    pub(super) async fn idle_timeout(&self, info: &ConnectionInfo, has_vanished: impl Fn() -> bool) {
+    /// all within the header timeout.
+    pub(super) async fn idle_timeout(&self, info: &ConnectionInfo) {
         loop {
             let fresh = info.served() == 0;
             let timeout = if fresh { self.limits.current().header_timeout } else { self.limits.current().idle_timeout };
             let idle = info.idle();
-            if idle >= timeout || (info.busy() && has_vanished()) {
+            if idle >= timeout {
                 return;
             }
             tokio::time::sleep(timeout - idle).await;

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use http::{HeaderValue, Request, Response, header};
@@ -11,11 +11,10 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::sync::SetOnce;
 
 use super::activity::ConnectionInfo;
 use super::connection::{Acceptor, FinalResponse, Handler, PausingClient, Tls, limit_pauses};
-use super::liveness::{FollowAnswers, has_vanished};
+use super::liveness::{self, FollowAnswers};
 use super::parse_errors::WithProblems;
 
 /// What the requests of a connection share.
@@ -23,7 +22,7 @@ struct Connection<'a> {
     info: Arc<ConnectionInfo>,
     socket: BorrowedFd<'a>,
     /// Set by the target watch of an agent, which is the last response of its connection.
-    agent: SetOnce<FollowAnswers>,
+    agent: OnceLock<FollowAnswers>,
 }
 
 impl<H: Handler> Acceptor<H> {
@@ -33,7 +32,7 @@ impl<H: Handler> Acceptor<H> {
         // SAFETY: `serving` keeps the socket open until this function returns, and nothing uses it when it is dropped.
         let socket = unsafe { BorrowedFd::borrow_raw(stream.get_ref().0.as_raw_fd()) };
         let stream = TokioIo::new(WithProblems::new(stream, info.clone()));
-        let connection = Connection { info, socket, agent: SetOnce::new() };
+        let connection = Connection { info, socket, agent: OnceLock::new() };
         // Boxed: hyper reserves memory for this future between requests.
         let service = service_fn(|request| Box::pin(self.respond(request, &connection)));
         let mut builder = http1::Builder::new();
@@ -45,18 +44,27 @@ impl<H: Handler> Acceptor<H> {
             .header_read_timeout(None)
             .half_close(false);
         let mut serving = pin!(builder.serve_connection(stream, service));
-        let mut following = pin!(async { connection.agent.wait().await.run(socket).await });
-        let has_vanished = || has_vanished(socket, self.limits.current().stall_timeout);
+        let mut lost = pin!(self.client_lost(&connection));
         let mut draining = false;
         loop {
             tokio::select! {
                 _ = serving.as_mut() => return,
-                () = following.as_mut() => return,
+                () = lost.as_mut() => return,
                 () = self.draining.cancelled(), if !draining => {
                     draining = true;
                     serving.as_mut().graceful_shutdown();
                 }
-                () = self.idle_timeout(&connection.info, has_vanished) => return,
+                () = self.idle_timeout(&connection.info) => return,
+            }
+        }
+    }
+
+    /// Returns when the client has gone during a request.
+    async fn client_lost(&self, Connection { info, socket, agent }: &Connection<'_>) {
+        loop {
+            tokio::time::sleep(liveness::INTERVAL).await;
+            if info.busy() && !liveness::is_alive(*socket, self.limits.current().stall_timeout, agent.get()) {
+                return;
             }
         }
     }
@@ -67,6 +75,7 @@ impl<H: Handler> Acceptor<H> {
         connection: &Connection<'_>,
     ) -> Result<Response<Body>, Infallible> {
         let Connection { info, socket, agent } = connection;
+        let version = request.version();
         let mut response = self.handler.clone().handle(request, info.clone()).await;
         let extensions = response.extensions_mut();
         let is_final = extensions.remove::<FinalResponse>().is_some();
@@ -81,6 +90,8 @@ impl<H: Handler> Acceptor<H> {
         }
         if is_final || self.draining.is_cancelled() || info.closing() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            // Otherwise hyper adds `keep-alive` for a client of HTTP/1.0 that has asked for it.
+            *response.version_mut() = version;
         }
         Ok(response)
     }

@@ -17,35 +17,30 @@ use nix::sys::socket::sockopt::GetStruct;
 pub(crate) struct FollowAnswers(pub(crate) Arc<AgentStream>);
 
 /// How often the kernel is asked. Ten thousand agents cost two thousand short calls per second.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 struct TcpInfo;
 nix::getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, libc::tcp_info, GetStruct<libc::tcp_info>);
 
-impl FollowAnswers {
-    /// Reports the answers on this socket until it is dropped.
-    pub(super) async fn run(&self, socket: BorrowedFd<'_>) {
-        while let Some(ago) = last_answer(socket) {
-            self.0.answered(ago);
-            tokio::time::sleep(INTERVAL).await;
-        }
-        std::future::pending().await
-    }
-}
+/// The states of TCP after the client has closed or reset the connection, from `netinet/tcp.h`.
+const CLOSE: u8 = 7;
+const CLOSE_WAIT: u8 = 8;
 
-/// The time since the last acknowledgement.
-fn last_answer(socket: BorrowedFd<'_>) -> Option<Duration> {
-    getsockopt(&socket, TcpInfo).ok().as_ref().map(since_answer)
+/// Asks the kernel about a connection, and reports the answers of an agent's machine. False if the client has closed
+/// the connection, or if its machine has not answered for `timeout` although it should have.
+///
+/// hyper notices the end of a connection only while it has read no further request ahead.
+pub(super) fn is_alive(socket: BorrowedFd<'_>, timeout: Duration, agent: Option<&FollowAnswers>) -> bool {
+    let Ok(info) = getsockopt(&socket, TcpInfo) else { return true };
+    if let Some(FollowAnswers(agent)) = agent {
+        agent.answered(since_answer(&info));
+    }
+    !matches!(info.tcpi_state, CLOSE | CLOSE_WAIT) && !is_unanswered(&info, timeout)
 }
 
 fn since_answer(info: &libc::tcp_info) -> Duration {
     Duration::from_millis(info.tcpi_last_ack_recv.into())
-}
-
-/// Whether the client's machine has not answered for `timeout`, although it should have.
-pub(super) fn has_vanished(socket: BorrowedFd<'_>, timeout: Duration) -> bool {
-    getsockopt(&socket, TcpInfo).is_ok_and(|info| is_unanswered(&info, timeout))
 }
 
 /// Data is sent repeatedly only until it is acknowledged. To a client whose buffer is full none is sent, and the
