@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use regex::Regex;
 
@@ -45,9 +46,10 @@ fn product_code(text: &str) -> String {
 
 /// The names in the root of the crate that this code uses. Its module is `depth` levels below the root.
 fn root_names(code: &str, depth: usize) -> BTreeSet<String> {
-    let paths = Regex::new(r"\b(crate::|(?:super::)+)(\w+|\{[^;]*\})").unwrap();
+    static PATHS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"(?-u:\b)(crate::|(?:super::)+)(\w+|\{[^;]*\})").unwrap());
     let mut names = BTreeSet::new();
-    for path in paths.captures_iter(code) {
+    for path in PATHS.captures_iter(code) {
         if &path[1] == "crate::" || path[1].matches("super").count() == depth {
             names.extend(first_names(&path[2]));
         }

@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::accounts::Accounts;
 use axum::Router;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -28,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::api::{PROBLEM_JSON, Problem, Whoami};
+use crate::client::accounts::Accounts;
 use crate::control::Failure;
 use crate::error::Chain;
 use crate::sync::blocking;

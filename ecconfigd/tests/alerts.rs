@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::support::receiver::{Received, Receiver};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use hmac::{Hmac, Mac as _};
 use http::HeaderMap;
 use serde_json::{Value, json};
 
+use crate::support::receiver::{Received, Receiver};
 use crate::support::{DEADLINE, TestServer, init_options};
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";

@@ -1,8 +1,8 @@
 //! The handle on the replicated core.
 //!
-//! [`Core`] itself starts and stops, commits, and says whether this server is ready. Everything else belongs to a part,
-//! such as [`Accounts`], [`Members`] or [`Rollouts`], which [`Core`] lends out. A part alone proposes the operations on
-//! its records, and alone has access to what it keeps in memory.
+//! [`Core`] itself starts and stops, commits, answers its peers, and says whether this server is ready. The rest
+//! belongs to parts, such as [`Accounts`], [`Members`] or [`Rollouts`], which [`Core`] lends out. A part has the
+//! operations on its records, and what it keeps in memory is private to its module.
 //!
 //! Invariants: every write goes through the Raft log and is answered after it was applied on this node; refs,
 //! heads and targets are read from one immutable snapshot that is replaced as a whole after each applied
@@ -50,6 +50,7 @@ mod trials;
 mod version;
 mod watches;
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -63,19 +64,15 @@ pub use self::audit::Audit;
 pub use self::backup::Backups;
 pub use self::certify::Certifier;
 pub use self::connectivity::Quorum;
-pub use self::contacts::Agents;
-pub use self::contacts::{AgentStream, OpenWatch, Retried};
+pub use self::contacts::{AgentStream, Agents, OpenWatch, Retried};
 pub use self::data_dir::BOOTSTRAP_MARKER;
-pub use self::delegation::Commands;
-pub use self::delegation::CoreUplink;
-pub use self::delegation::Order;
+pub use self::delegation::{Commands, CoreUplink, Order};
 pub use self::disk::{has_free_space, reports_full_disk};
 use self::forward::{LEADER_TIMEOUT, RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
 pub use self::idempotency::RequestKey;
 pub use self::lifecycle::FIRST_RAFT_ID;
-pub use self::members::JoinMember;
-pub use self::members::Members;
+pub use self::members::{JoinMember, Members};
 pub use self::nodes::Nodes;
 pub use self::options::{
     Bootstrap, CoreFigures, CoreLimits, CoreOptions, Group, Member, Readiness, RegisterNode, Resolved,
@@ -95,7 +92,6 @@ use crate::peer;
 use crate::peer::Target;
 use crate::raft::log::LogStore;
 use crate::state::{StateError, View};
-use std::path::Path;
 
 /// A handle on the core. Clones share the core.
 #[derive(Clone)]

@@ -21,7 +21,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::actor::Actor;
 use cluster::api::RevisionSpec;
 use cluster::documents::schema::cluster::Cluster;
 use cluster::documents::schema::values::HostPort;
@@ -31,6 +30,7 @@ use cluster::version::Feature;
 use repos::{Content, TreeChange};
 use tokio::time::Instant;
 
+use crate::actor::Actor;
 use crate::cluster_toml::FILE;
 use crate::cluster_toml::text::{self, Entry};
 use crate::commit::{CommitRequest, RepoChange};

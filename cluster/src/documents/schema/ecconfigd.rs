@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::boot::{MIN_TEMPLATE_MEMORY, MIN_TEMPLATE_TIME, TEMPLATE_MEMORY, TEMPLATE_TIME};
 use serde::{Deserialize, Serialize};
 
+use super::boot::{MIN_TEMPLATE_MEMORY, MIN_TEMPLATE_TIME, TEMPLATE_MEMORY, TEMPLATE_TIME};
 use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
 use super::values::{HostPort, OneOrMany};
 use super::{Checker, Context, DocumentKind, Schema};

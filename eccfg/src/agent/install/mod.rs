@@ -30,21 +30,18 @@ mod whole;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster::documents::Files;
+use cluster::documents::{ConfError, Files};
 use cluster::os::files::FileError;
 
-pub(crate) use adopt::{Found, LeftOut, deleted, find};
-pub(crate) use plan::Refusal;
-pub(crate) use wanted::{Target, wanted_files};
-
+use super::fault;
 use access::{AccessError, Ownership, Stamp};
+pub(crate) use adopt::{Found, LeftOut, deleted, find};
 use change::{Changer, Side};
-use cluster::documents::ConfError;
 use inventory::Inventory;
 use journal::{Journal, JournalError};
+pub(crate) use plan::Refusal;
 use saved::Saved;
-
-use super::fault;
+pub(crate) use wanted::{Target, wanted_files};
 
 /// In the data directory: the journal of an installation that is checked, and of one that has begun.
 const NEXT: &str = "install.next";

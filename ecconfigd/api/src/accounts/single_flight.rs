@@ -91,8 +91,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::atomic::Ordering;
 
-    use super::*;
     use tokio::sync::Semaphore;
+
+    use super::*;
 
     #[tokio::test]
     async fn concurrent_equal_calls_share_one_run() {

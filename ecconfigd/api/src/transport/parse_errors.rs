@@ -132,8 +132,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WithProblems<T> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::activity::InFlight;
-    use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
 
     const OWN: &[u8] = b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\n\r\n";
 

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use crate::actor::Actor;
 use cluster::documents::files::MAX_DOCUMENT_BYTES;
 use cluster::plan::gate::{self, Controls, controlled_change, controls};
 use repos::{Change, Mode, ObjectKind, Oid, Reader, RepoPath};
 
 use super::build::BatchBuilder;
+use crate::actor::Actor;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
 use crate::state::{Action, RepoView, Rights, refusal};

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use crate::actor::Actor;
 use cluster::api::{DryRun, Preview};
 use cluster::documents::{ConfError, EffectiveFile, Files, Mounted};
 use cluster::plan::gate::GateLimits;
@@ -14,6 +13,7 @@ use repos::{PatchOptions, Reader};
 use super::build::{BatchBuilder, Candidate};
 use super::gate_check::file_finding;
 use super::types::CommitRequest;
+use crate::actor::Actor;
 use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::state::State;

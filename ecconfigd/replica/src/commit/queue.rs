@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::actor::Actor;
 use cluster::api::{Finding, RevisionSpec};
 use cluster::documents::DocumentKind;
 use cluster::plan::gate::GateLimits;
@@ -24,6 +23,7 @@ use super::push::{PushPack, refuse_accepted};
 use super::types::{CommitAnswer, CommitRequest, PushOutcome, PushRequest, RepoChange};
 use super::verdict::Verdict;
 use super::{INLINE_PACK_BYTES, gate_check};
+use crate::actor::Actor;
 use crate::entry::{Op, Outcome, PackSource, RepoName, UploadId};
 use crate::error::{Error, Result};
 use crate::raft::{RaftTypes, TypeConfig};

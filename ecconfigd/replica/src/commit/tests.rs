@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use crate::actor::Actor;
 use cluster::api::RevisionSpec;
 use repos::{RepoPath, TreeChange};
 use tokio::sync::oneshot;
 
 use super::queue::{Committer, Queued, can_build_inline};
 use super::*;
+use crate::actor::Actor;
 use crate::core::Core;
 use crate::core::tests::{author, name, put, started};
 use crate::error::{Error, Result};

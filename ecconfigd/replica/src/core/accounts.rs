@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use super::replicated::Replicated;
-use crate::actor::Actor;
 use cluster::version::Feature;
 
 use super::Core;
+use super::replicated::Replicated;
+use crate::actor::Actor;
 use crate::entry::{AccountRecord, GrantRecord, Op, TokenRecord, UserRecord};
 use crate::error::{Error, Result};
 use crate::state::Rights;

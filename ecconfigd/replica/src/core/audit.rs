@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::{EntryRange, missing_entries};
 use cluster::audit::Chain;
@@ -12,6 +11,7 @@ use cluster::sync::blocking;
 use cluster::version::Feature;
 
 use super::Core;
+use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::entry::{AuditEvent, Op};
 use crate::error::{Error, Result};

@@ -1,12 +1,12 @@
 //! What backups need of the core: a copy of its state, their schedule, and the nodes that return after a restore.
 
-use crate::actor::Actor;
 use cluster::error::Chain;
 use cluster::identity::Peer;
 use cluster::version::Feature;
 use openraft::storage::RaftLogReader;
 
 use super::{Core, RegisterNode};
+use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::entry::{
     BackupRecord, CertificateRecord, NodeKind, NodeName, NodeRecord, Op, Outcome, RepoName, RestoreRecord,

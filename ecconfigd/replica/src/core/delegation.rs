@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::{AccountRole, AnswerReceipt, CommandAnswer, CommandEvent, CommandInfo, CommandState};
 use cluster::control::Failure;
@@ -21,6 +20,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{Core, Inner};
+use crate::actor::Actor;
 use crate::applied::{Contacts, SILENT_AFTER};
 use crate::delegation::{Answers, Batch, CommandId, NewCommand, Passing, Run, event};
 use crate::entry::{CommandRecord, NodeName, Op, rfc3339};

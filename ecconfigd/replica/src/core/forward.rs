@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::sync::blocking;
 use cluster::version::Feature;
@@ -17,6 +16,7 @@ use repos::PackLimits;
 use serde::{Deserialize, Serialize};
 
 use super::{Core, peers};
+use crate::actor::Actor;
 use crate::commit::{
     CommitAnswer, CommitRequest, Job, NewRepo, Propose, PushCommand, PushJob, PushOutcome, PushPack, PushRequest,
 };

@@ -10,7 +10,6 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::sync::blocking;
 use cluster::version::Feature;
@@ -19,6 +18,7 @@ use tokio::time::Instant;
 
 use super::Core;
 use super::forward::{Write, WriteResponse};
+use crate::actor::Actor;
 use crate::commit::{CommitAnswer, CommitRequest, PushCommand, PushRequest, RepoChange, needs_upload};
 use crate::entry::{Author, RepoName};
 use crate::error::{Error, Result};

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use super::replicated::Replicated;
-use crate::actor::Actor;
-
 use super::Core;
 use super::options::RegisterNode;
+use super::replicated::Replicated;
+use crate::actor::Actor;
 use crate::entry::{CertificateRecord, NodeName, NodeRecord, NodeTokenRecord, Op};
 use crate::error::{Error, Result};
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::commit::TemplateFile;
 use cluster::api::released_texts::ServerTrouble;
 use cluster::plan::gate::GateLimits;
 use repos::Oid;
 
+use crate::commit::TemplateFile;
 use crate::entry::{NodeName, NodeRecord, RepoName, UserRecord};
 
 /// Which node the core is, where it keeps its data, and its limits.

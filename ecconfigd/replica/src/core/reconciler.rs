@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::actor::Actor;
 use cluster::error::Chain;
 use openraft::ChangeMembers;
 use openraft::async_runtime::Instant as _;
@@ -18,6 +17,7 @@ use super::ca_key::{self, CaKeyError, KeyHolder};
 use super::connectivity::Metrics;
 use super::options::CoreOptions;
 use super::{Core, peers};
+use crate::actor::Actor;
 use crate::commit::{Propose as _, Proposer};
 use crate::entry::{MemberRecord, Op};
 use crate::error::Error;

@@ -6,23 +6,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::actor::Actor;
 use cluster::api::{NodeHealth, NodeReport, ReportState, RolloutAction, SubclusterRollout};
 use cluster::error::Chain;
 use cluster::sync::blocking;
+use cluster::text::printable;
 use cluster::units::HumanDuration;
 use cluster::version::Feature;
 use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use super::Core;
+use crate::actor::Actor;
 use crate::applied::{AGENT, Agent, Contacts};
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _};
 use crate::entry::{AuditEvent, NodeName, Op, Outcome, RepoName, RevertRecord};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Confirmed, Observation, Observed, Work};
 use crate::state::View;
-use cluster::text::printable;
 
 /// How often the leader looks for work without a running rollout.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);

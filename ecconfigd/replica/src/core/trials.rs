@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::actor::Actor;
 use cluster::plan::gate::GateLimits;
 use cluster::sync::blocking;
 use repos::{Oid, RefName};
 
 use super::{Core, Order};
+use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitRequest, Propose as _, PushOutcome, PushPack, PushRequest, Trial, open_pack};
 use crate::delegation::CommandId;
 use crate::entry::{ChangeSet, Op, Outcome, PackSource, RefUpdate, RepoName, RepoUpdate};

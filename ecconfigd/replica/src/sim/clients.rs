@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use cluster::api::RevisionSpec;
 use lab::linear;
@@ -19,6 +18,7 @@ use super::mutants::{self, Mutant};
 use super::node::Node;
 use super::rng::Rng;
 use super::runtime::{Scheduler, now, sleep_us};
+use crate::actor::Actor;
 use crate::commit::{CommitRequest, Job, NewRepo, RepoChange};
 use crate::core::forward::Write;
 use crate::entry::{

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{AsyncRuntime as _, ReadPolicy};
@@ -14,6 +13,7 @@ use super::cluster::Simulation;
 use super::net::{CallError, Network, Peer};
 use super::node::Node;
 use super::runtime::{Scheduler, now, sleep_us};
+use crate::actor::Actor;
 use crate::commit::{Job, Propose as _};
 use crate::core::forward::{
     Failure, ForwardResponse, Leader, Write, WriteNode, WriteResponse, execute_forwarded, submit,

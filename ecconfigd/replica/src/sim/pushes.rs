@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use lab::linear;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, Reader, RefName, RepoPath, Signature, TreeChange};
@@ -17,6 +16,7 @@ use super::cluster::Simulation;
 use super::history::{Ack, Push, interval};
 use super::node::Node;
 use super::runtime::now;
+use crate::actor::Actor;
 use crate::commit::{ChunkSource, Job, Propose as _, PushCommand, PushJob, PushOutcome, PushPack, PushRequest};
 use crate::core::forward::{ForwardedPush, Write};
 use crate::entry::RepoName;

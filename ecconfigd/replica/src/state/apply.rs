@@ -44,7 +44,6 @@ use crate::raft::Entry;
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
 use crate::watch::{Event, SubclusterTargets};
-
 pub(super) use audit::AuditState;
 
 // These limits are part of the format: all replicas must refuse and remove alike.

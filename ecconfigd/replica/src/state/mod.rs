@@ -30,8 +30,7 @@ mod tests;
 mod view;
 
 pub use apply::{Effects, IDEMPOTENCY_KEYS, IdempotentAnswer, MAX_UPLOAD_BYTES, MAX_UPLOADS, Upload};
-pub use audit::audit_part_path;
-pub use audit::{AuditPart, PART_ENTRIES};
+pub use audit::{AuditPart, PART_ENTRIES, audit_part_path};
 pub use copy::StateCopy;
 #[cfg(test)]
 pub(crate) use database_file::DatabaseFile;
@@ -43,6 +42,5 @@ pub(crate) use hashes::Hash;
 pub use machine::{Raft, StateMachine};
 pub use restored::{FirstServer, NewGroup, OldState};
 pub use rights::{Action, Grant, Rights, refusal};
-pub use snapshot::NeededObjects;
-pub use snapshot::RecordsError;
+pub use snapshot::{NeededObjects, RecordsError};
 pub use view::{RepoView, View};

@@ -21,14 +21,13 @@ use futures::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use globs::{BadGlob, Globs, MAX_GLOBS};
-pub use hub::Hub;
-use hub::{Group, WatcherPermit};
-
 use crate::entry::{NodeName, RepoName, RevisionRecord, TargetRecord};
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
 use crate::state::State;
+pub use globs::{BadGlob, Globs, MAX_GLOBS};
+pub use hub::Hub;
+use hub::{Group, WatcherPermit};
 
 /// Revisions that are read from the state in one batch.
 const READ_REVISIONS: u64 = 256;

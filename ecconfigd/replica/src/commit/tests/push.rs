@@ -1,9 +1,9 @@
 //! Pushes, from the quarantine to the refs.
 
-use crate::actor::Actor;
 use bytes::Bytes;
 use repos::{Content, Draft, NewCommit, Oid, PackLimits, RefName, RepoPath, Signature, TreeChange};
 
+use crate::actor::Actor;
 use crate::commit::{Propose, PushCommand, PushOutcome, PushRequest};
 use crate::core::Core;
 use crate::core::tests::{author, name, put as put_change, request, started, text_at};

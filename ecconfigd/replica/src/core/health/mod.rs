@@ -21,6 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::api::released_texts::ServerTrouble;
+use cluster::backoff::Backoff;
 use cluster::error::Chain;
 use cluster::os::files::FileError;
 use cluster::sync::{blocking, locked};
@@ -33,8 +35,6 @@ use super::{Core, leadership};
 use crate::error::{Error, Result};
 use crate::peer::{Method, Refusal, Target};
 use crate::state::{Hash, State};
-use cluster::api::released_texts::ServerTrouble;
-use cluster::backoff::Backoff;
 
 /// How often the members are asked for their hashes: one small message to each.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);

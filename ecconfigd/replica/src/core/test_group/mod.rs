@@ -10,7 +10,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::actor::Actor;
 use cluster::identity::{Ca, DEFAULT_VALIDITY, JoinToken, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::net::TcpListener;
@@ -18,6 +17,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::tests::{first, name, put, request};
 use super::{Core, CoreLimits, CoreOptions, FIRST_RAFT_ID, JoinMember};
+use crate::actor::Actor;
 use crate::entry::{NodeKind, NodeRecord, NodeTokenRecord};
 
 /// The timeout of every wait in these tests.

@@ -7,10 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::actor::Actor;
 use bytes::Bytes;
 
 use super::*;
+use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::entry::{NodeTokenRecord, Op, TokenRecord, UploadId};
 
