@@ -106,6 +106,18 @@ fn agent_tries_again_after_running_out_of_time() {
 }
 
 #[test]
+fn node_refuses_more_text_than_its_limit() {
+    let service = started("");
+    append(&service.node.agent.config.join("boot.toml"), "template_memory = \"32MiB\"\n");
+    service.node.reload_config();
+    let paths: Vec<String> = (0..40).map(|number| format!("default/app/{number}.txt.j2")).collect();
+    let files: Vec<_> = paths.iter().map(|path| (path.as_str(), "{{ 'x' * 1000000 }}")).collect();
+    let report = service.node.wait_for(service.commit(&files), cluster::api::ReportState::Refused);
+    assert!(report.detail.contains("more than 32MiB of text"), "{report:#?}");
+    assert_eq!(service.read("main.conf"), "n1\n");
+}
+
+#[test]
 fn includes_nest_forty_levels() {
     let service = started("");
     let part = |level: usize| (format!("default/parts/{level}.j2"), format!("{{% include '{}.j2' %}}", level + 1));

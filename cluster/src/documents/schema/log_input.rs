@@ -6,6 +6,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use super::path_pattern::PathPattern;
+use super::patterns;
 use super::values::{Pattern, ValueError, invalid, string_value};
 use crate::documents::location::shortened;
 
@@ -142,18 +143,25 @@ string_value!(Multiline, "\"auto\", or a regular expression for the first line o
 
 /// Files that an input leaves out: a pattern for whole paths, or without a slash for file names.
 #[derive(Debug, Clone)]
-pub struct FilePattern(globset::GlobMatcher);
+pub struct FilePattern {
+    text: String,
+    matcher: globset::GlobSet,
+}
 
 impl FilePattern {
     pub fn matches(&self, path: &Path) -> bool {
-        let whole = self.0.glob().glob().contains('/');
-        if whole { self.0.is_match(path) } else { path.file_name().is_some_and(|name| self.0.is_match(name)) }
+        let whole = self.text.contains('/');
+        if whole {
+            self.matcher.is_match(path)
+        } else {
+            path.file_name().is_some_and(|name| self.matcher.is_match(name))
+        }
     }
 }
 
 impl PartialEq for FilePattern {
     fn eq(&self, other: &Self) -> bool {
-        self.0.glob() == other.0.glob()
+        self.text == other.text
     }
 }
 
@@ -164,16 +172,14 @@ impl FromStr for FilePattern {
         if text.is_empty() || (text.contains('/') && !text.starts_with('/')) {
             return Err(invalid(format!("\"{}\" is neither a file name nor an absolute path", shortened(text))));
         }
-        let glob = globset::GlobBuilder::new(text).literal_separator(true).build();
-        let glob =
-            glob.map_err(|error| invalid(format!("\"{}\" is not a pattern: {}", shortened(text), error.kind())))?;
-        Ok(Self(glob.compile_matcher()))
+        let (_, matcher) = patterns::glob(text)?;
+        Ok(Self { text: text.to_owned(), matcher })
     }
 }
 
 impl fmt::Display for FilePattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.glob().glob())
+        f.write_str(&self.text)
     }
 }
 

@@ -18,6 +18,7 @@ pub mod logd;
 pub mod logd_notes;
 pub mod outbound;
 pub mod path_pattern;
+mod patterns;
 pub mod rollout_policy;
 pub mod since;
 pub mod values;

@@ -4,9 +4,11 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::patterns;
 use crate::documents::location::shortened;
 
 /// A value is invalid. The message names the text and what is expected.
@@ -300,12 +302,13 @@ impl FromStr for PathGlob {
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         const LONGEST: usize = 1024;
-        if text.is_empty() || text.len() > LONGEST || text.starts_with('/') {
+        if text.len() > LONGEST {
+            return Err(invalid(format!("\"{}\" is longer than {LONGEST} bytes", shortened(text))));
+        }
+        if text.is_empty() || text.starts_with('/') {
             return Err(invalid(format!("\"{}\" is not a pattern over paths inside a working copy", shortened(text))));
         }
-        let glob = globset::GlobBuilder::new(text).literal_separator(true).backslash_escape(true).build();
-        let glob =
-            glob.map_err(|error| invalid(format!("\"{}\" is not a pattern: {}", shortened(text), error.kind())))?;
+        let (glob, _) = patterns::glob(text)?;
         Ok(Self { text: text.to_owned(), glob })
     }
 }
@@ -320,17 +323,21 @@ string_value!(PathGlob, "a pattern over paths such as \"default/nginx/**\"");
 
 /// A regular expression.
 #[derive(Debug, Clone)]
-pub struct Pattern(regex::Regex);
+pub struct Pattern {
+    text: String,
+    /// Made again at its first use. The gate validates thousands that it never uses, and each may take a megabyte.
+    compiled: OnceLock<regex::Regex>,
+}
 
 impl Pattern {
     pub fn regex(&self) -> &regex::Regex {
-        &self.0
+        self.compiled.get_or_init(|| patterns::regex(&self.text).expect("it was compiled when it was parsed"))
     }
 }
 
 impl PartialEq for Pattern {
     fn eq(&self, other: &Self) -> bool {
-        self.0.as_str() == other.0.as_str()
+        self.text == other.text
     }
 }
 
@@ -340,20 +347,14 @@ impl FromStr for Pattern {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // Compiled size and nesting are bounded: anyone who may commit chooses the text.
-        let built = regex::RegexBuilder::new(text).size_limit(1 << 20).dfa_size_limit(1 << 20).nest_limit(64).build();
-        built.map(Self).map_err(|error| {
-            let last =
-                error.to_string().lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default().to_owned();
-            let reason = last.strip_prefix("error: ").unwrap_or(&last);
-            invalid(format!("\"{}\" is not a regular expression: {}", shortened(text), shortened(reason)))
-        })
+        patterns::regex(text)?;
+        Ok(Self { text: text.to_owned(), compiled: OnceLock::new() })
     }
 }
 
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.as_str())
+        f.write_str(&self.text)
     }
 }
 

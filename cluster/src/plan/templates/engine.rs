@@ -17,7 +17,7 @@ use crate::sync::locked;
 
 /// What one template may cost: instructions, and 64 bytes of data each. A loop over 10,240 addresses with all
 /// their settings takes a third of it.
-const FUEL: u64 = 3_000_000;
+pub(super) const FUEL: u64 = 3_000_000;
 /// Includes and macros within each other: an include counts 10, a macro 4. This is the most that the engine allows.
 const MAX_RECURSION: usize = 500;
 

@@ -37,6 +37,8 @@ use crate::documents::{ConfError, DocumentKind, Files, FilesError, Finding, Node
 /// The ending of a template's name.
 pub const EXTENSION: &str = ".j2";
 
+const MEMORY_HINT: &str = "template_memory sets that limit, in ecconfigd.toml and in boot.toml";
+
 /// The name of the rendered file; `None` if the name is not that of a template.
 pub fn rendered_name(name: &str) -> Option<&str> {
     name.strip_suffix(EXTENSION).filter(|rest| !rest.is_empty() && !rest.ends_with('/'))
@@ -49,20 +51,28 @@ pub struct Renderer<'a> {
     /// Made for the first template.
     inputs: Option<Arc<Inputs>>,
     is_worth_retrying: bool,
+    /// The size of all results so far.
+    rendered_bytes: u64,
 }
 
 impl<'a> Renderer<'a> {
     /// `subcluster` is that of the node's certificate, if it is known.
     pub fn new(files: &'a dyn Files, node: &str, subcluster: Option<&str>) -> Result<Self, ConfError> {
         let conf = NodeConf::read(files, node, subcluster)?;
-        Ok(Self { shared: Rc::new(Shared::new(files)), conf, inputs: None, is_worth_retrying: false })
+        Ok(Self {
+            shared: Rc::new(Shared::new(files)),
+            conf,
+            inputs: None,
+            is_worth_retrying: false,
+            rendered_bytes: 0,
+        })
     }
 
     /// Another node's renderer, which shares the files that this one has read. `subcluster` is that of a
     /// node that `cluster.toml` does not name.
     pub fn for_node(&self, node: &str, subcluster: &str) -> Renderer<'a> {
         let conf = self.conf.for_node(node).or_subcluster(subcluster);
-        Self { shared: Rc::clone(&self.shared), conf, inputs: None, is_worth_retrying: false }
+        Self { shared: Rc::clone(&self.shared), conf, inputs: None, is_worth_retrying: false, rendered_bytes: 0 }
     }
 
     pub fn conf(&self) -> &NodeConf<'a> {
@@ -82,7 +92,7 @@ impl<'a> Renderer<'a> {
     /// Renders one template, by its path in the tree: `default/nginx/nginx.conf.j2`.
     pub fn render(&mut self, path: &str) -> Result<String, ConfError> {
         if let Some(result) = self.in_worker(path, true) {
-            return result;
+            return self.count(path, result?);
         }
         self.load(path)?;
         self.attempt(path)?.0.map_err(refused)
@@ -156,7 +166,7 @@ impl<'a> Renderer<'a> {
             let hint = match error {
                 WorkerError::Unavailable(_) => return Err(FilesError::new(path, error).into()),
                 WorkerError::Time(_) => "template_time sets that limit, in ecconfigd.toml and in boot.toml",
-                WorkerError::Memory(_) => "template_memory sets that limit, in ecconfigd.toml and in boot.toml",
+                WorkerError::Memory(_) => MEMORY_HINT,
                 WorkerError::Stack => "put the cases into a table in vars.toml, and look them up",
                 WorkerError::Crash => "`eccfg render` with parts of it finds the place",
             };
@@ -164,6 +174,17 @@ impl<'a> Renderer<'a> {
             self.shared.add_exceeded(path, finding.clone());
             Err(refused(finding))
         }))
+    }
+
+    /// Bounds the results of one node together: its caller may hold all of them, outside of any worker.
+    fn count(&mut self, path: &str, text: String) -> Result<String, ConfError> {
+        self.rendered_bytes += text.len() as u64;
+        let limit = Limits::current().memory;
+        if self.rendered_bytes > limit.bytes() {
+            let message = format!("with this one, the templates of the node make more than {limit} of text");
+            return Err(refused(Finding::whole(path, message).with_hint(MEMORY_HINT)));
+        }
+        Ok(text)
     }
 
     /// Reads the template itself.
@@ -254,7 +275,13 @@ impl<'a> Renderer<'a> {
                 finding(format!("{expression} is undefined"))
                     .with_hint("set it in a layer of vars.toml, or write `| default(VALUE)` behind it")
             }
-            ErrorKind::OutOfFuel => finding("the template takes too long, or makes too much text".to_owned()),
+            ErrorKind::OutOfFuel => {
+                let hint = format!(
+                    "the limit is {} steps of the engine, and is fixed; text counts by its length",
+                    engine::FUEL
+                );
+                finding("the template takes too long, or makes too much text".to_owned()).with_hint(hint)
+            }
             kind => finding(cause.detail().map_or_else(|| kind.to_string(), str::to_owned)),
         }
     }

@@ -138,7 +138,9 @@ fn resolve_placement(
         Ok(leader) => Placement::Follows(leader),
         Err(error) => {
             let reason = error.to_string();
-            match hint::nearest(target, follows.by_name().keys().copied()).filter(|near| near != target) {
+            // The search compares all names, so it is not made for each address of a long chain.
+            let is_known = follows.by_name().contains_key(target.as_str());
+            match if is_known { None } else { hint::nearest(target, follows.by_name().keys().copied()) } {
                 Some(near) => check.refuse_with_hint(&path.key("follow"), reason, format!("did you mean \"{near}\"?")),
                 None => check.refuse(&path.key("follow"), reason),
             }

@@ -44,7 +44,7 @@ impl Limits {
         *locked(&LIMITS) = self;
     }
 
-    fn current() -> Self {
+    pub(super) fn current() -> Self {
         *locked(&LIMITS)
     }
 
