@@ -6,6 +6,8 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, Response, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -23,6 +25,13 @@ struct Connection<'a> {
     socket: BorrowedFd<'a>,
     /// Set by the target watch of an agent, which is the last response of its connection.
     agent: OnceLock<FollowAnswers>,
+}
+
+/// How the server ends a connection.
+enum Ending {
+    /// After the response in flight.
+    Graceful,
+    Immediate,
 }
 
 impl<H: Handler> Acceptor<H> {
@@ -44,17 +53,20 @@ impl<H: Handler> Acceptor<H> {
             .header_read_timeout(None)
             .half_close(false);
         let mut serving = pin!(builder.serve_connection(stream, service));
-        let mut lost = pin!(self.client_lost(&connection));
-        let mut draining = false;
+        // In a set, each is polled only when it was woken, and not for every event that the connection sends.
+        let mut endings = FuturesUnordered::from_iter([
+            self.draining.cancelled().map(|()| Ending::Graceful).boxed(),
+            self.idle_timeout(&connection.info).map(|()| Ending::Immediate).boxed(),
+            self.client_lost(&connection).map(|()| Ending::Immediate).boxed(),
+        ]);
         loop {
             tokio::select! {
+                biased;
                 _ = serving.as_mut() => return,
-                () = lost.as_mut() => return,
-                () = self.draining.cancelled(), if !draining => {
-                    draining = true;
-                    serving.as_mut().graceful_shutdown();
-                }
-                () = self.idle_timeout(&connection.info) => return,
+                Some(ending) = endings.next() => match ending {
+                    Ending::Graceful => serving.as_mut().graceful_shutdown(),
+                    Ending::Immediate => return,
+                },
             }
         }
     }
