@@ -161,6 +161,13 @@ pub async fn save(
         return Err(CommandError::failed(format!("{} exists and is no regular file", file.display()))
             .or_hint("name the file for the backup, or - for standard output"));
     }
+    if holds_key(&path) {
+        return Err(CommandError::failed(format!(
+            "{} has a private key, which the backup would replace",
+            file.display()
+        ))
+        .or_hint("choose another name for the backup"));
+    }
     let directory = path.parent().unwrap_or(Path::new("/"));
     // Created first, so that a wrong path costs no backup. Removed again unless the backup is complete.
     let mut out = tempfile::NamedTempFile::new_in(directory).map_err(io)?;
@@ -251,5 +258,33 @@ fn size(bytes: u64) -> HumanSize {
         0..10_240 => HumanSize::from_bytes(bytes),
         10_240..10_485_760 => HumanSize::from_kib(bytes >> 10),
         _ => HumanSize::from_mib(bytes >> 20),
+    }
+}
+
+/// Whether a file has a key that opens backups. Without it, they could not be restored.
+fn holds_key(file: &Path) -> bool {
+    // A former backup may have gigabytes, and is not read.
+    const LARGEST_KEY_FILE_BYTES: u64 = 64 << 10;
+    let is_small = std::fs::metadata(file).is_ok_and(|found| found.len() <= LARGEST_KEY_FILE_BYTES);
+    is_small && Decryption::from_key_file(file).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn only_a_key_is_protected_from_replacement() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        assert!(!holds_key(&file));
+        let (key, public) = backup::new_key();
+        for (content, expected) in
+            [(key.as_str(), true), (&public, false), ("", false), ("age-encryption.org/v1\n", false)]
+        {
+            std::fs::write(&file, content).unwrap();
+            assert_eq!(holds_key(&file), expected, "{content:.15}");
+        }
     }
 }
