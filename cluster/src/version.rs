@@ -8,7 +8,7 @@
 //!
 //! To add something that former builds do not know: add a [`Feature`], give it [`NEWEST`], or the next number
 //! if a release has that already, and ask `Core::supports` before it is used. A key of a document is also
-//! entered in `documents/schema/since.rs`.
+//! entered in `documents/schema/since/`.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -51,6 +51,13 @@ pub enum Feature {
     Rollouts,
     /// Accounts with limits, groups, limited tokens, and the audit log.
     Accounts,
+    /// Plans in the reports of agents; reverts, holds and deadlines in targets.
+    Plans,
+    /// The keys of `logd.toml` that came with the `retention` of a single log.
+    LogRetention,
+    /// In `cidr.toml`: thresholds over all nodes, ready patterns and cidr's own firewall table. Also the messages
+    /// between cidr daemons that these need.
+    ClusterBlocks,
 }
 
 impl Feature {
@@ -72,6 +79,7 @@ impl Feature {
             | Self::Epochs
             | Self::BackupSchedule
             | Self::DeleteSubcluster => 2,
+            Self::Plans | Self::LogRetention | Self::ClusterBlocks => 3,
         }
     }
 }

@@ -3,11 +3,13 @@
 //! Programs refuse documents with keys that they do not know, so the gate accepts a new key only once the
 //! cluster has reached the [version](crate::version) that every program with that key has.
 
+mod cidr;
+mod logd;
+
 use super::DocumentKind;
 use crate::documents::location::{KeyPath, Location};
 use crate::documents::tree::{Table, Value};
 use crate::documents::{Document, Finding, Findings};
-use crate::units::HumanDuration;
 use crate::version::{Feature, Reached};
 
 struct NewKey {
@@ -20,80 +22,17 @@ struct NewKey {
 const NEW_KEYS: &[NewKey] = &[
     NewKey { document: DocumentKind::Cluster, path: &["node", "*", "duravip"], feature: Feature::DuravipKey },
     NewKey { document: DocumentKind::Duravip, path: &["topology", "*", "reach"], feature: Feature::Reach },
-    NewKey { document: DocumentKind::Logd, path: &["log", "*", "exclude"], feature: Feature::LogInputKeys },
-    NewKey { document: DocumentKind::Logd, path: &["log", "*", "multiline"], feature: Feature::LogInputKeys },
-    NewKey { document: DocumentKind::Logd, path: &["log", "*", "original"], feature: Feature::LogInputKeys },
-    NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "region"], feature: Feature::LogOutputs },
-    NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "every"], feature: Feature::LogOutputs },
-    NewKey { document: DocumentKind::Cidr, path: &["series", "*", "alarm"], feature: Feature::CidrKeys },
-    NewKey { document: DocumentKind::Cidr, path: &["blocked"], feature: Feature::CidrKeys },
 ];
-
-/// Keys of `cidr.toml` that former programs know, but not with a number.
-const DAYS: &[&[&str]] = &[
-    &["maintain", "retention"],
-    &["maintain", "condense"],
-    &["maintain", "series", "*", "retention"],
-    &["maintain", "series", "*", "condense"],
-];
-
-/// Refuses numbers of days while programs of the cluster expect `"30d"`, and zero in any notation.
-fn check_days(document: &Document, reached: &Reached) -> Findings {
-    let mut findings = Findings::new();
-    let (needed, now) = (Feature::CidrKeys.version(), reached.version);
-    let is_zero = |value: &Value| match value {
-        Value::Integer(days) => *days == 0,
-        Value::String(text) => text.parse::<HumanDuration>().is_ok_and(|age| age.as_millis() == 0),
-        _ => false,
-    };
-    for pattern in DAYS.iter().filter(|_| needed > now) {
-        visit(&document.root, &KeyPath::ROOT, pattern, &mut |path, location| {
-            let message = match document.root.get(path).map(|item| &item.value) {
-                Some(value) if is_zero(value) => {
-                    format!("zero needs cluster version {needed}, and the cluster is at {now}")
-                }
-                Some(Value::Integer(days)) => {
-                    format!("write \"{days}d\": older programs of the cluster do not read a number here")
-                }
-                _ => return,
-            };
-            findings.push(Finding::at_location(location, message).with_key(path));
-        });
-    }
-    findings
-}
-
-/// New texts in the values of older keys of `logd.toml`.
-const LOGD_VALUES: &[(&[&str], &str)] = &[
-    (&["managers", "*", "logfile"], "%{m}"),
-    (&["sinks", "*", "url"], "s3+http"),
-    (&["sinks", "*", "url"], "otlp+http"),
-];
-
-/// Refuses them while programs of the cluster do not know them.
-fn check_logd_values(document: &Document, reached: &Reached) -> Findings {
-    let mut findings = Findings::new();
-    let (needed, now) = (Feature::LogOutputs.version(), reached.version);
-    for (pattern, text) in LOGD_VALUES.iter().filter(|_| needed > now) {
-        visit(&document.root, &KeyPath::ROOT, pattern, &mut |path, location| {
-            if matches!(document.root.get(path).map(|item| &item.value), Some(Value::String(value)) if value.contains(text))
-            {
-                let message = format!("\"{text}\" needs cluster version {needed}, and the cluster is at {now}");
-                findings.push(Finding::at_location(location, message).with_key(path));
-            }
-        });
-    }
-    findings
-}
 
 /// Refuses the keys of one layer that programs of the cluster may not know yet.
 pub fn check(kind: DocumentKind, document: &Document, reached: &Reached) -> Findings {
     let mut findings = match kind {
-        DocumentKind::Cidr => check_days(document, reached),
-        DocumentKind::Logd => check_logd_values(document, reached),
+        DocumentKind::Cidr => cidr::check_days(document, reached),
+        DocumentKind::Logd => logd::check_values(document, reached),
         _ => Findings::new(),
     };
-    for new in NEW_KEYS.iter().filter(|new| new.document == kind && new.feature.version() > reached.version) {
+    let new_keys = NEW_KEYS.iter().chain(cidr::NEW_KEYS).chain(logd::NEW_KEYS);
+    for new in new_keys.filter(|new| new.document == kind && new.feature.version() > reached.version) {
         let (needed, now) = (new.feature.version(), reached.version);
         visit(&document.root, &KeyPath::ROOT, new.path, &mut |path, location| {
             let key = new.path.last().copied().unwrap_or_default();

@@ -1,0 +1,47 @@
+//! What was added to `cidr.toml` after the first release.
+
+use super::{DocumentKind, NewKey, visit};
+use crate::documents::location::KeyPath;
+use crate::documents::tree::Value;
+use crate::documents::{Document, Finding, Findings};
+use crate::units::HumanDuration;
+use crate::version::{Feature, Reached};
+
+pub(super) const NEW_KEYS: &[NewKey] = &[
+    NewKey { document: DocumentKind::Cidr, path: &["series", "*", "alarm"], feature: Feature::CidrKeys },
+    NewKey { document: DocumentKind::Cidr, path: &["blocked"], feature: Feature::CidrKeys },
+];
+
+/// Keys of `cidr.toml` that former programs know, but not with a number.
+const DAYS: &[&[&str]] = &[
+    &["maintain", "retention"],
+    &["maintain", "condense"],
+    &["maintain", "series", "*", "retention"],
+    &["maintain", "series", "*", "condense"],
+];
+
+/// Refuses numbers of days while programs of the cluster expect `"30d"`, and zero in any notation.
+pub(super) fn check_days(document: &Document, reached: &Reached) -> Findings {
+    let mut findings = Findings::new();
+    let (needed, now) = (Feature::CidrKeys.version(), reached.version);
+    let is_zero = |value: &Value| match value {
+        Value::Integer(days) => *days == 0,
+        Value::String(text) => text.parse::<HumanDuration>().is_ok_and(|age| age.as_millis() == 0),
+        _ => false,
+    };
+    for pattern in DAYS.iter().filter(|_| needed > now) {
+        visit(&document.root, &KeyPath::ROOT, pattern, &mut |path, location| {
+            let message = match document.root.get(path).map(|item| &item.value) {
+                Some(value) if is_zero(value) => {
+                    format!("zero needs cluster version {needed}, and the cluster is at {now}")
+                }
+                Some(Value::Integer(days)) => {
+                    format!("write \"{days}d\": older programs of the cluster do not read a number here")
+                }
+                _ => return,
+            };
+            findings.push(Finding::at_location(location, message).with_key(path));
+        });
+    }
+    findings
+}
