@@ -25,8 +25,10 @@ mod repos;
 mod revision;
 mod rollouts;
 mod server_url;
+mod services;
 mod trials;
 mod trust;
+mod undo;
 mod watch;
 
 pub use accounts::*;
@@ -43,8 +45,10 @@ pub use repos::*;
 pub use revision::*;
 pub use rollouts::*;
 pub use server_url::ServerUrl;
+pub use services::*;
 pub use trials::*;
 pub use trust::*;
+pub use undo::*;
 pub use watch::*;
 
 /// The header with the revision (or the target's serial) that a response was read at.

@@ -51,7 +51,8 @@ pub enum Feature {
     Rollouts,
     /// Accounts with limits, groups, limited tokens, and the audit log.
     Accounts,
-    /// Plans in the reports of agents; reverts, holds and deadlines in targets.
+    /// What builds on the plans of nodes: witnesses of rollouts, timers in targets, the list of reverts, and the routes
+    /// and commands that came with these.
     Plans,
     /// The keys of `logd.toml` that came with the `retention` of a single log.
     LogRetention,

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Head, NodeHealth, Target};
+use super::{Head, NodeHealth, Target, WENT_BACK_STEP};
 use crate::units::HumanDuration;
 
 /// The role of a node in the cluster.
@@ -212,7 +212,7 @@ impl StepReport {
 
     /// True for the result of a command, false for a remark of the agent.
     pub fn is_command(&self) -> bool {
-        ![EDITS_STEP, MANUAL_STEP, INSTALLS_STEP].contains(&self.step.as_str())
+        ![EDITS_STEP, MANUAL_STEP, INSTALLS_STEP, WENT_BACK_STEP].contains(&self.step.as_str())
     }
 }
 

@@ -110,7 +110,7 @@ impl fmt::Display for RolloutStage {
 pub struct SubclusterRollout {
     pub subcluster: String,
     pub state: RolloutStage,
-    /// Why it waits or has stopped.
+    /// Why it waits or has stopped, or which nodes have joined an earlier ring.
     pub reason: Option<String>,
     /// The revision of the repository whose rollout comes first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -161,7 +161,7 @@ pub struct RolloutRequest {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmRequest {
-    /// Default: the newest revision that waits for its confirmation.
+    /// Default: the caller's own commit that waits for its confirmation, or else the only one that does.
     #[serde(default)]
     pub revision: Option<u64>,
 }

@@ -84,7 +84,10 @@ pub mod agent {
         "run the checks of the services on revisions, and discard them",
         &[required("revisions", Rest(" "))],
     );
-    pub(super) static ALL: &[&Declaration] = &[&STATUS, &UPDATE, &RETRY, &TRY];
+    /// Servers send it only for a client that has `control`: an edit may be what keeps a node running.
+    pub static DISCARD: Declaration =
+        change("discard", "save and drop edits by hand, or those of one service", &[optional("service", Text)]);
+    pub(super) static ALL: &[&Declaration] = &[&STATUS, &UPDATE, &RETRY, &TRY, &DISCARD];
 }
 
 pub mod cidr {

@@ -50,8 +50,8 @@ impl ProcessGroup {
         let _ = self.leader.wait().await;
     }
 
-    /// `None` once the leader was reaped, because its number may then be reused.
-    fn id(&self) -> Option<Pid> {
+    /// The number of the group. `None` once the leader was reaped, because its number may then be reused.
+    pub fn id(&self) -> Option<Pid> {
         let id = i32::try_from(self.leader.id()?).ok()?;
         Some(Pid::from_raw(id))
     }

@@ -1,7 +1,8 @@
-//! What a tree means for a node: which files the node gets from it ([`templates`]), and whether the tree is valid
-//! for all nodes ([`gate`]).
+//! What a tree means for a node: which files the node gets from it ([`node`], [`templates`]), and whether the tree is
+//! valid for all nodes ([`gate`]).
 //!
 //! Servers, agents and `eccfg validate` run this same code, so they cannot disagree about a tree.
 
 pub mod gate;
+pub mod node;
 pub mod templates;

@@ -24,6 +24,7 @@ mod duplicates;
 mod layers;
 mod nodes;
 mod paths;
+mod rings;
 mod rules;
 mod syntax;
 mod templates;
@@ -181,6 +182,7 @@ pub fn check(proposal: &Proposal<'_>, limits: &GateLimits) -> Result<Report, Fil
     if collector.is_empty() {
         // Templates of invalid documents would only repeat their findings.
         templates::check(proposal, limits, &mut collector)?;
+        rings::check(proposal, &mut collector)?;
     }
     Ok(collector.report())
 }

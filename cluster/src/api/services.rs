@@ -1,0 +1,94 @@
+//! What an agent reports about its node's plan, beside the results of commands.
+//!
+//! It travels as steps of the report, because released servers refuse a field that they do not know.
+
+use super::{INSTALLS_STEP, NodeReport, StepReport};
+
+/// The name of a step that is no command: the node has heard no leader, and has taken unconfirmed revisions back by
+/// itself. Each line of its output is `REPOSITORY REVISION`.
+pub const WENT_BACK_STEP: &str = "went-back";
+
+/// Begin the lines of a declaration. Released servers ignore such a line, as if its beginning were cut.
+const FROM: &str = "…from: ";
+const PATH: &str = "…path: ";
+/// The service of the steps that are about the whole node. No declared service has a space in its name.
+const WHOLE_NODE: &str = "working copy";
+
+/// What a service of a node uses of the repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceDeclaration {
+    pub name: String,
+    /// The directories of the layers that it installs.
+    pub installs: Vec<String>,
+    /// Patterns for the paths of the working copy that it reads.
+    pub paths: Vec<String>,
+}
+
+impl StepReport {
+    /// The step that declares a service.
+    pub fn declaring(service: &ServiceDeclaration) -> Self {
+        let installs = service.installs.iter().map(|from| format!("{FROM}{from}"));
+        let paths = service.paths.iter().map(|pattern| format!("{PATH}{pattern}"));
+        let output = installs.chain(paths).collect::<Vec<_>>().join("\n");
+        Self::remark(&service.name, INSTALLS_STEP, output)
+    }
+
+    /// The step that names the revisions which the node has taken back by itself; `None` without any.
+    pub fn went_back<'a>(revisions: impl IntoIterator<Item = &'a (String, u64)>) -> Option<Self> {
+        let lines: Vec<String> = revisions.into_iter().map(|(repo, revision)| format!("{repo} {revision}")).collect();
+        (!lines.is_empty()).then(|| Self::remark(WHOLE_NODE, WENT_BACK_STEP, lines.join("\n")))
+    }
+
+    /// True for a step of [`StepReport::declaring`].
+    pub fn is_declaration(&self) -> bool {
+        self.step == INSTALLS_STEP && self.service != WHOLE_NODE
+    }
+
+    fn remark(service: &str, step: &str, output: String) -> Self {
+        Self { service: service.to_owned(), step: step.to_owned(), ok: true, exit: None, duration_ms: 0, output }
+    }
+}
+
+impl NodeReport {
+    /// The services of the node. Released agents declare none.
+    pub fn declarations(&self) -> Vec<ServiceDeclaration> {
+        let declaration = |step: &StepReport| {
+            let values = |prefix| step.output.lines().filter_map(move |line| line.strip_prefix(prefix));
+            let is_plain = |from: &&str| from.split('/').all(|name| !matches!(name, "" | "." | ".."));
+            ServiceDeclaration {
+                name: step.service.clone(),
+                installs: values(FROM).filter(is_plain).map(str::to_owned).collect(),
+                paths: values(PATH).map(str::to_owned).collect(),
+            }
+        };
+        self.steps.iter().filter(|step| step.is_declaration()).map(declaration).collect()
+    }
+
+    /// The revisions that the node has taken back by itself, each with its repository.
+    pub fn went_back(&self) -> Vec<(String, u64)> {
+        let steps = self.steps.iter().filter(|step| step.step == WENT_BACK_STEP);
+        let parts = steps.flat_map(|step| step.output.lines()).filter_map(|line| line.split_once(' '));
+        parts.filter_map(|(repo, revision)| Some((repo.to_owned(), revision.parse().ok()?))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn declarations_survive_a_report() {
+        let service =
+            ServiceDeclaration { name: "web".into(), installs: vec!["nginx".into()], paths: vec!["*/tls/**".into()] };
+        let back = [("default".to_owned(), 7)];
+        let mut report: NodeReport =
+            serde_json::from_str(r#"{"program":"agent","serial":1,"state":"healthy"}"#).unwrap();
+        report.steps.extend(StepReport::installs(["nginx"]));
+        report.steps.push(StepReport::declaring(&service));
+        report.steps.extend(StepReport::went_back(&back));
+        assert_eq!((report.declarations(), report.went_back()), (vec![service], back.to_vec()));
+        assert_eq!(report.installs(), ["nginx"]);
+        assert!(!report.steps.iter().any(StepReport::is_command));
+    }
+}
