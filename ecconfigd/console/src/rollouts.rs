@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{
-    ConfirmRequest, LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing,
-    RolloutStage, RolloutState, SubclusterRollout,
+    AbortRequest, ClusterInfo, ConfirmRequest, LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutAction,
+    RolloutRequest, RolloutRing, RolloutStage, RolloutState, SubclusterRollout,
 };
 use cluster::client::escape;
 use cluster::documents::schema::rollout_policy;
+use cluster::version::Feature;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -121,6 +122,12 @@ pub(super) async fn change(
             visit.send(Method::POST, &format!("/api/v1/repos/{repo}/confirm"), &request).await?;
             return Ok(Redirect::to("/rollouts").into_response());
         }
+        // The revision that the page showed: another rollout may have begun since.
+        "abort" if can_name_revision(&visit).await? => {
+            let request = AbortRequest { revision: fields.get("revision").parse().ok() };
+            visit.send(Method::POST, &format!("/api/v1/repos/{repo}/abort"), &request).await?;
+            return Ok(Redirect::to("/rollouts").into_response());
+        }
         "pause" => RolloutAction::Pause,
         "resume" => RolloutAction::Resume,
         "abort" => RolloutAction::Abort,
@@ -129,6 +136,11 @@ pub(super) async fn change(
     };
     visit.send(Method::POST, &format!("/api/v1/repos/{repo}/rollout"), &RolloutRequest { action }).await?;
     Ok(Redirect::to("/rollouts").into_response())
+}
+
+async fn can_name_revision(visit: &Visit) -> Result<bool, ApiError> {
+    let cluster: ClusterInfo = visit.get("/api/v1/cluster").await?;
+    Ok(cluster.cluster_version.is_some_and(|version| version.reached >= Feature::Plans.version()))
 }
 
 impl Page for Rollouts {

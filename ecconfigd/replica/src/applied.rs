@@ -242,9 +242,15 @@ pub fn coarse(duration: Duration) -> HumanDuration {
     HumanDuration::from_secs(seconds / unit * unit)
 }
 
-/// The reports of a node's programs. A later build may have stored a format that this one does not know.
+/// The reports of a node's programs, without the declarations of services, which the view has. A later build may have
+/// stored a format that this one does not know.
 pub fn parse_reports(records: &[ReportRecord]) -> Vec<NodeReport> {
-    records.iter().filter_map(|report| serde_json::from_slice(&report.json).ok()).collect()
+    let parse = |record: &ReportRecord| {
+        let mut report: NodeReport = serde_json::from_slice(&record.json).ok()?;
+        report.steps.retain(|step| !step.is_declaration());
+        Some(report)
+    };
+    records.iter().filter_map(parse).collect()
 }
 
 #[cfg(test)]

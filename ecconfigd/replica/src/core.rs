@@ -40,6 +40,7 @@ mod replicated;
 mod reports;
 mod repositories;
 mod restore;
+mod rollout_task;
 mod rollouts;
 mod subclusters;
 #[cfg(test)]

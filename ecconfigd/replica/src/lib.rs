@@ -19,6 +19,7 @@ pub mod entry;
 pub mod environment;
 pub mod error;
 pub mod first_files;
+pub mod in_process;
 pub mod node_entries;
 pub mod peer;
 pub mod raft;

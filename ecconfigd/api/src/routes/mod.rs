@@ -21,7 +21,7 @@ use http::request::Parts;
 use utoipa_axum::router::OpenApiRouter;
 
 use self::accounts::{audit, login_links, own};
-use self::nodes::{commands, effective, rendered, rollouts, trust};
+use self::nodes::{commands, effective, rendered, rollouts, trust, undo};
 pub use self::openapi::openapi_json;
 pub use self::repos::watch::{changes, event_stream};
 use self::repos::{commits, dry_run, files, git, history, subclusters, trials, watch};
@@ -79,6 +79,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(own::routes())
         .merge(commands::routes())
         .merge(rollouts::commands())
+        .merge(undo::routes())
         .merge(login_links::routes())
         .merge(accounts::routes())
         .merge(audit::routes())

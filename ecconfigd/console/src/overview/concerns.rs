@@ -38,6 +38,9 @@ fn frozen(RepoInfo { name, .. }: &RepoInfo) -> Concern {
 pub(super) fn of_rollouts(rollouts: &[Rollout]) -> Vec<Concern> {
     let mut found = Vec::new();
     for Rollout { repo, revision, subclusters, confirm_within, .. } in rollouts {
+        let paused = format!(
+            "`eccfg rollout resume` goes on with it, `eccfg rollout abort {revision} --repo {repo}` reverts it."
+        );
         let mut stages: BTreeMap<(Tone, &str, &str, Option<&str>), Vec<&str>> = BTreeMap::new();
         for stage in subclusters {
             let mend = "Mend the cause with a commit, then `eccfg rollout resume`. The page has the failures.";
@@ -49,11 +52,7 @@ pub(super) fn of_rollouts(rollouts: &[Rollout]) -> Vec<Concern> {
                     "was reverted",
                     "Its nodes have their former configuration. Correct the change, and commit it again.",
                 ),
-                RolloutStage::Paused => (
-                    Tone::Warn,
-                    "is paused",
-                    "`eccfg rollout resume` goes on with it, `eccfg rollout abort` reverts it.",
-                ),
+                RolloutStage::Paused => (Tone::Warn, "is paused", paused.as_str()),
                 RolloutStage::Waiting | RolloutStage::Running | RolloutStage::Done => continue,
             };
             stages.entry((tone, what, remedy, stage.reason.as_deref())).or_default().push(&stage.subcluster);

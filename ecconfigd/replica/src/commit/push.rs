@@ -19,7 +19,7 @@ use super::build::{BatchBuilder, Decision};
 use super::gate_check::{self, Proposed};
 use super::types::{PushCommand, PushOutcome, PushRequest};
 use super::verdict::Verdict;
-use crate::entry::{ChangeSet, NewRevision, Op, PackSource, RefUpdate, RepoName, RepoUpdate, UploadId};
+use crate::entry::{ChangeSet, IdempotencyKey, NewRevision, Op, PackSource, RefUpdate, RepoName, RepoUpdate, UploadId};
 use crate::error::{Error, Result};
 use crate::rollout;
 use crate::state::RepoView;
@@ -143,12 +143,26 @@ impl BatchBuilder {
         };
         self.packs.extend(source.map(|source| Op::Pack { repo: request.repo.clone(), source }));
         let moves_main = validated.revision.is_some();
+        let idempotency = self.announced_key(request, &validated.refs);
         let update = RepoUpdate { repo: request.repo.clone(), refs: validated.refs, revision: validated.revision };
-        let set = ChangeSet { updates: vec![update], unchanged: BTreeMap::new(), idempotency: None };
+        let set = ChangeSet { updates: vec![update], unchanged: BTreeMap::new(), idempotency };
         let decision = self.push_change(set);
         self.changes.extend(self.new_policy.take().filter(|_| moves_main));
         self.sealed = true;
         (decision, Some(validated.outcome))
+    }
+
+    /// The key of a push that needs a confirmation: with it, applying the entry starts the time.
+    fn announced_key(&self, request: &PushRequest, updates: &[RefUpdate]) -> Option<IdempotencyKey> {
+        let main = self.main_of(&request.repo);
+        let commit = updates.iter().find(|update| update.name == main)?.new;
+        // The key names all that matters about the request.
+        let key = IdempotencyKey {
+            user: request.author.user.clone(),
+            key: rollout::key_of_push(&request.repo, commit),
+            fingerprint: [0; 16],
+        };
+        rollout::is_announced(&self.view, &key).then_some(key)
     }
 
     /// Validates every command. With `atomic`, one refused command refuses all.

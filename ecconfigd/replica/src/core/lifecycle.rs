@@ -20,7 +20,7 @@ use super::peers::PeerService;
 use super::reports::ReportQueue;
 use super::{
     Core, Inner, audit, contacts, delegation, disk, health, leadership, maintenance, readiness, reconciler, reports,
-    rollouts, version,
+    rollout_task, version,
 };
 use crate::commit::{BatchBuilder, CommitQueue, Decision, NewRepo, Proposer};
 use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome};
@@ -236,7 +236,7 @@ impl Core {
             objects: spawn(health::objects::run(core.clone()).boxed()),
             contacts: spawn(contacts::run(core.clone()).boxed()),
             version: spawn(version::run(core.clone()).boxed()),
-            rollouts: spawn(rollouts::run(core.clone()).boxed()),
+            rollouts: spawn(rollout_task::run(core.clone()).boxed()),
             audit: spawn(audit::run(core.clone()).boxed()),
         };
         *core.inner.tasks.lock().await = Some(tasks);

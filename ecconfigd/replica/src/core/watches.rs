@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use cluster::api::{AgentTarget, Timers};
+
 use super::Core;
 use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
+use crate::rollout;
 use crate::watch::{Globs, TargetEvent, TargetWatch, Watch};
 
 /// The watchers of this server.
@@ -48,6 +51,17 @@ impl Watches<'_> {
         let subcluster = &view.nodes.get(node).ok_or_else(|| Error::no_node(node))?.subcluster;
         let targets = view.targets_of(subcluster).ok_or_else(|| Error::no_repo(subcluster))?;
         Ok(targets.of(node).clone())
+    }
+
+    /// The target of a node with its timers, both of one state. The second value is the same as before for as long as
+    /// only time passes.
+    pub fn timed_target(self, node: &NodeName) -> Result<(AgentTarget, Timers)> {
+        let view = self.core.view();
+        let subcluster = &view.nodes.get(node).ok_or_else(|| Error::no_node(node))?.subcluster;
+        let targets = view.targets_of(subcluster).ok_or_else(|| Error::no_repo(subcluster))?;
+        let target = targets.of(node);
+        let timers_at = |clock_ms| rollout::timers(&view, subcluster, node, &target.record.repos, clock_ms);
+        Ok((AgentTarget { target: target.api(), timers: timers_at(view.clock_now_ms()) }, timers_at(0)))
     }
 
     /// Follows a node's target: the current one at once unless its serial is `after`, then every newer one.

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AccountRecord, ActorRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, GrantRecord, Head,
     MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, RevertsRecord, RolloutRecord,
-    TargetRecord, TokenRecord, UserRecord,
+    TargetRecord, TokenRecord, UserRecord, WitnessRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -253,6 +253,12 @@ pub enum Op {
         node: NodeName,
         has_schedule: bool,
     },
+    /// Replaces the witnesses of a subcluster's rollout. It belongs to an [`Op::SetRollout`] of the same entry, and is
+    /// refused with it.
+    SetWitnesses {
+        subcluster: RepoName,
+        record: WitnessRecord,
+    },
 }
 
 impl Op {
@@ -275,6 +281,7 @@ impl Op {
                 Feature::BackupSchedule.version()
             }
             Op::DeleteRepo { .. } => Feature::DeleteSubcluster.version(),
+            Op::SetWitnesses { .. } => Feature::Plans.version(),
             _ => version::FIRST,
         }
     }

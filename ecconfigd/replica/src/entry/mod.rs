@@ -30,7 +30,8 @@ pub use model::{
 pub use names::{BadName, NodeName, RepoName};
 pub use paths::{BadPattern, PathSet};
 pub use rollout::{
-    ConfirmationRecord, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
+    ConfirmationRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
+    WitnessRecord,
 };
 pub use snapshot::SnapshotFile;
 

@@ -4,7 +4,7 @@
 //! applying only compares its version. Times are those of the cluster clock, so they survive a change of the
 //! leader, and stand still while the cluster does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -99,6 +99,27 @@ impl Rollout {
         let (after, upto) = self.range(repo);
         after < revision && revision <= upto
     }
+}
+
+/// Which nodes can show that the revisions of a subcluster's newest rollout work.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct WitnessRecord {
+    /// The revisions of that rollout. One that began before cluster version 3 has no record of its own.
+    pub repos: BTreeMap<RepoName, Head>,
+    /// For each changed service, the nodes on which its plan changes.
+    pub services: BTreeMap<String, BTreeSet<NodeName>>,
+    /// Nodes that stay in their ring: members of DuraVIP that get its document together.
+    pub fixed: BTreeSet<NodeName>,
+    /// The nodes that have joined an earlier ring, in order.
+    pub joined: Vec<JoinedRing>,
+}
+
+/// A node that has joined a ring which had no witness for a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinedRing {
+    pub node: NodeName,
+    pub ring: String,
+    pub service: String,
 }
 
 /// What the cluster itself has to revert, or may have to.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use cluster::api::NodeHealth;
 use cluster::units::HumanDuration;
 
-use crate::entry::{NodeName, Phase, RingRecord, Rollout};
+use super::witnesses::follows;
+use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Failed nodes that a reason names.
 const NAMED: usize = 5;
@@ -44,6 +45,7 @@ struct Count {
 /// late: it may have finished long ago.
 pub(super) fn assess(
     rollout: &Rollout,
+    witnesses: Option<&WitnessRecord>,
     nodes: &BTreeMap<NodeName, Observation>,
     clock_ms: u64,
     is_early: bool,
@@ -78,12 +80,40 @@ pub(super) fn assess(
     if is_unproven || counts[newest].pending > 0 || matches!(rollout.phase, Phase::Paused { .. }) {
         return Verdict::Wait;
     }
+    match witnesses.and_then(|witnesses| unproven_service(rollout, witnesses, nodes)) {
+        Some(service) if is_late => {
+            let service = cluster::text::printable(service);
+            return Verdict::Stop(format!("no node of the ring {} has accepted the change of {service}", ring.name));
+        }
+        Some(_) => return Verdict::Wait,
+        None => {}
+    }
     match rollout.healthy_clock_ms {
         _ if ring.hold_ms == 0 => Verdict::Pass,
         None => Verdict::Hold,
         Some(since) if clock_ms.saturating_sub(since) < ring.hold_ms => Verdict::Wait,
         Some(_) => Verdict::Pass,
     }
+}
+
+/// A service that later rings are going to load, and that no witness of the newest ring has accepted.
+fn unproven_service<'a>(
+    rollout: &Rollout,
+    witnesses: &'a WitnessRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> Option<&'a String> {
+    let newest = rollout.active() - 1;
+    let health = |node: &NodeName| nodes.get(node).map(|seen| seen.health);
+    let mut services = witnesses.services.iter();
+    let unproven = services.find(|(_, affected)| {
+        let following = || affected.iter().filter(|node| follows(health(node)));
+        let in_ring = || following().filter(|node| rollout.ring_of(node) == newest);
+        // A ring has no witness only if it could get none.
+        in_ring().next().is_some()
+            && following().any(|node| rollout.ring_of(node) > newest)
+            && !in_ring().any(|node| health(node) == Some(NodeHealth::Healthy))
+    });
+    unproven.map(|(service, _)| service)
 }
 
 impl Count {
@@ -158,7 +188,7 @@ mod tests {
     fn verdict(rollout: &Rollout, states: [NodeHealth; 2], clock_ms: u64) -> Verdict {
         let observed = |health| Observation { health, reason: None };
         let nodes = [("a", states[0]), ("b", states[1]), ("c", NodeHealth::Failed)];
-        assess(rollout, &nodes.map(|(name, health)| (node(name), observed(health))).into(), clock_ms, false)
+        assess(rollout, None, &nodes.map(|(name, health)| (node(name), observed(health))).into(), clock_ms, false)
     }
 
     #[test]
@@ -185,8 +215,8 @@ mod tests {
     fn restarted_servers_hear_nodes_first() {
         let running = rollout(ring(&["a"], &[]));
         let nodes = BTreeMap::from([(node("a"), Observation { health: NodeHealth::Unknown, reason: None })]);
-        assert_eq!(assess(&running, &nodes, 5000, true), Verdict::Wait);
-        assert!(matches!(assess(&running, &nodes, 5000, false), Verdict::Stop(_)));
+        assert_eq!(assess(&running, None, &nodes, 5000, true), Verdict::Wait);
+        assert!(matches!(assess(&running, None, &nodes, 5000, false), Verdict::Stop(_)));
     }
 
     #[test]
@@ -201,6 +231,22 @@ mod tests {
         let all_off = rollout(ring(&["a", "b"], &["a", "b"]));
         assert_eq!(verdict(&all_off, [Silent, Silent], 5), Verdict::Wait);
         assert!(matches!(verdict(&all_off, [Silent, Silent], 1000), Verdict::Stop(why) if why.contains("no node")));
+    }
+
+    #[test]
+    fn only_witnesses_let_a_ring_pass() {
+        use NodeHealth::{Failed, Healthy};
+        let running = rollout(RingRecord { max_failed: 1, ..ring(&["a", "b"], &[]) });
+        let services = BTreeMap::from([("web".to_owned(), [node("b"), node("c")].into())]);
+        let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let verdict = |states: [NodeHealth; 3], clock_ms| {
+            let seen = states.map(|health| Observation { health, reason: None });
+            let nodes = ["a", "b", "c"].map(node).into_iter().zip(seen).collect();
+            assess(&running, Some(&witnesses), &nodes, clock_ms, false)
+        };
+        assert_eq!(verdict([Failed, Healthy, Healthy], 5), Verdict::Hold);
+        assert_eq!(verdict([Healthy, Failed, Healthy], 5), Verdict::Wait);
+        assert!(matches!(verdict([Healthy, Failed, Healthy], 1000), Verdict::Stop(why) if why.ends_with("of web")));
     }
 
     #[test]

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::units::HumanDuration;
-use repos::Change;
+use repos::{Change, Oid};
 
 use super::step::set_reverts;
-use crate::entry::{Author, ConfirmationRecord, IdempotencyKey, Op, RepoName, RevertRecord, RevertsRecord, Rollout};
+use crate::entry::{Author, ConfirmationRecord, IdempotencyKey, NodeName, Op, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -23,6 +23,9 @@ pub struct Confirmed {
     pub revisions: BTreeMap<RepoName, u64>,
     /// Subclusters in which rings are still to come. The time begins anew there.
     pub to_come: Vec<RepoName>,
+    /// The account that has committed it, and `Name <mail>`.
+    pub user: String,
+    pub author: String,
 }
 
 /// Announces a commit that needs a confirmation.
@@ -38,6 +41,11 @@ pub(crate) fn announce(view: &View, author: &Author, key: &str, within_ms: u64) 
         deadline_clock_ms: Some(view.clock_now_ms().saturating_add(ANNOUNCED_MS)),
     });
     set_reverts(view, record)
+}
+
+/// The key by which a push that moves `main` to this commit is announced.
+pub(crate) fn key_of_push(repo: &RepoName, commit: Oid) -> String {
+    format!("push {repo} {commit}")
 }
 
 /// Whether the commit of a request needs a confirmation.
@@ -125,23 +133,39 @@ fn arrivals<'a>(view: &'a View, confirmation: &'a ConfirmationRecord) -> impl It
 }
 
 /// Whether the time of a commit runs: it does not while another rollout comes first.
-fn has_begun(view: &View, confirmation: &ConfirmationRecord) -> bool {
+pub(super) fn has_begun(view: &View, confirmation: &ConfirmationRecord) -> bool {
     arrivals(view, confirmation).any(|(_, arrival)| arrival != Arrival::Waiting)
 }
 
 /// How long a revision may still wait for its confirmation. `None` also if it was confirmed in the rings so far.
 pub(crate) fn confirm_within(view: &View, repo: &RepoName, revision: u64) -> Option<HumanDuration> {
-    let found = view.reverts.confirmations.iter().find(|found| found.revisions.get(repo) == Some(&revision))?;
+    let found = waiting_in(view, repo, revision)?;
     let left_ms = found.deadline_clock_ms?.saturating_sub(view.clock_now_ms());
     let left_ms = if has_begun(view, found) { left_ms } else { found.within_ms };
     Some(HumanDuration::from_secs(left_ms.div_ceil(1000)))
 }
 
-/// Turns confirmations that are due into reverts.
+/// A node that has taken a commit back by itself. A report counts for the node's own subcluster and `global` only.
+fn cut_off<'a>(view: &'a View, confirmation: &ConfirmationRecord) -> Option<&'a NodeName> {
+    let has_taken_back = |node: &NodeName, repo: &RepoName, revision: u64| {
+        let follows = view.nodes.get(node).is_some_and(|record| repo.is_global() || record.subcluster == *repo);
+        follows
+            && view.went_back[node].iter().any(|(name, number)| (name.as_str(), *number) == (repo.as_str(), revision))
+    };
+    let mut nodes = view.went_back.keys();
+    nodes.find(|node| confirmation.revisions.iter().any(|(repo, revision)| has_taken_back(node, repo, *revision)))
+}
+
+fn why_cut_off(node: &NodeName) -> String {
+    format!("{node} has lost the servers with it, and has gone back by itself.")
+}
+
+/// Turns confirmations that are due into reverts, and those of commits that have cut a node off.
 pub(super) fn expire(view: &View, clock_ms: u64) -> Option<Vec<Op>> {
     let is_due = |confirmation: &ConfirmationRecord| {
-        (confirmation.revisions.is_empty() || has_begun(view, confirmation))
-            && confirmation.deadline_clock_ms.is_some_and(|deadline| deadline <= clock_ms)
+        let runs = confirmation.revisions.is_empty() || has_begun(view, confirmation);
+        let is_late = runs && confirmation.deadline_clock_ms.is_some_and(|deadline| deadline <= clock_ms);
+        is_late || cut_off(view, confirmation).is_some()
     };
     if !view.reverts.confirmations.iter().any(is_due) {
         return None;
@@ -151,7 +175,8 @@ pub(super) fn expire(view: &View, clock_ms: u64) -> Option<Vec<Op>> {
     record.confirmations = left;
     for confirmation in due.into_iter().filter(|confirmation| !confirmation.revisions.is_empty()) {
         let within = HumanDuration::from_millis(confirmation.within_ms);
-        record.reverts.push(as_revert(&confirmation, format!("It was not confirmed within {within}.")));
+        let late = || format!("It was not confirmed within {within}.");
+        record.reverts.push(as_revert(&confirmation, cut_off(view, &confirmation).map_or_else(late, why_cut_off)));
     }
     Some(vec![set_reverts(view, record)])
 }
@@ -161,25 +186,41 @@ fn as_revert(confirmation: &ConfirmationRecord, why: String) -> RevertRecord {
     RevertRecord { ranges: confirmation.revisions.iter().map(range).collect(), why, obstacle: None }
 }
 
-/// Reverts the commits of a repository that wait for their confirmation.
-pub(super) fn revert_now(view: &View, repo: &RepoName, why: &str) -> Option<Op> {
-    let mut record: RevertsRecord = view.reverts.as_ref().clone();
-    let (aborted, left): (Vec<_>, Vec<_>) =
-        record.confirmations.into_iter().partition(|confirmation| confirmation.revisions.contains_key(repo));
-    record.confirmations = left;
-    record.reverts.extend(aborted.iter().map(|confirmation| as_revert(confirmation, why.to_owned())));
-    (!aborted.is_empty()).then(|| set_reverts(view, record))
+/// The commit that waits for its confirmation in this revision.
+pub(crate) fn waiting_in<'a>(view: &'a View, repo: &RepoName, revision: u64) -> Option<&'a ConfirmationRecord> {
+    view.reverts.confirmations.iter().find(|found| found.revisions.get(repo) == Some(&revision))
 }
 
-/// Confirms the commit of a revision, or the newest one that waits for it. `None` if there is none.
-pub(crate) fn confirm(view: &View, repo: &RepoName, revision: Option<u64>) -> Option<(Op, Confirmed)> {
-    let waits = |confirmation: &&ConfirmationRecord| match (confirmation.revisions.get(repo), revision) {
-        (Some(known), Some(wanted)) => *known == wanted,
-        (known, None) => known.is_some(),
-        (None, _) => false,
-    };
-    let found =
-        view.reverts.confirmations.iter().filter(waits).max_by_key(|found| found.revisions.get(repo).copied())?;
+/// The commit that a user means who names none: their own, or else the only one that waits in these repositories.
+pub(crate) fn meant<'a>(
+    view: &'a View,
+    user: &str,
+    counts: impl Fn(&RepoName) -> bool,
+) -> Result<Option<&'a ConfirmationRecord>> {
+    let waiting = view.reverts.confirmations.iter().filter(|found| found.revisions.keys().any(&counts));
+    let (own, others): (Vec<_>, Vec<_>) = waiting.partition(|found| found.user == user);
+    match if own.is_empty() { others } else { own }.as_slice() {
+        [] => Ok(None),
+        [one] => Ok(Some(one)),
+        several => {
+            let names = several.iter().map(|found| describe(found)).collect::<Vec<_>>().join(", ");
+            Err(Error::NotPossible(format!("several commits wait for a confirmation: {names}; name the revision")))
+        }
+    }
+}
+
+/// `r4 of default by Name <mail>`.
+pub(super) fn describe(confirmation: &ConfirmationRecord) -> String {
+    let revisions = confirmation.revisions.iter().map(|(repo, revision)| format!("r{revision} of {repo}"));
+    format!("{} by {}", revisions.collect::<Vec<_>>().join(" and "), confirmation.author)
+}
+
+/// Confirms a commit that waits for it. One that has cut a node off is refused: its author may have got in again only
+/// because that node went back.
+pub(crate) fn confirm(view: &View, found: &ConfirmationRecord) -> Result<(Op, Confirmed)> {
+    if let Some(node) = cut_off(view, found) {
+        return Err(Error::NotPossible(format!("{} is being reverted: {}", describe(found), why_cut_off(node))));
+    }
     let incomplete = arrivals(view, found).filter(|(_, arrival)| *arrival != Arrival::Everywhere);
     let mut to_come: Vec<RepoName> = incomplete.map(|(name, _)| name.clone()).collect();
     to_come.sort();
@@ -193,7 +234,8 @@ pub(crate) fn confirm(view: &View, repo: &RepoName, revision: Option<u64>) -> Op
         }
         set_reverts(view, record)
     };
-    Some((op, Confirmed { revisions: found.revisions.clone(), to_come }))
+    let ConfirmationRecord { revisions, user, author, .. } = found.clone();
+    Ok((op, Confirmed { revisions, to_come, user, author }))
 }
 
 /// Refuses a change of paths that a commit has changed which waits for its confirmation: its revert would conflict.
@@ -218,7 +260,7 @@ pub(crate) fn check_unconfirmed(
         if let Some(file) = path {
             let message = format!("revision {revision} by {} has changed it and is not confirmed yet", record.author);
             let hint = format!(
-                "`eccfg confirm {revision} --repo {repo}` keeps it, `eccfg rollout abort --repo {repo}` reverts it"
+                "`eccfg confirm {revision} --repo {repo}` keeps it, `eccfg rollout abort {revision} --repo {repo}` reverts it"
             );
             let repo = repo.to_string();
             let finding = cluster::api::Finding { repo, file, line: 0, column: 0, message, hint: Some(hint) };

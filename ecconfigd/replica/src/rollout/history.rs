@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use cluster::api::{REVERTS_TRAILER, Stop};
+
 use crate::entry::{Author, RepoName, RevisionRecord};
 use crate::state::{State, StateError, View};
 
@@ -15,9 +17,6 @@ const SEARCHED: u64 = 1000;
 
 /// How the reason of a revert begins whose rollout has stopped. The subcluster's name follows.
 pub(super) const STOPPED: &str = "The rollout stopped in ";
-
-/// A line of a revert's message.
-const TRAILER: &str = "Reverts: ";
 
 /// Revisions of a repository, the last one included.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,17 +28,52 @@ pub(super) struct Reverted {
 
 impl fmt::Display for Reverted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{TRAILER}{} r{}..r{}", self.repo, self.after, self.upto)
+        write!(f, "{REVERTS_TRAILER}{} r{}..r{}", self.repo, self.after, self.upto)
     }
 }
 
 impl Reverted {
     fn parse(line: &str) -> Option<Self> {
-        let (repo, range) = line.strip_prefix(TRAILER)?.split_once(' ')?;
+        let (repo, range) = line.strip_prefix(REVERTS_TRAILER)?.split_once(' ')?;
         let (after, upto) = range.split_once("..")?;
         let number = |text: &str| text.strip_prefix('r')?.parse().ok();
         Some(Self { repo: repo.parse().ok()?, after: number(after)?, upto: number(upto)? })
     }
+}
+
+pub(super) fn is_by_cluster(view: &View, record: &RevisionRecord) -> bool {
+    record.author == Author::of_cluster(&view.cluster).to_string()
+}
+
+/// What a commit of the cluster reverts in its own repository, if anything.
+fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
+    record.message.lines().filter_map(Reverted::parse).find(|reverted| reverted.repo == record.repo)
+}
+
+/// The revision after which a commit of the cluster reverts changes, if it is a revert.
+pub(super) fn reverted_after(record: &RevisionRecord) -> Option<u64> {
+    reverted_by(record).map(|reverted| reverted.after)
+}
+
+/// The revisions that the cluster has reverted since a person's commit last reached all nodes, oldest first. Blocks.
+pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<Stop>, StateError> {
+    let newest = view.head(repo).map_or(0, |head| head.revision);
+    let of_targets = view.targets.values().filter_map(|target| target.record.repos.get(repo));
+    let everywhere = of_targets.map(|head| head.revision).min().unwrap_or(newest);
+    let (mut stops, mut reverted) = (Vec::new(), Vec::<Reverted>::new());
+    for record in state.revisions(repo, newest.saturating_sub(SEARCHED), newest)?.iter().rev() {
+        let revision = record.revision;
+        if is_by_cluster(view, record) {
+            let Some(range) = reverted_by(record) else { continue };
+            stops.insert(0, Stop { revision: range.upto, reason: reason_in(&record.message).to_owned() });
+            reverted.push(range);
+        } else if revision <= everywhere
+            && !reverted.iter().any(|range| range.after < revision && revision <= range.upto)
+        {
+            break;
+        }
+    }
+    Ok(stops)
 }
 
 /// The revisions after `after` up to `upto` that people have made and the cluster has not reverted, oldest first.
@@ -54,10 +88,9 @@ pub(super) fn open_changes(
     if after >= upto.min(newest) {
         return Ok(Vec::new());
     }
-    let own = Author::of_cluster(&view.cluster).to_string();
     // Its revert may be newer than the change.
     let (by_cluster, mut by_people): (Vec<_>, Vec<_>) =
-        state.revisions(repo, after + 1, newest)?.into_iter().partition(|record| record.author == own);
+        state.revisions(repo, after + 1, newest)?.into_iter().partition(|record| is_by_cluster(view, record));
     let reverted = by_cluster.iter().flat_map(|record| record.message.lines()).filter_map(Reverted::parse);
     let reverted: Vec<Reverted> = reverted.filter(|reverted| reverted.repo == *repo).collect();
     by_people.retain(|record| {
@@ -75,9 +108,8 @@ pub(super) fn why_reverted(
     revision: u64,
 ) -> Result<Option<String>, StateError> {
     let newest = view.head(repo).map_or(0, |head| head.revision);
-    let own = Author::of_cluster(&view.cluster).to_string();
     // Reverts keep what the cluster itself has committed in between.
-    if newest <= revision || state.revision(repo, revision)?.is_none_or(|record| record.author == own) {
+    if newest <= revision || state.revision(repo, revision)?.is_none_or(|record| is_by_cluster(view, &record)) {
         return Ok(None);
     }
     let includes =
@@ -85,7 +117,7 @@ pub(super) fn why_reverted(
     let later = state.revisions(repo, revision + 1, newest.min(revision.saturating_add(SEARCHED)))?;
     let revert = later
         .into_iter()
-        .find(|record| record.author == own && record.message.lines().filter_map(Reverted::parse).any(includes));
+        .find(|record| is_by_cluster(view, record) && record.message.lines().filter_map(Reverted::parse).any(includes));
     Ok(revert.map(|revert| reason_in(&revert.message).to_owned()))
 }
 

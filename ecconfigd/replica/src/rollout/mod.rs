@@ -11,6 +11,8 @@
 //!   returns gets the target of its ring.
 //! * A rollout that stops reaches no further node. Its nodes get the revisions of before with the same entry.
 //! * A stopped change is never tried again. Either a revert of it is on `main`, or an operator has decided.
+//! * A ring passes only when, for each changed service, a node whose plan changes has accepted it ([`witnesses`]).
+//! * A revision that a later one undoes reaches no further node ([`undoing`]).
 //! * The policy is the one of the revisions that the nodes have.
 //! * Every rollout ends, unless an operator pauses it or owes a confirmation.
 //!
@@ -19,6 +21,7 @@
 mod assessment;
 mod confirm;
 mod history;
+mod observation;
 mod operator;
 mod plan;
 mod revert;
@@ -26,10 +29,20 @@ mod revert;
 mod simulation;
 mod status;
 mod step;
+mod timers;
+mod trees;
+mod undoing;
+mod witnesses;
 
-pub(crate) use assessment::Observation;
-pub(crate) use confirm::{Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, is_announced};
-pub(crate) use operator::{abort, kept_by_resume, pause, promote, resume};
+pub(crate) use confirm::{
+    Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, is_announced, key_of_push, meant,
+    waiting_in,
+};
+pub(crate) use history::stops;
+pub(crate) use observation::observe;
+pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};
-pub(crate) use step::{Observed, Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle};
+pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle};
+pub use timers::timers;
+pub(crate) use undoing::reverts;

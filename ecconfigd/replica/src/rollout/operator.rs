@@ -1,11 +1,24 @@
-//! What operators do with rollouts: pause, resume, promote, abort.
+//! What operators do with rollouts: pause, resume, promote, skip holds, abort.
 
-use super::confirm;
-use super::history::open_changes;
-use super::step::{running, set, stop, without};
+use std::collections::BTreeMap;
+
+use super::history::{open_changes, other_parts, why_reverted};
+use super::step::{Ranges, is_blocked, running, set, set_reverts, stop, without};
+use super::{confirm, undoing};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, Rollout, RolloutRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
+
+/// The revisions that an abort has the cluster revert, by repository.
+pub type Aborted = BTreeMap<RepoName, Vec<u64>>;
+
+/// Whether the leader is about to begin a rollout of a repository, as right after a commit.
+pub(crate) fn is_about_to_begin(view: &View, repo: &RepoName) -> bool {
+    view.rollouts.iter().filter(|(name, _)| *name == repo || repo.is_global()).any(|(name, record)| {
+        let is_behind = view.targets[name].record.repos != view.target_heads(name);
+        is_behind && running(record).is_none() && !is_blocked(view, name)
+    })
+}
 
 /// The subclusters with a running rollout of a repository.
 fn running_of<'a>(view: &'a View, repo: &RepoName) -> Vec<(&'a RepoName, &'a RolloutRecord, &'a Rollout)> {
@@ -66,11 +79,99 @@ pub(crate) fn promote(view: &View, repo: &RepoName, by: &str) -> Vec<Op> {
     })
 }
 
-/// Stops the rollouts of a repository, or ends the wait for a confirmation: the change is reverted. Blocks.
-pub(crate) fn abort(state: &State, view: &View, repo: &RepoName, by: &str) -> Result<Vec<Op>> {
-    let why = format!("aborted by {by}");
-    match running_of(view, repo).first() {
-        Some((name, ..)) => stop(state, view, name, &why),
-        None => Ok(confirm::revert_now(view, repo, &why).into_iter().collect()),
+/// Ends the holds of the rollouts that bring a revision, which must bring nothing but reverts to states that were not
+/// reverted themselves. Each ring still has to become healthy. Blocks.
+pub(crate) fn skip_holds(state: &State, view: &View, repo: &RepoName, revision: u64) -> Result<Vec<Op>> {
+    let mut ops = Vec::new();
+    for (name, record, rollout) in running_of(view, repo) {
+        if rollout.brings(repo, revision) {
+            require_reverts(state, view, rollout)?;
+            let mut rollout = rollout.clone();
+            rollout.rings.iter_mut().for_each(|ring| ring.hold_ms = 0);
+            ops.push(set(name, record, rollout, None));
+        }
     }
+    Ok(ops)
+}
+
+fn require_reverts(state: &State, view: &View, rollout: &Rollout) -> Result<()> {
+    let refuse = |why: String| Err(Error::NotPossible(format!("{why}; `eccfg rollout promote` ends one hold")));
+    for repo in rollout.target.repos.keys() {
+        let mut unproven = Vec::new();
+        for change in open_changes(state, view, repo, rollout.range(repo)).map_err(Error::internal)? {
+            let undone = undoing::undone_by(state, view, &change, change.revision.saturating_sub(undoing::SEARCHED))?;
+            let Some(restored) = undone.first().map(|oldest| oldest - 1) else {
+                unproven.push(change.revision);
+                continue;
+            };
+            if let Some(why) = why_reverted(state, view, repo, restored).map_err(Error::internal)? {
+                return refuse(format!(
+                    "r{} of {repo} returns to r{restored}, which has failed: {why}",
+                    change.revision
+                ));
+            }
+            unproven.retain(|revision| !undone.contains(revision));
+        }
+        if let Some(revision) = unproven.first() {
+            return refuse(format!("the rollout brings r{revision} of {repo}, which is no revert"));
+        }
+    }
+    Ok(())
+}
+
+/// Has the cluster revert a revision that waits for its confirmation or has not passed all rings. Without a revision,
+/// that is what the running rollout brings, or else the commit that the user means. No operations if there is nothing
+/// to abort. Blocks.
+pub(crate) fn abort(
+    state: &State,
+    view: &View,
+    repo: &RepoName,
+    revision: Option<u64>,
+    by: &str,
+) -> Result<(Vec<Op>, Aborted)> {
+    let why = format!("aborted by {by}");
+    let ops = match (revision, running_of(view, repo).first()) {
+        (Some(revision), _) => revert_one(state, view, repo, revision, why)?,
+        (None, Some((name, _, rollout))) => {
+            let mut waiting = view.reverts.confirmations.iter().filter(|found| found.revisions.contains_key(repo));
+            if let Some(other) = waiting.find(|found| !confirm::is_in(found, rollout)) {
+                let (upto, other) = (rollout.range(repo).1, confirm::describe(other));
+                let both = format!("r{upto} of {repo} is in its rings, and {other} waits for a confirmation");
+                return Err(Error::NotPossible(format!("{both}; name the revision")));
+            }
+            stop(state, view, name, &why)?
+        }
+        (None, None) => match confirm::meant(view, by, |other| other == repo)? {
+            Some(found) => revert_one(state, view, repo, found.revisions[repo], why)?,
+            None => Vec::new(),
+        },
+    };
+    let mut aborted = Aborted::new();
+    let records = ops.iter().filter_map(|op| if let Op::SetReverts { record, .. } = op { Some(record) } else { None });
+    let added = records.flat_map(|record| &record.reverts[view.reverts.reverts.len()..]);
+    for (repo, range) in added.flat_map(|revert| &revert.ranges) {
+        let changes = open_changes(state, view, repo, *range).map_err(Error::internal)?;
+        aborted.entry(repo.clone()).or_default().extend(changes.iter().map(|change| change.revision));
+    }
+    Ok((ops, aborted))
+}
+
+/// Records the revert of one commit. The leader then stops the rollouts that bring it, and the next ones bring the rest.
+fn revert_one(state: &State, view: &View, repo: &RepoName, revision: u64, why: String) -> Result<Vec<Op>> {
+    let change = open_changes(state, view, repo, (revision.saturating_sub(1), revision)).map_err(Error::internal)?;
+    let mut of_targets = view.targets.values().filter_map(|target| target.record.repos.get(repo));
+    let is_final =
+        of_targets.all(|head| head.revision >= revision) && confirm::waiting_in(view, repo, revision).is_none();
+    let mut owed = view.reverts.reverts.iter().filter_map(|revert| revert.ranges.get(repo));
+    if change.is_empty() || is_final || owed.any(|(after, upto)| *after < revision && revision <= *upto) {
+        return Ok(Vec::new());
+    }
+    let mut record = view.reverts.as_ref().clone();
+    let mut parts = other_parts(state, &change).map_err(Error::internal)?;
+    parts.insert((repo.clone(), revision));
+    parts.extend(confirm::waiting_in(view, repo, revision).into_iter().flat_map(|found| found.revisions.clone()));
+    record.confirmations.retain(|found| found.revisions.get(repo) != Some(&revision));
+    let ranges: Ranges = parts.into_iter().map(|(repo, revision)| (repo, (revision - 1, revision))).collect();
+    record.reverts.push(RevertRecord { ranges, why, obstacle: None });
+    Ok(vec![set_reverts(view, record)])
 }

@@ -17,7 +17,8 @@ pub(super) struct Traits {
 /// The ring for nodes that the policy does not mention.
 const OTHERS: &str = "others";
 
-/// Distributes the nodes. The last ring has all that are in no other one, so its list is empty.
+/// Distributes the nodes. The last ring has all that are in no other one, so its list is empty. Other rings may be
+/// empty, too: a witness may join them.
 ///
 /// The nodes in `together` have to get the revisions at the same time. That is in the last ring with one of them,
 /// so that the other nodes have tried the revisions before.
@@ -51,14 +52,21 @@ pub(super) fn rings(
         }
     }
     let named: usize = rings.iter().map(|ring| ring.nodes.len()).sum();
-    let has_others = named < nodes.len();
-    let mut rest = rings.pop().expect("it was just added, or the policy has it");
-    rings.retain(|ring| !ring.nodes.is_empty());
     // Without others, the last ring with nodes is also the one for nodes that join meanwhile.
-    if !has_others && let Some(last) = rings.pop() {
-        rest = RingRecord { nodes: Vec::new(), ..last };
+    if named == nodes.len()
+        && let Some(last) = rings.iter().rposition(|ring| !ring.nodes.is_empty())
+    {
+        rings.truncate(last + 1);
+        rings[last].nodes.clear();
     }
-    rings.push(rest);
+    rings
+}
+
+/// Leaves out the rings that have no node.
+pub(super) fn without_empty(mut rings: Vec<RingRecord>) -> Vec<RingRecord> {
+    let rest = rings.pop();
+    rings.retain(|ring| !ring.nodes.is_empty());
+    rings.extend(rest);
     rings
 }
 
@@ -114,7 +122,7 @@ mod tests {
         };
         let nodes = (0..10).map(|number| (node(number), traits(number))).collect();
         let together = together.iter().map(|number| node(*number)).collect();
-        let rings = rings(&RolloutPolicy::parse(policy.as_bytes()).unwrap(), &nodes, &together);
+        let rings = without_empty(rings(&RolloutPolicy::parse(policy.as_bytes()).unwrap(), &nodes, &together));
         let (last, others) = rings.split_last().unwrap();
         assert!(last.nodes.is_empty() && others.iter().all(|ring| !ring.nodes.is_empty()), "{rings:?}");
         let list = |ring: &RingRecord| ring.nodes.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" ");

@@ -12,6 +12,8 @@ use proptest::prelude::*;
 use repos::{RefName, RepoPath, TreeChange};
 use tempfile::TempDir;
 
+use super::assessment::Observation;
+use super::step::Observed;
 use super::*;
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
 use crate::core::tests::{author, name, put};
@@ -159,6 +161,12 @@ impl World {
             CommitRequest { author: author(), message: "m".into(), idempotency_key: Some(text.into()), repos };
         self.request(&request).unwrap();
         self.lead();
+    }
+
+    /// What confirms the commit that waits in a repository.
+    fn confirmation(&self, repo: &str) -> (Op, Confirmed) {
+        let view = self.state.view();
+        confirm(&view, meant(&view, "joe", |other| *other == name(repo)).unwrap().unwrap()).unwrap()
     }
 
     fn observed(&self) -> Observed {
@@ -551,7 +559,7 @@ fn operators_pause_promote_and_abort() {
     let ops = promote(&world.state.view(), &repo, "joe");
     command(&mut world, ops);
     assert_eq!(active(&world), 2, "one ring further, without its health");
-    let ops = abort(&world.state, &world.state.view(), &repo, "joe").unwrap();
+    let ops = abort(&world.state, &world.state.view(), &repo, None, "joe").unwrap().0;
     command(&mut world, ops);
     assert_eq!((world.text("default", "f"), world.rollout("default").unwrap().is_running()), (None, false));
     assert!(pause(&world.state.view(), &repo, "joe").is_empty());
@@ -562,7 +570,7 @@ fn no_rollout_stops_without_its_revert() {
     let mut world = World::new();
     world.commit(&["default"], vec![put("f", "bad\n")]).unwrap();
     let view = world.state.view();
-    let stop = abort(&world.state, &view, &name("default"), "joe").unwrap();
+    let stop = abort(&world.state, &view, &name("default"), None, "joe").unwrap().0;
     assert_eq!(world.apply(vec![announce(&view, &author(), "key", 1000)], Vec::new()), [Outcome::Done]);
     let outcomes = world.apply(stop, Vec::new());
     let is_refused = |outcome: &Outcome| matches!(outcome, Outcome::Refused(_));
@@ -618,7 +626,7 @@ fn unconfirmed_commit_is_reverted() {
     world.lead();
     world.act(&node("default", 1));
     world.act(&node("default", 2));
-    let (op, confirmed) = confirm(&world.state.view(), &name("default"), None).unwrap();
+    let (op, confirmed) = world.confirmation("default");
     assert_eq!((confirmed.to_come.len(), confirmed.revisions[&name("default")]), (0, 2));
     let has_f = |world: &World| world.text("default", "f").is_some();
     world.clock_ms += 119_000;
@@ -632,7 +640,7 @@ fn unconfirmed_commit_is_reverted() {
     assert_eq!(world.text("default", "g").unwrap(), "other");
 
     world.commit_until_confirmed("default", "three");
-    let (op, confirmed) = confirm(&world.state.view(), &name("default"), None).unwrap();
+    let (op, confirmed) = world.confirmation("default");
     assert_eq!(confirmed.to_come, [name("default")], "it counts once the last ring has it");
     world.apply(vec![op], Vec::new());
     world.clock_ms += 500_000;
@@ -641,7 +649,7 @@ fn unconfirmed_commit_is_reverted() {
     world.lead();
     world.act(&node("default", 1));
     world.act(&node("default", 2));
-    let (op, confirmed) = confirm(&world.state.view(), &name("default"), None).unwrap();
+    let (op, confirmed) = world.confirmation("default");
     assert!(confirmed.to_come.is_empty());
     world.apply(vec![op], Vec::new());
     world.finish();
@@ -662,7 +670,7 @@ fn confirmed_rollout_does_not_wait_for_frozen_subclusters() {
         }
     };
     let confirm = |world: &mut World| {
-        let (op, confirmed) = confirm(&world.state.view(), &name("global"), None).unwrap();
+        let (op, confirmed) = world.confirmation("global");
         assert_eq!(world.apply(vec![op], Vec::new()), [Outcome::Done]);
         confirmed.to_come
     };

@@ -7,6 +7,7 @@ use cluster::units::HumanDuration;
 
 use super::history::why_reverted;
 use super::step::is_blocked;
+use super::witnesses;
 use crate::entry::{Head, Phase, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
@@ -49,15 +50,16 @@ fn status(
     let its = newest.filter(is_its);
     let everywhere = view.targets.get(subcluster).and_then(|target| target.record.repos.get(repo));
     let is_everywhere = everywhere.is_some_and(|head: &Head| head.revision >= revision);
+    let joined = its.and_then(|rollout| witnesses::describe(witnesses::of(view, subcluster, rollout)?));
     let (stage, reason) = match (its.map(|rollout| &rollout.phase), reverted) {
-        (Some(Phase::Running), _) => (RolloutStage::Running, None),
+        (Some(Phase::Running), _) => (RolloutStage::Running, joined),
         (Some(Phase::Paused { by }), _) => (RolloutStage::Paused, Some(format!("{by} has paused it"))),
         (Some(Phase::Stopped { why }), _) if is_blocked(view, subcluster) => {
             (RolloutStage::Stopped, Some(obstacle(view, subcluster).unwrap_or_else(|| why.clone())))
         }
         (Some(Phase::Stopped { why }), _) => (RolloutStage::Reverted, Some(why.clone())),
         (_, Some(why)) => (RolloutStage::Reverted, Some(why)),
-        _ if is_everywhere => (RolloutStage::Done, None),
+        _ if is_everywhere => (RolloutStage::Done, joined),
         _ => (RolloutStage::Waiting, waits_for(view, subcluster, newest)),
     };
     let rings = its.map(|rollout| rings(view, subcluster, rollout)).unwrap_or_default();

@@ -4,29 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::api::NodeHealth;
-use cluster::documents::files::MAX_DOCUMENT_BYTES;
-use cluster::documents::schema::cluster::{Cluster, Node};
-use cluster::documents::schema::rollout_policy::{self, RolloutPolicy};
-use cluster::documents::{MemoryFiles, Mounted, conf};
+use cluster::documents::schema::rollout_policy;
 use cluster::version::Feature;
-use repos::{Change, Mode, Oid, Reader, RepoPath};
+use repos::{Change, Mode};
 
 use super::assessment::{Observation, Verdict, assess};
-use super::confirm;
 use super::history::{STOPPED, open_changes, other_parts};
-use super::plan::{self, Traits};
 use super::revert::{self, Prepared};
+use super::trees::{self, Heads, policy_at};
+use super::{confirm, plan, undoing, witnesses};
 use crate::entry::{
-    Head, NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
-    TargetRecord,
+    NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
+    WitnessRecord,
 };
 use crate::error::{Error, Result};
 use crate::request::CommitRequest;
 use crate::state::{State, View};
-use crate::tree_files::TreeFiles;
 
 /// Revisions by repository: those after the first number, up to the second.
-type Ranges = BTreeMap<RepoName, (u64, u64)>;
+pub(super) type Ranges = BTreeMap<RepoName, (u64, u64)>;
 
 /// What the leader knows beside the replicated state.
 #[derive(Debug, Clone, Default)]
@@ -73,8 +69,13 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
     }
     for (name, record) in view.rollouts.iter() {
         let Some(rollout) = running(record) else { continue };
-        let ops = match view.reverts.reverts.iter().find(|revert| overlaps(rollout, &revert.ranges)) {
-            Some(revert) => Some(vec![stopped(view, name, record, rollout, &revert.why)]),
+        let why = match view.reverts.reverts.iter().find(|revert| overlaps(rollout, &revert.ranges)) {
+            Some(revert) => Some(revert.why.clone()),
+            // The next rollout brings what is left of this one.
+            None => undoing::superseded(state, view, rollout)?,
+        };
+        let ops = match why {
+            Some(why) => Some(vec![stopped(view, name, record, rollout, &why)]),
             None if !view.frozen(name).is_empty() => None,
             None => proceed(state, view, name, record, rollout, observed)?,
         };
@@ -137,9 +138,8 @@ fn proceed(
     rollout: &Rollout,
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
-    let concerned = observed.nodes.iter().filter(|(node, _)| is_in(view, node, name));
-    let nodes = concerned.map(|(node, seen)| (node.clone(), seen.clone())).collect();
-    match assess(rollout, &nodes, observed.clock_ms, observed.is_early) {
+    let witnesses = witnesses::of(view, name, rollout);
+    match assess(rollout, witnesses, &observed.of(view, name), observed.clock_ms, observed.is_early) {
         Verdict::Wait => Ok(None),
         Verdict::Hold => {
             let held = Rollout { healthy_clock_ms: Some(observed.clock_ms), ..rollout.clone() };
@@ -155,37 +155,61 @@ fn proceed(
             Ok(Some(vec![set(name, record, done, Some(rollout.target.clone()))]))
         }
         Verdict::Pass => {
-            let mut next = rollout.clone();
-            let at = next.active();
-            if !begin_ring(view, name, &mut next, at, observed) {
-                return Ok(None);
-            }
-            (next.active, next.ring_clock_ms, next.healthy_clock_ms) = (rollout.active + 1, observed.clock_ms, None);
-            let confirmations = confirm::begin_anew(view, &next, observed.clock_ms);
-            Ok(Some([set(name, record, next, None)].into_iter().chain(confirmations).collect()))
+            let next = Rollout { active: rollout.active + 1, ..rollout.clone() };
+            begin_ring(view, name, record, next, witnesses.cloned(), observed)
         }
     }
 }
 
-fn is_in(view: &View, node: &NodeName, subcluster: &RepoName) -> bool {
-    view.nodes.get(node).is_some_and(|record| record.subcluster == *subcluster)
+impl Observed {
+    /// The nodes of one subcluster.
+    fn of(&self, view: &View, subcluster: &RepoName) -> BTreeMap<NodeName, Observation> {
+        let is_in = |node: &NodeName| view.nodes.get(node).is_some_and(|record| record.subcluster == *subcluster);
+        self.nodes.iter().filter(|(node, _)| is_in(node)).map(|(node, seen)| (node.clone(), seen.clone())).collect()
+    }
 }
 
-/// Records which nodes of a ring are away or have failed when it begins. False if that is not known yet.
-fn begin_ring(view: &View, name: &RepoName, rollout: &mut Rollout, ring: usize, observed: &Observed) -> bool {
+/// Begins the newest of a rollout's active rings: gives it witnesses, and records which of its nodes are away or have
+/// failed. `None` if that is not known yet.
+fn begin_ring(
+    view: &View,
+    name: &RepoName,
+    record: &RolloutRecord,
+    mut rollout: Rollout,
+    mut witnesses: Option<WitnessRecord>,
+    observed: &Observed,
+) -> Result<Option<Vec<Op>>> {
+    let (at, nodes) = (rollout.active() - 1, observed.of(view, name));
+    let cluster = trees::cluster_at(view, &rollout.from)?;
+    while !rollout.is_in_last_ring() {
+        if let Some(witnesses) = &mut witnesses {
+            witnesses::complete(&mut rollout, at, witnesses, &nodes, |node| {
+                witnesses::importance(view, &cluster, node)
+            });
+        }
+        if !rollout.rings[at].nodes.is_empty() {
+            break;
+        }
+        rollout.rings.remove(at);
+    }
     let (mut absent, mut failing) = (Vec::new(), Vec::new());
-    let nodes = observed.nodes.iter().filter(|(node, _)| is_in(view, node, name) && rollout.ring_of(node) == ring);
-    for (node, seen) in nodes {
+    for (node, seen) in &nodes {
+        let is_in_ring = rollout.ring_of(node) == at;
+        let may_be_witness =
+            || witnesses.iter().flat_map(|record| record.services.values()).any(|all| all.contains(node));
         match seen.health {
-            NodeHealth::Unknown if observed.is_early => return false,
-            NodeHealth::Silent | NodeHealth::Unknown => absent.push(node.clone()),
-            NodeHealth::Failed => failing.push(node.clone()),
-            NodeHealth::Healthy | NodeHealth::Pending | NodeHealth::Manual => {}
+            NodeHealth::Unknown if observed.is_early && (is_in_ring || may_be_witness()) => return Ok(None),
+            NodeHealth::Silent | NodeHealth::Unknown if is_in_ring => absent.push(node.clone()),
+            NodeHealth::Failed if is_in_ring => failing.push(node.clone()),
+            _ => {}
         }
     }
-    let ring = &mut rollout.rings[ring];
-    (ring.absent, ring.failing) = (absent, failing);
-    true
+    (rollout.rings[at].absent, rollout.rings[at].failing) = (absent, failing);
+    (rollout.ring_clock_ms, rollout.healthy_clock_ms) = (observed.clock_ms, None);
+    let confirmations = confirm::begin_anew(view, &rollout, observed.clock_ms);
+    let changed = witnesses.filter(|witnesses| view.witnesses.get(name).is_none_or(|known| **known != *witnesses));
+    let witnesses = changed.map(|record| Op::SetWitnesses { subcluster: name.clone(), record });
+    Ok(Some([set(name, record, rollout, None)].into_iter().chain(witnesses).chain(confirmations).collect()))
 }
 
 pub(super) fn set(name: &RepoName, record: &RolloutRecord, rollout: Rollout, target: Option<TargetRecord>) -> Op {
@@ -303,16 +327,29 @@ fn begin(
         let (subcluster, expected) = (name.clone(), record.version);
         return Ok(Some(vec![Op::SetRollout { subcluster, expected, record: None, target: Some(target) }]));
     }
-    let nodes = traits(view, name, &present.repos)?;
+    let nodes = trees::traits(view, name, &present.repos)?;
     let has_changes = has_changes(state, view, &present.repos, &target.repos)?;
     let Some(policy) = policy.filter(|_| has_changes && !nodes.is_empty()) else {
         let (subcluster, expected) = (name.clone(), record.version);
         let record = Some(Box::new(RolloutRecord { version: expected + 1, newest: record.newest.clone() }));
         return Ok(Some(vec![Op::SetRollout { subcluster, expected, record, target: Some(target) }]));
     };
-    let together = changed_members(view, name, &present.repos, &target.repos)?;
-    let rings: Vec<RingRecord> = plan::rings(&policy, &nodes, &together);
-    let mut rollout = Rollout {
+    let together = trees::changed_members(view, name, &present.repos, &target.repos)?;
+    let mut rings = plan::rings(&policy, &nodes, &together);
+    let services = match view.supports_plans() && rings.len() > 1 {
+        true => witnesses::find(view, name, &present.repos, &target.repos)?,
+        false => BTreeMap::new(),
+    };
+    if services.is_empty() {
+        rings = plan::without_empty(rings);
+    }
+    let witnesses = view.supports_plans().then(|| WitnessRecord {
+        repos: target.repos.clone(),
+        services,
+        fixed: together,
+        joined: Vec::new(),
+    });
+    let rollout = Rollout {
         target,
         from: present.repos.clone(),
         rings,
@@ -321,20 +358,14 @@ fn begin(
         ring_clock_ms: observed.clock_ms,
         healthy_clock_ms: None,
     };
-    if !begin_ring(view, name, &mut rollout, 0, observed) {
-        return Ok(None);
-    }
-    let confirmations = confirm::begin_anew(view, &rollout, observed.clock_ms);
-    Ok(Some([set(name, record, rollout, None)].into_iter().chain(confirmations).collect()))
+    begin_ring(view, name, record, rollout, witnesses, observed)
 }
 
-/// Whether people have changed anything between two targets.
-fn has_changes(
-    state: &State,
-    view: &View,
-    from: &BTreeMap<RepoName, Head>,
-    to: &BTreeMap<RepoName, Head>,
-) -> Result<bool> {
+/// Whether people have changed anything between two targets. A revision and its revert together change nothing.
+fn has_changes(state: &State, view: &View, from: &Heads, to: &Heads) -> Result<bool> {
+    if trees::changed_paths(view, from, to)?.is_empty() {
+        return Ok(false);
+    }
     for (repo, head) in to {
         let range = (from.get(repo).map_or(0, |head| head.revision), head.revision);
         if !open_changes(state, view, repo, range).map_err(Error::internal)?.is_empty() {
@@ -342,88 +373,6 @@ fn has_changes(
         }
     }
     Ok(false)
-}
-
-fn reader(view: &View, repo: &RepoName) -> Result<Reader> {
-    let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
-    known.store.reader().map_err(Error::internal)
-}
-
-/// The policy of a subcluster at these revisions. One that cannot be read is from before the gate checked it, and
-/// has never had an effect.
-fn policy_at(view: &View, name: &RepoName, heads: &BTreeMap<RepoName, Head>) -> Result<Option<RolloutPolicy>> {
-    let Some(head) = heads.get(name) else { return Ok(None) };
-    let reader = reader(view, name)?;
-    let path = RepoPath::new(rollout_policy::FILE).expect("the name of a file is a path");
-    let tree = reader.tree_of(head.commit).map_err(Error::internal)?;
-    let entry = reader.entry(tree, &path).map_err(Error::internal)?;
-    let Some(entry) = entry.filter(|entry| entry.mode.is_file()) else { return Ok(None) };
-    match reader.blob(entry.id, MAX_DOCUMENT_BYTES) {
-        Ok(data) => Ok(RolloutPolicy::parse(&data).ok()),
-        Err(repos::Error::TooLarge { .. }) => Ok(None),
-        Err(error) => Err(Error::internal(error)),
-    }
-}
-
-/// `cluster.toml` at a revision; without nodes if it cannot be read.
-fn cluster_at(view: &View, heads: &BTreeMap<RepoName, Head>) -> Result<Cluster> {
-    let global = RepoName::global();
-    let Some(head) = heads.get(&global) else { return Ok(Cluster::default()) };
-    let files = TreeFiles::of_commit(reader(view, &global)?, head.commit).map_err(Error::internal)?;
-    let files = Mounted { subcluster: MemoryFiles::default(), global: files };
-    Ok(conf::read_cluster(&files).unwrap_or_default())
-}
-
-/// The nodes of a subcluster, with the labels and groups of the revision that they have.
-fn traits(view: &View, name: &RepoName, heads: &BTreeMap<RepoName, Head>) -> Result<BTreeMap<NodeName, Traits>> {
-    let cluster = cluster_at(view, heads)?;
-    let traits = |node: &NodeName| match cluster.nodes.get(node.as_str()) {
-        Some(known) => Traits { labels: known.labels.clone(), groups: known.groups.clone() },
-        None => Traits::default(),
-    };
-    let nodes = view.nodes.values().filter(|record| record.subcluster == *name);
-    Ok(nodes.map(|record| (record.name.clone(), traits(&record.name))).collect())
-}
-
-/// The members of DuraVIP, if `duravip.toml` changes or the members do: they agree on one configuration. A
-/// witness of another subcluster reads no `duravip.toml` of this one, and asks the members who they are
-/// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for
-/// each other for ever.
-fn changed_members(
-    view: &View,
-    name: &RepoName,
-    from: &BTreeMap<RepoName, Head>,
-    to: &BTreeMap<RepoName, Head>,
-) -> Result<BTreeSet<NodeName>> {
-    const FILE: &str = "duravip.toml";
-    let mut is_changed = false;
-    for (repo, head) in to {
-        let before = from.get(repo).map_or(Oid::NULL, |head| head.commit);
-        let is_layer = |change: &Change| {
-            let path = change.path.to_string();
-            if repo.is_global() { path == FILE } else { path.split_once('/').is_some_and(|(_, file)| file == FILE) }
-        };
-        is_changed |= changes(&reader(view, repo)?, before, head.commit)?.iter().any(is_layer);
-    }
-    let (old, new) = (cluster_at(view, from)?, cluster_at(view, to)?);
-    // Labels select nodes, and say nothing to DuraVIP.
-    let members = |cluster: &Cluster| -> BTreeMap<String, Node> {
-        let plain = |node: &Node| (node.name.clone(), Node { labels: BTreeSet::new(), ..node.clone() });
-        cluster.members_of(name.as_str()).map(plain).collect()
-    };
-    let (before, after) = (members(&old), members(&new));
-    if !is_changed && before == after {
-        return Ok(BTreeSet::new());
-    }
-    let is_member = |node: &NodeName| before.contains_key(node.as_str()) || after.contains_key(node.as_str());
-    let all = before.is_empty() && after.is_empty();
-    Ok(view.nodes.keys().filter(|node| all || is_member(node)).cloned().collect())
-}
-
-fn changes(reader: &Reader, from: Oid, to: Oid) -> Result<Vec<Change>> {
-    let before = if from.is_null() { None } else { Some(reader.tree_of(from).map_err(Error::internal)?) };
-    let after = reader.tree_of(to).map_err(Error::internal)?;
-    reader.changes(before, after).map_err(Error::internal)
 }
 
 // ── the beginning of rollouts ──

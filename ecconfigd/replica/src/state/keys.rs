@@ -13,6 +13,7 @@
 //! target/<subcluster>              serial, repository → (revision, commit)
 //! rollout/<subcluster>             the newest rollout, while there is a policy; target/ is then that of the
 //!                                  nodes which it has not reached
+//! witness/<subcluster>             the nodes whose plans that rollout changes
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
 //! audit/<u64>  auditpart/<u64>     an entry as text; the last entry of the file that begins with this one
@@ -75,6 +76,7 @@ pub(super) const REVISIONS: &[u8] = b"rev/";
 const PARTS: &[u8] = b"parts/";
 pub(super) const TARGETS: &[u8] = b"target/";
 pub(super) const ROLLOUTS: &[u8] = b"rollout/";
+pub(super) const WITNESSES: &[u8] = b"witness/";
 pub(super) const USERS: &[u8] = b"user/";
 pub(super) const TOKENS: &[u8] = b"token/";
 pub(super) const NODE_TOKENS: &[u8] = b"ntoken/";
@@ -145,6 +147,10 @@ pub(super) fn target(subcluster: &RepoName) -> Vec<u8> {
 
 pub(super) fn rollout(subcluster: &RepoName) -> Vec<u8> {
     join(&[ROLLOUTS, subcluster.as_str().as_bytes()])
+}
+
+pub(super) fn witnesses(subcluster: &RepoName) -> Vec<u8> {
+    join(&[WITNESSES, subcluster.as_str().as_bytes()])
 }
 
 pub(super) fn user(name: &str) -> Vec<u8> {

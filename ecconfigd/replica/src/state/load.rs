@@ -12,7 +12,9 @@ use super::db::{LOCAL, StateError, TABLE};
 use super::records::{damaged, decode, encode, scan_table};
 use super::view::{RepoView, View};
 use super::{database_file, keys};
-use crate::entry::{MemberRecord, NodeRecord, RepoName, RepoRecord, ReportRecord, RolloutRecord, TargetRecord};
+use crate::entry::{
+    MemberRecord, NodeRecord, RepoName, RepoRecord, ReportRecord, RolloutRecord, TargetRecord, WitnessRecord,
+};
 use crate::environment::Environment;
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
@@ -129,6 +131,9 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
     let rollouts: Vec<(RepoName, RolloutRecord)> =
         scan_table(&table, keys::ROLLOUTS, |key, value| Ok((repo_name(key, keys::ROLLOUTS)?, decode(key, value)?)))?;
     rollouts.into_iter().for_each(|(name, record)| view.set_rollout(&name, record));
+    let witnesses: Vec<(RepoName, WitnessRecord)> =
+        scan_table(&table, keys::WITNESSES, |key, value| Ok((repo_name(key, keys::WITNESSES)?, decode(key, value)?)))?;
+    view.witnesses = Arc::new(witnesses.into_iter().map(|(name, record)| (name, Arc::new(record))).collect());
     if let Some(value) = get(keys::REVERTS)? {
         view.reverts = Arc::new(decode(keys::REVERTS, &value)?);
     }

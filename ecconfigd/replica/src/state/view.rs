@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::api::{INSTALLS_STEP, NodeReport};
+use cluster::api::{INSTALLS_STEP, NodeReport, ServiceDeclaration, WENT_BACK_STEP};
 use cluster::version::Feature;
 use repos::{RefMap, Store};
 
 use crate::applied::AGENT;
 use crate::entry::{
     BackupRecord, Head, MemberRecord, NodeName, NodeRecord, RepoName, RepoRecord, ReportRecord, RestoreRecord,
-    RevertsRecord, RolloutRecord,
+    RevertsRecord, RolloutRecord, WitnessRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -77,6 +77,10 @@ pub struct View {
     pub installs: Arc<BTreeMap<NodeName, Vec<String>>>,
     /// Those of them whose files can run commands.
     pub commands: Arc<BTreeMap<NodeName, Vec<String>>>,
+    /// The services that the agents declare.
+    pub services: Arc<BTreeMap<NodeName, Vec<ServiceDeclaration>>>,
+    /// The unconfirmed revisions that nodes have taken back by themselves, each with its repository.
+    pub went_back: Arc<BTreeMap<NodeName, Vec<(String, u64)>>>,
     /// The desired members of the Raft group.
     pub members: Arc<BTreeMap<NodeName, Arc<MemberRecord>>>,
     /// The targets by subcluster, of the nodes that no rollout has reached.
@@ -85,6 +89,8 @@ pub struct View {
     pub rollouts: Arc<BTreeMap<RepoName, Arc<RolloutRecord>>>,
     /// The targets of the rings that a running rollout has reached.
     pub ahead: Arc<BTreeMap<RepoName, Arc<Ahead>>>,
+    /// By subcluster.
+    pub witnesses: Arc<BTreeMap<RepoName, Arc<WitnessRecord>>>,
     pub reverts: Arc<RevertsRecord>,
 }
 
@@ -97,25 +103,24 @@ pub(super) fn instant(environment: &dyn Environment) -> Duration {
     environment.monotonic()
 }
 
-/// The installed directories in a report, and those with commands; none in one that this build cannot read.
-fn installed_directories(json: &[u8]) -> (Vec<String>, Vec<String>) {
-    // Most reports have none, and parsing a thousand of them would delay other entries.
-    let has_some = std::str::from_utf8(json).is_ok_and(|text| text.contains(INSTALLS_STEP));
-    let report = has_some.then(|| serde_json::from_slice::<NodeReport>(json).ok()).flatten();
-    report.map(|report| (report.installs(), report.runs_commands())).unwrap_or_default()
+/// An agent's report, if it says something about the node's plan and this build can read it.
+fn report_of_plan(json: &[u8]) -> Option<NodeReport> {
+    // Parsing a thousand others would delay further entries.
+    let text = std::str::from_utf8(json).ok()?;
+    [INSTALLS_STEP, WENT_BACK_STEP].iter().any(|step| text.contains(step)).then(|| serde_json::from_str(text).ok())?
 }
 
 /// Replaces what a node has, without a copy of the map if that is the same.
-fn replace(all: &mut Arc<BTreeMap<NodeName, Vec<String>>>, node: &NodeName, directories: Vec<String>) {
+fn replace<T: Clone + PartialEq>(all: &mut Arc<BTreeMap<NodeName, Vec<T>>>, node: &NodeName, values: Vec<T>) {
     let known = all.get(node);
-    if known.map_or(directories.is_empty(), |known| *known == directories) {
+    if known.map_or(values.is_empty(), |known| *known == values) {
         return;
     }
     let all = Arc::make_mut(all);
-    if directories.is_empty() {
+    if values.is_empty() {
         all.remove(node);
     } else {
-        all.insert(node.clone(), directories);
+        all.insert(node.clone(), values);
     }
 }
 
@@ -139,10 +144,13 @@ impl View {
             nodes: Arc::default(),
             installs: Arc::default(),
             commands: Arc::default(),
+            services: Arc::default(),
+            went_back: Arc::default(),
             members: Arc::default(),
             targets: Arc::default(),
             rollouts: Arc::default(),
             ahead: Arc::default(),
+            witnesses: Arc::default(),
             reverts: Arc::default(),
         }
     }
@@ -152,15 +160,19 @@ impl View {
         if report.program != AGENT {
             return;
         }
-        let (directories, commands) = installed_directories(&report.json);
-        replace(&mut self.installs, &report.node, directories);
-        replace(&mut self.commands, &report.node, commands);
+        self.set_plan(&report.node, report_of_plan(&report.json).as_ref());
     }
 
     /// Forgets what a node has reported.
     pub(super) fn forget_reports(&mut self, node: &NodeName) {
-        replace(&mut self.installs, node, Vec::new());
-        replace(&mut self.commands, node, Vec::new());
+        self.set_plan(node, None);
+    }
+
+    fn set_plan(&mut self, node: &NodeName, report: Option<&NodeReport>) {
+        replace(&mut self.installs, node, report.map(NodeReport::installs).unwrap_or_default());
+        replace(&mut self.commands, node, report.map(NodeReport::runs_commands).unwrap_or_default());
+        replace(&mut self.services, node, report.map(NodeReport::declarations).unwrap_or_default());
+        replace(&mut self.went_back, node, report.map(NodeReport::went_back).unwrap_or_default());
     }
 
     pub fn clock_now_ms(&self) -> u64 {
@@ -171,6 +183,11 @@ impl View {
     /// Whether the cluster has reached the version with limits of accounts and the audit log.
     pub fn supports_accounts(&self) -> bool {
         self.version >= Feature::Accounts.version()
+    }
+
+    /// Whether the cluster has reached the version that builds on the plans of nodes.
+    pub fn supports_plans(&self) -> bool {
+        self.version >= Feature::Plans.version()
     }
 
     pub fn head(&self, repo: &RepoName) -> Option<Head> {

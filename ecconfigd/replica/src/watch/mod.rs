@@ -249,10 +249,16 @@ impl TargetWatch {
                 return Some(target);
             }
             self.first = false;
-            tokio::select! {
-                changed = self.targets.changed() => changed.ok()?,
-                () = self.closed.cancelled() => return None,
-            }
+            self.changed().await?;
+        }
+    }
+
+    /// Waits until the target or its timers may have changed. `None` when the server stops. Cancel safe.
+    pub async fn changed(&mut self) -> Option<()> {
+        tokio::select! {
+            biased;
+            () = self.closed.cancelled() => None,
+            changed = self.targets.changed() => changed.ok(),
         }
     }
 }

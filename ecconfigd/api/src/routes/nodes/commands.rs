@@ -269,6 +269,9 @@ impl App {
             return Err(ApiError::new(Code::Invalid, "the timeout is longer than 0 and at most 1d"));
         }
         let nodes = self.select_nodes(caller, &request).await?;
+        if std::ptr::eq(command.declaration, &programs::agent::DISCARD) {
+            self.may_discard(caller, &nodes)?;
+        }
         let changes = command.declaration.changes;
         // A token or a limit may allow less than the account's role.
         let may = |role: &AccountRole| authorize(caller, Action::Command(*role)).is_ok();
@@ -278,6 +281,15 @@ impl App {
             tracing::info!(by = user, command = line, nodes = nodes.len(), "a command is sent");
         }
         Ok(self.core.commands().send(&caller.actor(), Order { command, line, user, role, nodes, timeout }).await?)
+    }
+
+    /// Dropping an edit changes what a service runs, as a commit of any of its files would.
+    fn may_discard(&self, caller: &Caller, nodes: &[NodeName]) -> Result<(), ApiError> {
+        self.core.rollouts().require_plans()?;
+        nodes.iter().try_for_each(|node| {
+            let subcluster = &self.core.nodes().get(node)?.subcluster;
+            authorize(caller, Action::Control(subcluster, node.as_str().as_bytes()))
+        })
     }
 
     /// The nodes that a request selects. Their answers show their configuration, so the caller has to be

@@ -5,6 +5,7 @@ pub(super) mod effective;
 pub(super) mod rendered;
 pub(super) mod rollouts;
 pub(super) mod trust;
+pub(super) mod undo;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

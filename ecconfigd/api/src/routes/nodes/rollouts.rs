@@ -97,6 +97,27 @@ impl App {
     }
 }
 
+/// What became of a revision once no node is pending, or when the time is over.
+pub(crate) async fn until_done(
+    app: &Arc<App>,
+    caller: &Caller,
+    repo: &RepoName,
+    revision: u64,
+    timeout: Duration,
+) -> Result<Rollout, ApiError> {
+    authorize(caller, Action::Read(repo))?;
+    let _permit = app.permits.watchers.acquire().await?;
+    let deadline = Instant::now() + timeout;
+    let mut progress = Progress::new(app.clone(), caller.clone(), repo.clone(), revision).await?;
+    let mut newest = progress.read().await?;
+    while newest.state == RolloutState::Running {
+        let change = app.draining.run_until_cancelled(progress.change_since(&newest));
+        let Ok(Some(Some(changed))) = tokio::time::timeout_at(deadline, change).await else { break };
+        newest = changed;
+    }
+    Ok(newest)
+}
+
 /// Follows a revision on the nodes.
 struct Progress {
     app: Arc<App>,

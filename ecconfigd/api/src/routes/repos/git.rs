@@ -16,7 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use cluster::api::X_REVISION;
-use cluster::api::released_texts::{NOTE, PUSH_OVER_LIMIT};
+use cluster::api::released_texts::PUSH_OVER_LIMIT;
 use cluster::error::Chain;
 use cluster::plan::gate::{self, GateLimits};
 use cluster::sync::blocking;
@@ -30,7 +30,9 @@ use repos::protocol::receive_pack::{Outcome, Push, RefOutcome};
 use repos::protocol::{AdvertisedRefs, Error, Service, Version, decode_body, receive_pack, upload_pack};
 use repos::{PackError, RefMap, RefName, Store};
 use serde::Deserialize;
+use tokio::sync::OwnedSemaphorePermit;
 
+use super::push_options::PushOptions;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Path, Query};
@@ -38,8 +40,6 @@ use crate::problem::{ApiError, Code, ProblemBody};
 use crate::transport::bridge::{BodyReader, BodyWriter, TransferLimits};
 use crate::transport::connection::PausingClient;
 
-/// `git push -o try` asks nodes and pushes nothing.
-const TRY: &str = "try";
 /// git sends nothing while it compresses a large file, which takes minutes on a busy machine, and reads nothing while
 /// its disk is slow or its user has suspended it. So its pauses may be longer than those of other clients, by this
 /// factor.
@@ -376,26 +376,15 @@ async fn receive(
             return Ok(git_response(result_type, out.into()));
         }
     };
-    let mut permit = Some(permit);
-    let mut outcome = match request_of(&app, &caller, repo, &mut push) {
-        Err(outcome) => outcome,
-        Ok(request) if push.options.iter().any(|option| option == TRY) => {
-            match app.begin_pushed_trial(&caller, &mut push, request).await {
-                Ok(id) => {
-                    // Other pushes need not wait for the nodes.
-                    drop(permit.take());
-                    app.end_pushed_trial(&mut push, id).await
-                }
-                Err(outcome) => outcome,
-            }
+    let outcome = match (PushOptions::parse(&push.options), request_of(&app, &caller, repo, &mut push)) {
+        (_, Err(outcome)) => outcome,
+        (Err(message), _) => Outcome::all_refused(&push, "invalid push option").with_message(message),
+        (Ok(options), Ok(request)) => {
+            let mut outcome = execute(&app, &caller, &mut push, request, &options, permit).await;
+            outcome.messages.extend(options.notes);
+            outcome
         }
-        Ok(request) => propose(&app, &caller, &mut push, request).await,
     };
-    outcome.messages.extend(push.options.iter().filter(|option| *option != TRY).map(|option| {
-        let option: String = option.escape_debug().take(100).collect();
-        format!("{NOTE}the push option “{option}” has no effect here")
-    }));
-    drop(permit);
     let mut out = Vec::new();
     receive_pack::report(&push, &outcome, &mut out).map_err(|error| ApiError::internal(&error))?;
     Ok(git_response(result_type, out.into()))
@@ -503,17 +492,41 @@ fn request_of(app: &App, caller: &Caller, repo: RepoName, push: &mut Push) -> Re
     })
 }
 
-/// Proposes a push to the core and converts the result into git's report.
-async fn propose(app: &App, caller: &Caller, push: &mut Push, request: PushRequest) -> Outcome {
-    let name = request.repo.to_string();
-    let pushed = app.core.push(&caller.actor(), request).await;
+/// Does what a push and its options ask for. Other pushes need not wait for the nodes, so the permit ends before that.
+async fn execute(
+    app: &Arc<App>,
+    caller: &Caller,
+    push: &mut Push,
+    request: PushRequest,
+    options: &PushOptions,
+    permit: OwnedSemaphorePermit,
+) -> Outcome {
+    if options.is_trial {
+        let begun = app.begin_pushed_trial(caller, push, request).await;
+        drop(permit);
+        return match begun {
+            Ok(id) => app.end_pushed_trial(push, id).await,
+            Err(outcome) => outcome,
+        };
+    }
+    let name = request.repo.clone();
+    let pushed = match options.confirm {
+        Some(within) => app.core.rollouts().push_until_confirmed(&caller.actor(), request, within).await,
+        None => app.core.push(&caller.actor(), request).await,
+    };
+    drop(permit);
     if let Ok(outcome) = &pushed
         && outcome.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| why == NO_RIGHT))
     {
         app.events.denied(&caller.actor().record(), "request", format!("push {name}"), outcome.lines.join("; "));
     }
     match pushed {
-        Ok(outcome) => outcome_of(outcome),
+        Ok(mut outcome) => {
+            if let Some(head) = outcome.head {
+                outcome.lines.extend(options.follow(app, caller, &name, head.revision).await);
+            }
+            outcome_of(outcome)
+        }
         Err(error) => refusal(push, error),
     }
 }

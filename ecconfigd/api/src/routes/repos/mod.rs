@@ -6,6 +6,7 @@ pub(super) mod dry_run;
 pub(super) mod files;
 pub(super) mod git;
 pub(super) mod history;
+mod push_options;
 pub(super) mod read;
 pub(super) mod subclusters;
 pub(super) mod trials;

@@ -17,8 +17,11 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use cluster::api::epoch::X_EPOCH;
+use cluster::api::{AgentTarget, Timers};
 use cluster::api::{Problem, RevisionSpec, Target, WatchEvent, X_REVISION};
+use cluster::version::Feature;
 use ecconfigd_replica::applied::AGENT;
+use ecconfigd_replica::core::Core;
 use ecconfigd_replica::core::OpenWatch;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use ecconfigd_replica::watch::{MAX_GLOBS, TargetEvent, TargetWatch};
@@ -211,9 +214,15 @@ struct TargetQuery {
     /// own. The node counts as silent when it stops, even if its machine still answers on the stream's connection.
     #[serde(default, deserialize_with = "extract::number")]
     poll: Option<u64>,
+    /// Answer only after a leader has confirmed that this server is up to date.
+    #[serde(default)]
+    fresh: bool,
 }
 
 /// Returns a node's target, numbered by the node's own serial; with the same waiting and streaming as watch.
+///
+/// From cluster version 3 on, the program `agent` also gets `unconfirmed`, `in_rings` and `hold_ms`. Its stream begins
+/// with the present target, and repeats a target whenever these change.
 #[utoipa::path(get, path = "/api/v1/nodes/{node}/target", tag = "watch", operation_id = "getTarget", params(
     ("node" = String, Path, description = "The node"),
     TargetQuery,
@@ -236,7 +245,11 @@ async fn target(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Follow(&node))?;
     let after = last_event_id(&headers)?.or(query.after);
+    if query.fresh {
+        app.core.linearize().await?;
+    }
     let mut now = app.core.watches().target_at_least(&node, after).await?;
+    let is_timed = query.program.as_deref() == Some(AGENT);
     let wants_stream = accepts(&headers, EVENT_STREAM);
     if caller.is_node(&node) && query.program.as_deref() == Some(AGENT) {
         // It polls while it has no stream.
@@ -245,6 +258,10 @@ async fn target(
     let known = after.is_some_and(|after| after == now.record.serial);
     let reached = query.min_revision.is_none_or(|min| min <= now.record.serial);
     if !wants_stream && !known && reached {
+        if is_timed {
+            let (timed, _) = app.core.watches().timed_target(&node)?;
+            return Ok(json(timed.target.serial, timed_json(&timed)));
+        }
         return Ok(json(now.record.serial, now.json.clone()));
     }
     // Only now may it have to wait: the client has the present target, wants a newer one than this server
@@ -264,7 +281,11 @@ async fn target(
         let poll = query.poll.map(|seconds| Duration::from_secs(seconds.min(MAX_POLL_S)));
         let agent = agent.then(|| app.core.agents().open_watch(&node, query.program.is_some(), poll));
         let answers = agent.as_ref().map(|agent| FollowAnswers(agent.stream()));
-        let mut response = event_stream(app, caller, now.record.serial, target_events(targets, agent), permit);
+        let timed = is_timed.then(|| {
+            let sent = after.filter(|_| known && !app.core.supports(Feature::Plans));
+            Timed { core: app.core.clone(), node, sent: sent.map(|serial| (serial, Timers::default())) }
+        });
+        let mut response = event_stream(app, caller, now.record.serial, target_events(targets, timed, agent), permit);
         if let Some(answers) = answers {
             response.extensions_mut().insert(answers);
         }
@@ -283,8 +304,18 @@ async fn target(
 
 /// The events of a target watch. An agent also gets the event `retry` when it is to try its target again, and
 /// the event `command` with a command to execute. They have no id: a stream is resumed after a target.
-fn target_events(targets: TargetWatch, agent: Option<OpenWatch>) -> impl Stream<Item = Bytes> + Send + 'static {
-    futures::stream::unfold((targets, agent), |(mut targets, agent)| async move {
+fn target_events(
+    targets: TargetWatch,
+    timed: Option<Timed>,
+    agent: Option<OpenWatch>,
+) -> impl Stream<Item = Bytes> + Send + 'static {
+    futures::stream::unfold((targets, timed, agent), |(mut targets, mut timed, agent)| async move {
+        let target = async {
+            match &mut timed {
+                Some(timed) => timed.next(&mut targets).await,
+                None => targets.next().await.map(|event| frame("target", event.record.serial, &event.json)),
+            }
+        };
         let retry = async {
             match &agent {
                 Some(agent) => agent.retry_requested().await,
@@ -298,15 +329,39 @@ fn target_events(targets: TargetWatch, agent: Option<OpenWatch>) -> impl Stream<
             }
         };
         let event = tokio::select! {
-            event = targets.next() => {
-                let event = event?;
-                frame("target", event.record.serial, &event.json)
-            }
+            event = target => event?,
             () = retry => Bytes::from_static(b"event: retry\ndata: {}\n\n"),
             event = command => event,
         };
-        Some((event, (targets, agent)))
+        Some((event, (targets, timed, agent)))
     })
+}
+
+/// The targets of an agent, with their timers.
+struct Timed {
+    core: Core,
+    node: NodeName,
+    /// The serial that the agent has, and what tells whether the timers have changed.
+    sent: Option<(u64, Timers)>,
+}
+
+impl Timed {
+    /// Waits for the next event. `None` when the server stops. Cancel safe.
+    async fn next(&mut self, targets: &mut TargetWatch) -> Option<Bytes> {
+        loop {
+            let (timed, fixed) = self.core.watches().timed_target(&self.node).ok()?;
+            let present = Some((timed.target.serial, fixed));
+            if self.sent != present {
+                self.sent = present;
+                return Some(frame("target", timed.target.serial, &timed_json(&timed)));
+            }
+            targets.changed().await?;
+        }
+    }
+}
+
+fn timed_json(timed: &AgentTarget) -> Bytes {
+    serde_json::to_vec(timed).expect("a target is JSON").into()
 }
 
 impl App {

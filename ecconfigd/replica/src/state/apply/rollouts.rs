@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Applying, check_invariant};
-use crate::entry::{Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord, TargetRecord};
+use crate::entry::{
+    Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord, TargetRecord, WitnessRecord,
+};
 use crate::state::db::StateError;
 use crate::state::keys;
 use crate::watch::TargetEvent;
@@ -61,11 +63,7 @@ impl Applying<'_, '_> {
                 self.alert_of_stop(subcluster, record)?;
                 self.put_rollout(subcluster, record.clone())?;
             }
-            None => {
-                self.table.remove(&keys::rollout(subcluster))?;
-                Arc::make_mut(&mut self.view.rollouts).remove(subcluster);
-                Arc::make_mut(&mut self.view.ahead).remove(subcluster);
-            }
+            None => self.remove_rollout(subcluster)?,
         }
         self.notify_targets(subcluster);
         Ok(Outcome::Done)
@@ -77,11 +75,33 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    /// Forgets the rollouts of a subcluster that is deleted, and what is to be reverted there.
-    pub(super) fn end_rollouts(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
+    fn remove_rollout(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
         self.table.remove(&keys::rollout(subcluster))?;
         Arc::make_mut(&mut self.view.rollouts).remove(subcluster);
         Arc::make_mut(&mut self.view.ahead).remove(subcluster);
+        // Every write is hashed, so an entry of a released server must cause no further one.
+        if Arc::make_mut(&mut self.view.witnesses).remove(subcluster).is_some() {
+            self.table.remove(&keys::witnesses(subcluster))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_witnesses(
+        &mut self,
+        subcluster: &RepoName,
+        record: &WitnessRecord,
+    ) -> Result<Outcome, StateError> {
+        if self.is_outdated || !self.view.rollouts.contains_key(subcluster) {
+            return Ok(Outcome::Refused(CHANGED.into()));
+        }
+        self.table.put_record(&keys::witnesses(subcluster), record)?;
+        Arc::make_mut(&mut self.view.witnesses).insert(subcluster.clone(), Arc::new(record.clone()));
+        Ok(Outcome::Done)
+    }
+
+    /// Forgets the rollouts of a subcluster that is deleted, and what is to be reverted there.
+    pub(super) fn end_rollouts(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
+        self.remove_rollout(subcluster)?;
         let mut record = self.view.reverts.as_ref().clone();
         for revert in &mut record.reverts {
             revert.ranges.remove(subcluster);
@@ -106,6 +126,10 @@ impl Applying<'_, '_> {
     fn put_reverts(&mut self, record: RevertsRecord) -> Result<(), StateError> {
         self.table.put_record(keys::REVERTS, &record)?;
         self.view.reverts = Arc::new(record);
+        // Agents get the timers of their targets.
+        for name in self.view.targets.clone().keys() {
+            self.notify_targets(name);
+        }
         Ok(())
     }
 

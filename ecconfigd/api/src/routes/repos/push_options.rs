@@ -1,0 +1,117 @@
+//! What `git push -o OPTION` asks for, and what a push with `wait` reports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::api::released_texts::NOTE;
+use cluster::api::{NodeHealth, Rollout, RolloutState};
+use cluster::units::HumanDuration;
+use ecconfigd_replica::entry::RepoName;
+
+use crate::accounts::Caller;
+use crate::app::App;
+use crate::routes::nodes::rollouts::until_done;
+
+/// How long `wait` waits without a value, and at most.
+const WAIT: Duration = Duration::from_secs(120);
+const MAX_WAIT: Duration = Duration::from_secs(3600);
+/// Of an option in a message.
+const SHOWN_CHARS: usize = 100;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct PushOptions {
+    /// `try`: the nodes are asked, and nothing is pushed.
+    pub(super) is_trial: bool,
+    /// `wait` or `wait=DURATION`.
+    pub(super) wait: Option<Duration>,
+    /// `confirm=DURATION`.
+    pub(super) confirm: Option<Duration>,
+    /// A note for each of the others.
+    pub(super) notes: Vec<String>,
+}
+
+impl PushOptions {
+    /// An error says what is wrong. A push whose `confirm` is not understood must not become final.
+    pub(super) fn parse(options: &[String]) -> Result<Self, String> {
+        let mut parsed = Self::default();
+        for option in options {
+            let shown: String = option.escape_debug().take(SHOWN_CHARS).collect();
+            let duration = |name: &str, text: &str| {
+                let duration =
+                    text.parse::<HumanDuration>().ok().map(HumanDuration::get).filter(|time| !time.is_zero());
+                duration.ok_or_else(|| format!("the push option “{shown}” needs a time, such as {name}=10m"))
+            };
+            match option.split_once('=').map_or((option.as_str(), None), |(name, value)| (name, Some(value))) {
+                ("try", None) => parsed.is_trial = true,
+                ("wait", None) => parsed.wait = Some(WAIT),
+                ("wait", Some(text)) => parsed.wait = Some(duration("wait", text)?.min(MAX_WAIT)),
+                ("confirm", text) => parsed.confirm = Some(duration("confirm", text.unwrap_or_default())?),
+                _ => parsed.notes.push(format!("{NOTE}the push option “{shown}” has no effect here")),
+            }
+        }
+        Ok(parsed)
+    }
+
+    /// What the user reads after a push that has made a revision. They are notes, because a script's git shows no other
+    /// lines. The push has succeeded, whatever the nodes say.
+    pub(super) async fn follow(&self, app: &Arc<App>, caller: &Caller, repo: &RepoName, revision: u64) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some(within) = self.confirm.map(HumanDuration::from) {
+            lines.push(format!(
+                "the cluster reverts r{revision} in {within}; `eccfg confirm {revision} --repo {repo}` keeps it"
+            ));
+        }
+        if let Some(timeout) = self.wait {
+            match until_done(app, caller, repo, revision, timeout).await {
+                Ok(rollout) => lines.extend(describe(&rollout)),
+                Err(error) => lines.push(format!("cannot follow r{revision} on the nodes: {}", error.problem().detail)),
+            }
+        }
+        lines.into_iter().map(|line| format!("{NOTE}{line}")).collect()
+    }
+}
+
+fn describe(rollout: &Rollout) -> Vec<String> {
+    let Rollout { repo, revision, .. } = rollout;
+    let mut lines = Vec::new();
+    for (name, node) in &rollout.nodes {
+        let reason = node.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        lines.push(format!("{name}  {}{reason}", node.state));
+    }
+    let states = || rollout.nodes.values().map(|node| node.state).filter(|state| *state != NodeHealth::Manual);
+    let (count, bad) = (states().count(), states().filter(|state| *state != NodeHealth::Healthy).count());
+    let nodes = if count == 1 { "node" } else { "nodes" };
+    lines.push(match bad {
+        0 if count == 0 && rollout.state == RolloutState::Done => format!("no node has got r{revision} of {repo}"),
+        0 if count == 0 => format!("r{revision} of {repo} waits"),
+        0 => format!("r{revision} of {repo} is healthy on {count} {nodes}"),
+        _ => format!("r{revision} of {repo} is not healthy on {bad} of {count} {nodes}"),
+    });
+    for stage in &rollout.subclusters {
+        lines.extend(
+            stage.reason.as_ref().map(|reason| format!("in {} it is {}: {reason}", stage.subcluster, stage.state)),
+        );
+        let to_come: Vec<&str> =
+            stage.rings.iter().filter(|ring| !ring.reached).map(|ring| ring.name.as_str()).collect();
+        if !to_come.is_empty() && bad == 0 {
+            lines.push(format!("still to come in {}: {}", stage.subcluster, to_come.join(", ")));
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn confirmation_without_a_time_is_refused() {
+        let parse = |options: &[&str]| PushOptions::parse(&options.iter().map(|&text| text.into()).collect::<Vec<_>>());
+        let both = parse(&["wait", "confirm=10m", "ci.skip"]).unwrap();
+        assert_eq!((both.wait, both.confirm, both.notes.len()), (Some(WAIT), Some(Duration::from_secs(600)), 1));
+        for bad in ["confirm", "confirm=", "confirm=soon", "confirm=0s", "wait=long"] {
+            assert!(parse(&[bad]).unwrap_err().contains("needs a time"), "{bad}");
+        }
+    }
+}

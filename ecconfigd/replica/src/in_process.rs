@@ -1,0 +1,166 @@
+//! A leader without Raft, a network or a clock of its own, for simulations: the real state, Committer and rollouts, on
+//! entries that are applied at once. The agent's simulation is in another crate, so this is no test module.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::api::{AgentTarget, NodeReport, Revert, RevisionSpec};
+use cluster::plan::gate::GateLimits;
+use openraft::EntryPayload;
+use repos::{RefName, TreeChange};
+
+use crate::applied::Contacts;
+use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
+use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord};
+use crate::error::{Error, Result};
+use crate::raft::{Entry, log_id};
+use crate::rollout::{Work, abort, announce, confirm, meant, next, observe, record_obstacle, resume, reverts, timers};
+use crate::state::{State, View};
+
+/// More steps than any event can cause.
+const MAX_STEPS: usize = 60;
+
+pub struct Leader {
+    state: Arc<State>,
+    index: u64,
+    pub clock_ms: u64,
+    /// The nodes whose agents are connected.
+    pub heard: BTreeSet<NodeName>,
+}
+
+impl Leader {
+    /// A cluster of this version with these repositories, in an empty directory.
+    pub fn new(dir: &Path, version: u32, repos: &[RepoName]) -> Result<Leader> {
+        let mut leader = Leader { state: State::open(dir, 10)?, index: 0, clock_ms: 0, heard: BTreeSet::new() };
+        let raise = (2..=version).map(|version| Op::RaiseVersion { version, members: BTreeSet::new(), global: 0 });
+        let create = repos.iter().map(|repo| Op::CreateRepo { repo: repo.clone(), head_ref: RefName::main() });
+        for op in [Op::InitCluster { cluster: "c".into() }].into_iter().chain(raise).chain(create) {
+            leader.apply(vec![op], Vec::new())?;
+        }
+        Ok(leader)
+    }
+
+    pub fn view(&self) -> Arc<View> {
+        self.state.view()
+    }
+
+    pub fn enrol(&mut self, name: NodeName, subcluster: RepoName) -> Result<()> {
+        let (raft_id, address, certificates) = (None, None, Vec::new());
+        let record =
+            NodeRecord { name, subcluster, kind: NodeKind::Client, raft_id, address, joined_time_ms: 0, certificates };
+        self.apply(vec![Op::RegisterNode { record, token: None }], Vec::new())
+    }
+
+    /// Commits changes that were made on the revision `base`. With `confirm_ms` they need a confirmation.
+    pub fn commit(
+        &mut self,
+        user: &str,
+        (repo, base): (&RepoName, u64),
+        changes: Vec<TreeChange>,
+        message: &str,
+        confirm_ms: Option<u64>,
+    ) -> Result<()> {
+        let author = Author { user: user.into(), name: user.into(), email: format!("{user}@c") };
+        let key = format!("request {}", self.index);
+        if let Some(within_ms) = confirm_ms {
+            self.apply(vec![announce(&self.view(), &author, &key, within_ms)], Vec::new())?;
+        }
+        let repos = [(repo.clone(), RepoChange { base: RevisionSpec::Number(base), changes })].into();
+        self.request(&CommitRequest { author, message: message.into(), idempotency_key: Some(key), repos })
+    }
+
+    /// `eccfg confirm` without arguments. Returns the revisions that it has confirmed.
+    pub fn confirm(&mut self, user: &str) -> Result<BTreeMap<RepoName, u64>> {
+        let view = self.view();
+        let Some(found) = meant(&view, user, |_| true)? else { return Ok(BTreeMap::new()) };
+        let (op, confirmed) = confirm(&view, found)?;
+        self.apply(vec![op], Vec::new())?;
+        Ok(confirmed.revisions)
+    }
+
+    /// Returns the revisions that are going to be reverted.
+    pub fn abort(
+        &mut self,
+        user: &str,
+        repo: &RepoName,
+        revision: Option<u64>,
+    ) -> Result<BTreeMap<RepoName, Vec<u64>>> {
+        let (ops, aborted) = abort(&self.state, &self.view(), repo, revision, user)?;
+        self.apply(ops, Vec::new())?;
+        Ok(aborted)
+    }
+
+    pub fn resume(&mut self, repo: &RepoName) -> Result<()> {
+        self.apply(resume(&self.view(), repo), Vec::new())
+    }
+
+    pub fn report(&mut self, node: &NodeName, report: &NodeReport) -> Result<()> {
+        let json = serde_json::to_vec(report).map_err(Error::internal)?;
+        let record = ReportRecord { node: node.clone(), program: report.program.clone(), json };
+        self.apply(vec![Op::PutReport(record)], Vec::new())
+    }
+
+    pub fn target(&self, node: &NodeName) -> Option<AgentTarget> {
+        let view = self.view();
+        let subcluster = &view.nodes.get(node)?.subcluster;
+        let target = view.targets_of(subcluster)?.of(node).clone();
+        Some(AgentTarget {
+            target: target.api(),
+            timers: timers(&view, subcluster, node, &target.record.repos, self.clock_ms),
+        })
+    }
+
+    pub fn reverts(&self, repo: &RepoName, range: (u64, u64)) -> Result<Vec<Revert>> {
+        reverts(&self.state, &self.view(), repo, range)
+    }
+
+    pub fn revision(&self, repo: &RepoName, revision: u64) -> Result<Option<crate::entry::RevisionRecord>> {
+        Ok(self.state.revision(repo, revision)?)
+    }
+
+    /// Takes all steps that are due.
+    pub fn lead(&mut self) -> Result<()> {
+        let ago = self.heard.iter().map(|node| (node.clone(), Duration::ZERO)).collect();
+        let contacts = Contacts { ago, ..Contacts::default() };
+        for _ in 0..MAX_STEPS {
+            let view = self.view();
+            let mut observed = observe(&self.state, &view, &contacts)?;
+            observed.clock_ms = self.clock_ms;
+            match next(&self.state, &view, &observed)? {
+                None => return Ok(()),
+                Some(Work::Propose(ops)) => self.apply(ops, Vec::new())?,
+                Some(Work::Commit(request)) => {
+                    if let Err(error) = self.request(&request) {
+                        self.apply(
+                            record_obstacle(&view, &request, error.to_string()).into_iter().collect(),
+                            Vec::new(),
+                        )?;
+                    }
+                }
+            }
+        }
+        Err(Error::Internal("the leader does not come to rest".into()))
+    }
+
+    fn request(&mut self, request: &CommitRequest) -> Result<()> {
+        let mut builder = BatchBuilder::new(self.state.clone(), GateLimits::default(), self.clock_ms);
+        if let Decision::Answered(answer) = builder.commit(request, None) {
+            return answer.map(drop);
+        }
+        let batch = builder.finish()?;
+        self.apply(batch.ops, batch.attachments)
+    }
+
+    fn apply(&mut self, ops: Vec<Op>, attachments: Vec<bytes::Bytes>) -> Result<()> {
+        self.index += 1;
+        let proposal = Proposal { clock_ms: self.clock_ms, time_ms: self.clock_ms, ops, attachments };
+        let entry = Entry { log_id: log_id(1, 1, self.index), payload: EntryPayload::Normal(proposal.encode()) };
+        let outcomes = self.state.apply(&[entry])?.into_iter().flat_map(|applied| applied.0);
+        match outcomes.into_iter().find(|outcome| !matches!(outcome, Outcome::Done | Outcome::Changed(_))) {
+            Some(refusal) => Err(Error::Internal(format!("{refusal:?}"))),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! What the nodes' reports mean for rollouts.
+
+use std::collections::BTreeMap;
+
+use cluster::api::{NodeHealth, NodeReport, ReportState};
+use cluster::text::printable;
+use time::OffsetDateTime;
+
+use super::assessment::Observation;
+use super::step::{Observed, needs_nodes};
+use crate::applied::{AGENT, Agent, Contacts};
+use crate::entry::NodeName;
+use crate::error::Result;
+use crate::state::{State, View};
+
+/// A reason is one line of a commit's message.
+const REASON_CHARS: usize = 300;
+
+/// What the nodes of subclusters with rollouts report. Blocks.
+pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result<Observed> {
+    let mut observed =
+        Observed { clock_ms: view.clock_now_ms(), nodes: BTreeMap::new(), is_early: contacts.uncertain.is_some() };
+    if !needs_nodes(view) {
+        return Ok(observed);
+    }
+    let has_rollouts =
+        |node: &NodeName| view.nodes.get(node).is_some_and(|record| view.rollouts.contains_key(&record.subcluster));
+    let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
+    for record in state.all_reports()?.into_iter().filter(|record| has_rollouts(&record.node)) {
+        if let Ok(report) = serde_json::from_slice::<NodeReport>(&record.json) {
+            // Its time is that of a wall clock, by which nothing is decided.
+            reports.entry(record.node).or_default().push(NodeReport { time: None, ..report });
+        }
+    }
+    for node in view.nodes.values().filter(|node| view.rollouts.contains_key(&node.subcluster)) {
+        let reports = reports.remove(&node.name).unwrap_or_default();
+        let target = view.targets_of(&node.subcluster).map(|targets| targets.of(&node.name).api());
+        let agent = Agent::new(&node.name, &reports, contacts, OffsetDateTime::UNIX_EPOCH);
+        let refusal = reports.iter().find(|report| {
+            let failed = matches!(report.state, ReportState::Refused | ReportState::Failed);
+            failed && report.program != AGENT && target.as_ref().is_some_and(|target| target.serial == report.serial)
+        });
+        let (health, reason) = match refusal {
+            Some(report) => (NodeHealth::Failed, Some(format!("{}: {}", report.program, report.detail))),
+            None if agent.exists() => agent.health(target.as_ref()),
+            None => continue,
+        };
+        let reason = reason.map(|reason| first_line(&reason));
+        observed.nodes.insert(node.name.clone(), Observation { health, reason });
+    }
+    Ok(observed)
+}
+
+/// The first line of a node's text, for a message.
+fn first_line(text: &str) -> String {
+    printable(text.lines().next().unwrap_or_default()).chars().take(REASON_CHARS).collect()
+}

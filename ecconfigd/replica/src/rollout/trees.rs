@@ -1,0 +1,109 @@
+//! What the revisions of a target say about its rollout: the policy, the nodes, and what changes. All of it blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::documents::files::MAX_DOCUMENT_BYTES;
+use cluster::documents::schema::cluster::{Cluster, Node};
+use cluster::documents::schema::rollout_policy::{self, RolloutPolicy};
+use cluster::documents::{MemoryFiles, Mounted, conf};
+use repos::{Change, Oid, Reader, RepoPath};
+
+use super::plan::Traits;
+use crate::entry::{Head, NodeName, RepoName};
+use crate::error::{Error, Result};
+use crate::state::View;
+use crate::tree_files::TreeFiles;
+
+/// The revisions of a target.
+pub(super) type Heads = BTreeMap<RepoName, Head>;
+
+/// The files of a subcluster's target, as in a working copy.
+pub(super) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mounted<TreeFiles, TreeFiles>> {
+    let of = |repo: &RepoName| {
+        let commit = heads.get(repo).map_or(Oid::NULL, |head| head.commit);
+        TreeFiles::of_commit(reader(view, repo)?, commit).map_err(Error::internal)
+    };
+    Ok(Mounted { subcluster: of(name)?, global: of(&RepoName::global())? })
+}
+
+/// The paths that differ between two targets, as in a working copy.
+pub(super) fn changed_paths(view: &View, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
+    let mut paths = BTreeSet::new();
+    for (repo, head) in to {
+        let before = from.get(repo).map_or(Oid::NULL, |head| head.commit);
+        let prefix = if repo.is_global() { "global/" } else { "" };
+        let changes = changes(&reader(view, repo)?, before, head.commit)?;
+        paths.extend(changes.iter().map(|change| format!("{prefix}{}", change.path)));
+    }
+    Ok(paths)
+}
+
+fn reader(view: &View, repo: &RepoName) -> Result<Reader> {
+    let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
+    known.store.reader().map_err(Error::internal)
+}
+
+/// The policy of a subcluster at these revisions. One that cannot be read is from before the gate checked it, and
+/// has never had an effect.
+pub(super) fn policy_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
+    let Some(head) = heads.get(name) else { return Ok(None) };
+    let reader = reader(view, name)?;
+    let path = RepoPath::new(rollout_policy::FILE).expect("the name of a file is a path");
+    let tree = reader.tree_of(head.commit).map_err(Error::internal)?;
+    let entry = reader.entry(tree, &path).map_err(Error::internal)?;
+    let Some(entry) = entry.filter(|entry| entry.mode.is_file()) else { return Ok(None) };
+    match reader.blob(entry.id, MAX_DOCUMENT_BYTES) {
+        Ok(data) => Ok(RolloutPolicy::parse(&data).ok()),
+        Err(repos::Error::TooLarge { .. }) => Ok(None),
+        Err(error) => Err(Error::internal(error)),
+    }
+}
+
+/// `cluster.toml` at a revision; without nodes if it cannot be read.
+pub(super) fn cluster_at(view: &View, heads: &Heads) -> Result<Cluster> {
+    let global = RepoName::global();
+    let Some(head) = heads.get(&global) else { return Ok(Cluster::default()) };
+    let files = TreeFiles::of_commit(reader(view, &global)?, head.commit).map_err(Error::internal)?;
+    let files = Mounted { subcluster: MemoryFiles::default(), global: files };
+    Ok(conf::read_cluster(&files).unwrap_or_default())
+}
+
+/// The nodes of a subcluster, with the labels and groups of the revision that they have.
+pub(super) fn traits(view: &View, name: &RepoName, heads: &Heads) -> Result<BTreeMap<NodeName, Traits>> {
+    let cluster = cluster_at(view, heads)?;
+    let traits = |node: &NodeName| match cluster.nodes.get(node.as_str()) {
+        Some(known) => Traits { labels: known.labels.clone(), groups: known.groups.clone() },
+        None => Traits::default(),
+    };
+    let nodes = view.nodes.values().filter(|record| record.subcluster == *name);
+    Ok(nodes.map(|record| (record.name.clone(), traits(&record.name))).collect())
+}
+
+/// The members of DuraVIP, if `duravip.toml` changes or the members do: they agree on one configuration. A
+/// witness of another subcluster reads no `duravip.toml` of this one, and asks the members who they are
+/// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for
+/// each other for ever.
+pub(super) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<BTreeSet<NodeName>> {
+    const FILE: &str = "duravip.toml";
+    let is_layer = |path: &String| path.split_once('/').is_some_and(|(_, file)| file == FILE);
+    let is_changed = changed_paths(view, from, to)?.iter().any(is_layer);
+    let (old, new) = (cluster_at(view, from)?, cluster_at(view, to)?);
+    // Labels select nodes, and say nothing to DuraVIP.
+    let members = |cluster: &Cluster| -> BTreeMap<String, Node> {
+        let plain = |node: &Node| (node.name.clone(), Node { labels: BTreeSet::new(), ..node.clone() });
+        cluster.members_of(name.as_str()).map(plain).collect()
+    };
+    let (before, after) = (members(&old), members(&new));
+    if !is_changed && before == after {
+        return Ok(BTreeSet::new());
+    }
+    let is_member = |node: &NodeName| before.contains_key(node.as_str()) || after.contains_key(node.as_str());
+    let all = before.is_empty() && after.is_empty();
+    Ok(view.nodes.keys().filter(|node| all || is_member(node)).cloned().collect())
+}
+
+fn changes(reader: &Reader, from: Oid, to: Oid) -> Result<Vec<Change>> {
+    let before = if from.is_null() { None } else { Some(reader.tree_of(from).map_err(Error::internal)?) };
+    let after = reader.tree_of(to).map_err(Error::internal)?;
+    reader.changes(before, after).map_err(Error::internal)
+}

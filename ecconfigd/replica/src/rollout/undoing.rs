@@ -1,0 +1,117 @@
+//! Which revisions take earlier ones back, judged by their trees.
+//!
+//! A revision undoes earlier ones if every file that it changes returns to a state that it had, as after `rollback`, or
+//! becomes what the inverse of one revision makes of it, as after `revert --commit`.
+
+use std::collections::BTreeSet;
+
+use cluster::api::Revert;
+use repos::{Change, Draft, MergeMode, Oid};
+
+use super::history::{is_by_cluster, reverted_after};
+use crate::entry::{RepoName, RevisionRecord, Rollout};
+use crate::error::{Error, Result};
+use crate::state::{State, View};
+
+/// How many revisions a revert may reach back.
+pub(super) const SEARCHED: u64 = 1000;
+/// The newest revisions of a range among which reverts are listed.
+const LISTED: u64 = 10_000;
+
+/// The revisions after `after` up to `upto` that call themselves reverts, and are. Blocks.
+pub(crate) fn reverts(state: &State, view: &View, repo: &RepoName, (after, upto): (u64, u64)) -> Result<Vec<Revert>> {
+    let first = after.max(upto.saturating_sub(LISTED)).max(1).saturating_add(1);
+    if first > upto {
+        return Ok(Vec::new());
+    }
+    let records = state.revisions(repo, first - 1, upto).map_err(Error::internal)?;
+    let mut found = Vec::new();
+    for (before, record) in records.iter().zip(records.iter().skip(1)) {
+        let after = if is_by_cluster(view, record) {
+            reverted_after(record)
+        } else if Revert::is_claimed_by(&record.message) {
+            let floor = record.revision.saturating_sub(SEARCHED);
+            undone_by(state, view, record, floor)?.first().map(|oldest| oldest - 1)
+        } else {
+            None
+        };
+        let (commit, replaced) = (record.commit.to_string(), before.commit.to_string());
+        found.extend(after.map(|after| Revert { revision: record.revision, after, commit, replaced }));
+    }
+    Ok(found)
+}
+
+/// Why a rollout is pointless, if it is: a revision that waits behind it undoes a part of it. Blocks.
+pub(super) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Result<Option<String>> {
+    for repo in rollout.target.repos.keys() {
+        let (after, upto) = rollout.range(repo);
+        let newest = view.head(repo).map_or(0, |head| head.revision);
+        if after == upto || newest <= upto {
+            continue;
+        }
+        let records = state.revisions(repo, after + 1, newest).map_err(Error::internal)?;
+        let (brought, waiting): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.revision <= upto);
+        for record in waiting.into_iter().filter(|record| !is_by_cluster(view, record)) {
+            if !brought.iter().any(|earlier| share_a_path(earlier, record)) {
+                continue;
+            }
+            // Every deletion returns a file to a state that it once had.
+            let is_claimed = Revert::is_claimed_by(&record.message);
+            let floor = if is_claimed { record.revision.saturating_sub(SEARCHED) } else { after };
+            let undone = undone_by(state, view, record, floor)?;
+            if let Some(undone) = undone.into_iter().find(|revision| rollout.brings(repo, *revision)) {
+                return Ok(Some(format!("r{} by {} reverts r{undone} of {repo}", record.revision, record.author)));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The revisions after `floor` that a revision undoes, oldest first; none if it is no revert. Blocks.
+pub(super) fn undone_by(state: &State, view: &View, record: &RevisionRecord, floor: u64) -> Result<Vec<u64>> {
+    let earlier = state.revisions(&record.repo, floor.max(1), record.revision - 1).map_err(Error::internal)?;
+    let known = view.repos.get(&record.repo).ok_or_else(|| Error::no_repo(&record.repo))?;
+    let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
+    search(&mut draft, record, &earlier).map_err(Error::internal)
+}
+
+fn search(draft: &mut Draft, record: &RevisionRecord, earlier: &[RevisionRecord]) -> Result<Vec<u64>, repos::Error> {
+    let Some(previous) = earlier.last() else { return Ok(Vec::new()) };
+    let replaced = draft.tree_of(previous.commit)?;
+    let changes = draft.changes(Some(replaced), draft.tree_of(record.commit)?)?;
+    let mut undone = Vec::new();
+    for (before, candidate) in earlier.iter().zip(&earlier[1..]).rev() {
+        if !share_a_path(candidate, record) {
+            continue;
+        }
+        undone.insert(0, candidate.revision);
+        let without = draft.tree_of(before.commit)?;
+        if has_results(draft, without, &changes)? {
+            return Ok(undone);
+        }
+        let with = draft.tree_of(candidate.commit)?;
+        // Conflicts in files that the revision leaves alone do not matter.
+        if let Some(inverse) = draft.merge(Some(with), replaced, without, &MergeMode::Ours)?.tree
+            && has_results(draft, inverse, &changes)?
+        {
+            return Ok(vec![candidate.revision]);
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// Whether a tree has at each changed path what the change has put there.
+fn has_results(draft: &Draft, tree: Oid, changes: &[Change]) -> Result<bool, repos::Error> {
+    for change in changes {
+        let file = draft.entry(tree, &change.path)?.filter(|entry| entry.mode.is_blob());
+        if file.map(|entry| (entry.mode, entry.id)) != change.new {
+            return Ok(false);
+        }
+    }
+    Ok(!changes.is_empty())
+}
+
+fn share_a_path(one: &RevisionRecord, other: &RevisionRecord) -> bool {
+    let paths: BTreeSet<&String> = other.paths.iter().collect();
+    one.paths_truncated || other.paths_truncated || one.paths.iter().any(|path| paths.contains(path))
+}
