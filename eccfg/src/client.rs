@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::api::{AbortRequest, Aborted, ConfirmedCommit, Revert, Stop};
 use cluster::api::{
     AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest, CommitDetail,
     ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo, GroupRequest, Head,
@@ -15,6 +16,7 @@ use cluster::api::{
 };
 use cluster::client::{ApiClient, Call, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path};
 use cluster::units::HumanDuration;
+use cluster::version::Feature;
 
 /// A commit may carry megabytes, and may have to wait for the election of a leader.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -334,6 +336,37 @@ impl ConfigClient {
     pub async fn confirm(&self, repo: &str, revision: Option<u64>) -> Result<ConfirmResponse, ClientError> {
         let path = format!("/api/v1/repos/{}/confirm", escape(repo));
         self.client.send(Call::post(&path).json(&ConfirmRequest { revision })?).await?.json().await
+    }
+
+    /// Confirms the user's own commit in whichever repository, or else the only one that waits.
+    pub async fn confirm_own(&self) -> Result<ConfirmedCommit, ClientError> {
+        self.client.send(Call::post("/api/v1/confirm")).await?.json().await
+    }
+
+    /// Has the cluster revert a revision that is not final, or the one that the user means.
+    pub async fn abort(&self, repo: &str, revision: Option<u64>) -> Result<Aborted, ClientError> {
+        self.client.post_json(&format!("/api/v1/repos/{}/abort", escape(repo)), &AbortRequest { revision }).await
+    }
+
+    /// Ends the holds of the running rollouts that bring a revert.
+    pub async fn skip_holds(&self, repo: &str, revision: u64) -> Result<(), ClientError> {
+        let path = format!("/api/v1/repos/{}/rollouts/{revision}/skip-holds", escape(repo));
+        self.client.send(Call::post(&path)).await.map(drop)
+    }
+
+    /// The reverts among the revisions after the first number, up to the second.
+    pub async fn reverts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<Revert>, ClientError> {
+        self.client.get_json(&format!("/api/v1/repos/{}/reverts?after={after}&upto={upto}", escape(repo))).await
+    }
+
+    /// What the cluster has reverted since a user's commit last reached all nodes.
+    pub async fn stops(&self, repo: &str) -> Result<Vec<Stop>, ClientError> {
+        self.client.get_json(&format!("/api/v1/repos/{}/stops", escape(repo))).await
+    }
+
+    /// Whether the cluster has reached the version of a feature.
+    pub async fn supports(&self, feature: Feature) -> Result<bool, ClientError> {
+        Ok(self.cluster().await?.cluster_version.is_some_and(|version| version.reached >= feature.version()))
     }
 
     /// Has a node's agent try a failed target again.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cluster::api::{NodeReport, Target};
 use cluster::control::{self, ControlError};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The agent answers from memory, so one that takes longer is stuck.
@@ -50,6 +51,21 @@ pub async fn revert(paths: Vec<String>) -> Result<RevertedFiles, ControlError> {
 pub async fn edited() -> Vec<String> {
     let answer = control::call(PROGRAM, "edited", ()).await.ok();
     answer.and_then(|paths| serde_json::from_value(paths).ok()).unwrap_or_default()
+}
+
+/// What the agent has installed below these directories; `None` if no agent says so.
+pub(crate) async fn known<T: DeserializeOwned>(directories: &[&str]) -> Option<T> {
+    let answer = control::call(PROGRAM, "known", serde_json::json!({ "paths": directories })).await.ok()?;
+    serde_json::from_value(answer).ok()
+}
+
+/// Tells the agent that the edits of these installed files are being committed, or that they were not after all.
+pub(crate) async fn mark_adopted(paths: &[String], adopted: bool) {
+    if let Err(error) =
+        control::call(PROGRAM, "adopted", serde_json::json!({ "paths": paths, "adopted": adopted })).await
+    {
+        tracing::debug!(%error, "the agent does not know of the adopted edits");
+    }
 }
 
 /// Makes the agent check the working copy now instead of at its next poll, so that services reload after a

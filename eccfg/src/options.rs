@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[command(next_help_heading = "Common options")]
 pub struct CommonOptions {
     /// A server of the cluster; repeat it for more, tried in order [env: ECCFG_SERVER, comma-separated]
-    #[arg(long, value_name = "URL", global = true)]
+    #[arg(long, alias = "s", value_name = "URL", global = true)]
     pub server: Vec<String>,
     /// The certificate of the cluster's CA [env: ECCFG_CA]
     #[arg(long, alias = "c", value_name = "FILE", global = true)]
@@ -36,7 +36,7 @@ pub struct CommonOptions {
     #[arg(long, short, global = true)]
     pub quiet: bool,
     /// Log what the command does
-    #[arg(long, global = true)]
+    #[arg(long, alias = "d", global = true)]
     pub debug: bool,
     /// Print results as JSON
     #[arg(long, global = true)]

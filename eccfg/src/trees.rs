@@ -1,7 +1,7 @@
 //! The trees of a working copy as files: as they were committed, and with the local edits that a commit
 //! would send.
 
-use std::cell::OnceCell;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -15,8 +15,8 @@ use crate::error::UpdateError;
 pub struct CommittedFiles {
     /// The innermost first.
     mounts: Vec<Mount>,
-    /// Every file by its path in the working copy, once one was searched for by more than its path.
-    listed: OnceCell<BTreeMap<String, (usize, Mode, Oid)>>,
+    /// The files of the directories that were listed, by their paths in the working copy.
+    listed: RefCell<BTreeMap<String, (Mode, Oid)>>,
 }
 
 struct Mount {
@@ -48,54 +48,70 @@ impl CommittedFiles {
             mounts.push(Mount { at: mount.at.clone(), reader, tree });
         }
         mounts.sort_by_key(|mount| std::cmp::Reverse(mount.at.len()));
-        Ok(Self { mounts, listed: OnceCell::new() })
+        Ok(Self { mounts, listed: RefCell::default() })
     }
 
-    fn listed(&self) -> Result<&BTreeMap<String, (usize, Mode, Oid)>, repos::Error> {
-        if let Some(listed) = self.listed.get() {
-            return Ok(listed);
+    /// The mount of a path, and the path inside of it. A mount hides what the outer tree has there.
+    fn locate<'p>(&self, path: &'p str) -> Option<(&Mount, &'p str)> {
+        self.mounts.iter().find_map(|mount| Some((mount, mount.inside(path)?)))
+    }
+
+    /// The file or link at a path.
+    fn find(&self, path: &str) -> Result<Option<(&Reader, Mode, Oid)>, repos::Error> {
+        let Some((mount, inside)) = self.locate(path) else { return Ok(None) };
+        if let Some((mode, id)) = self.listed.borrow().get(path) {
+            return Ok(Some((&mount.reader, *mode, *id)));
         }
-        let mut files = BTreeMap::new();
-        for (number, mount) in self.mounts.iter().enumerate() {
-            for entry in mount.reader.list(mount.tree, None, true)? {
+        let Ok(name) = RepoPath::new(inside) else { return Ok(None) };
+        let entry = mount.reader.entry(mount.tree, &name)?.filter(|entry| entry.mode.is_blob());
+        Ok(entry.map(|entry| (&mount.reader, entry.mode, entry.id)))
+    }
+
+    fn list_below(&self, directory: &str) -> Result<Vec<String>, repos::Error> {
+        let mut found = Vec::new();
+        for mount in &self.mounts {
+            let prefix = match mount.inside(directory).map(RepoPath::new) {
+                _ if directory.is_empty() || directory == mount.at => None,
+                Some(Ok(prefix)) => Some(prefix),
+                _ => continue,
+            };
+            for entry in mount.reader.list(mount.tree, prefix.as_ref(), true)? {
                 let Some(inside) = entry.path.as_str().filter(|_| entry.mode.is_blob()) else { continue };
                 let path = if mount.at.is_empty() { inside.to_owned() } else { format!("{}/{inside}", mount.at) };
-                // A mount hides what the outer tree has there.
-                files.entry(path).or_insert((number, entry.mode, entry.id));
+                if path != directory && self.locate(&path).is_some_and(|(own, _)| own.at == mount.at) {
+                    self.listed.borrow_mut().insert(path.clone(), (entry.mode, entry.id));
+                    found.push(path);
+                }
             }
         }
-        Ok(self.listed.get_or_init(|| files))
+        found.sort();
+        Ok(found)
+    }
+}
+
+impl Mount {
+    fn inside<'p>(&self, path: &'p str) -> Option<&'p str> {
+        if self.at.is_empty() { Some(path) } else { path.strip_prefix(&self.at)?.strip_prefix('/') }
     }
 }
 
 impl Files for CommittedFiles {
     fn read(&self, path: &str) -> Result<Option<Vec<u8>>, FilesError> {
-        let inside = |at: &str| if at.is_empty() { Some(path) } else { path.strip_prefix(at)?.strip_prefix('/') };
-        let Some((mount, inside)) = self.mounts.iter().find_map(|mount| Some((mount, inside(&mount.at)?))) else {
-            return Ok(None);
-        };
-        let Ok(name) = RepoPath::new(inside) else { return Ok(None) };
-        let read = || match mount.reader.entry(mount.tree, &name)? {
-            Some(entry) if entry.mode.is_file() => mount.reader.blob(entry.id, u64::MAX).map(Some),
+        let read = || match self.find(path)? {
+            Some((reader, mode, id)) if mode.is_file() => reader.blob(id, u64::MAX).map(Some),
             _ => Ok(None),
         };
         read().map_err(|error: repos::Error| FilesError::new(path, error))
     }
 
     fn list(&self, directory: &str) -> Result<Vec<String>, FilesError> {
-        let directory = directory.trim_end_matches('/');
-        let listed = self.listed().map_err(|error| FilesError::new(directory, error))?;
-        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
-        let below = listed.range(prefix.clone()..).map(|(path, _)| path).take_while(|path| path.starts_with(&prefix));
-        Ok(below.cloned().collect())
+        self.list_below(directory.trim_end_matches('/')).map_err(|error| FilesError::new(directory, error))
     }
 
     fn kind(&self, path: &str) -> Result<Option<FileKind>, FilesError> {
-        let kind = || match self.listed()?.get(path) {
-            Some((mount, Mode::Symlink, id)) => {
-                Ok(Some(FileKind::Link(self.mounts[*mount].reader.blob(*id, u64::MAX)?)))
-            }
-            Some((_, mode, _)) => Ok(Some(FileKind::File { executable: *mode == Mode::Exec })),
+        let kind = || match self.find(path)? {
+            Some((reader, Mode::Symlink, id)) => Ok(Some(FileKind::Link(reader.blob(id, u64::MAX)?))),
+            Some((_, mode, _)) => Ok(Some(FileKind::File { executable: mode == Mode::Exec })),
             None => Ok(None),
         };
         kind().map_err(|error: repos::Error| FilesError::new(path, error))

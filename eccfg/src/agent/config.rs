@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use cluster::api::ServerUrl;
 use cluster::documents::schema::agent::Agent;
 use cluster::documents::schema::boot::Boot;
-use cluster::documents::{LocalError, load_local};
+use cluster::documents::{Document, KeyPath, LocalError, load_local};
 use cluster::plan::templates;
 use repos::worktree::Ownership;
 
+use super::install::OwnKeys;
 use super::services::Services;
 use crate::ownership::{self, OwnershipError};
 
@@ -59,7 +60,13 @@ impl Config {
         let ownership = ownership::ownership(owner.map_err(|reason| ConfigError::Owner(path, reason))?, boot.umask.0);
         let path = dir.join(AGENT);
         let agent = load_local::<Agent>(&path)?.unwrap_or_default();
-        let services = Services::from_document(&agent).map_err(|cause| ConfigError::Patterns(path, cause))?;
+        let written = std::fs::read(&path).ok().and_then(|data| Document::parse(AGENT, &data).ok());
+        let own = |service, entry| {
+            let entry = KeyPath::keys(["service"]).index(service).key("install").index(entry);
+            let has = |key| written.as_ref().is_some_and(|written| written.root.get(&entry.key(key)).is_some());
+            OwnKeys { mode: has("mode"), owner: has("owner") }
+        };
+        let services = Services::from_document(&agent, own).map_err(|cause| ConfigError::Patterns(path, cause))?;
         Ok(Config { found, boot, ownership, services })
     }
 

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::api::{ClientError, Target};
+use cluster::api::{AgentTarget, ClientError};
 use cluster::client::{ApiClient, Call, Incoming, escape};
 use cluster::error::Chain;
 use tokio::sync::{Notify, mpsc, watch};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::epoch::SeenEpoch;
+use super::update::attempt::Followed;
 
 /// When an agent that has just started says that no server has answered yet. A server that is switched off
 /// does not even refuse a connection.
@@ -33,7 +34,7 @@ const ALIVE_RETRY: Duration = Duration::from_secs(10);
 const REMINDER: Duration = Duration::from_secs(600);
 
 /// The newest known target. `None` until a server has answered.
-pub(crate) type Targets = watch::Receiver<Option<Target>>;
+pub(crate) type Targets = watch::Receiver<Option<Followed>>;
 
 /// Why the target is not followed now. `None` while it is.
 pub(crate) type Outage = watch::Receiver<Option<String>>;
@@ -115,7 +116,7 @@ async fn run(
                     // The receiver only begins them. Without one the agent stops.
                     let _ = requests.commands.send(event.data).await;
                 }
-                Ok(Incoming::Event(event)) => match serde_json::from_str::<Target>(&event.data) {
+                Ok(Incoming::Event(event)) => match serde_json::from_str::<AgentTarget>(&event.data) {
                     Ok(target) => targets.publish(target).await,
                     Err(error) => tracing::warn!(%error, "the server sent a target that cannot be parsed"),
                 },
@@ -134,7 +135,7 @@ async fn run(
                 let names = servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 connection.missing(format!("no answer yet from {names}"));
             }
-            _ = poll.tick(), if !connection.is_established => match client.get_json::<Target>(&path).await {
+            _ = poll.tick(), if !connection.is_established => match client.get_json::<AgentTarget>(&path).await {
                 Ok(target) => targets.publish(target).await,
                 Err(error) => tracing::debug!(%error, "cannot poll the node's target"),
             },
@@ -206,20 +207,24 @@ fn poll_interval(poll: Duration) -> Interval {
 
 /// Passes on the targets that are newer than those before.
 struct Publisher {
-    targets: watch::Sender<Option<Target>>,
+    targets: watch::Sender<Option<Followed>>,
     seen: SeenEpoch,
 }
 
 impl Publisher {
-    /// Publishes a target if its serial is higher than the known one's. Answers may arrive out of order.
-    async fn publish(&mut self, target: Target) {
+    /// Publishes a target unless its serial is lower than the known one's. Answers may arrive out of order, and the same
+    /// target comes again with other timers.
+    async fn publish(&mut self, AgentTarget { target, timers }: AgentTarget) {
+        let received = Instant::now().into_std();
         if !self.seen.accept(&target).await {
             return;
         }
         self.targets.send_if_modified(|known| {
-            let is_newer = known.as_ref().is_none_or(|known| known.serial < target.serial);
+            let is_newer = known.as_ref().is_none_or(|known| {
+                known.target.serial < target.serial || (known.target.serial == target.serial && known.timers != timers)
+            });
             if is_newer {
-                *known = Some(target);
+                *known = Some(Followed { target, timers, received });
             }
             is_newer
         });
@@ -236,8 +241,9 @@ mod tests {
         let (targets, receiver) = watch::channel(None);
         let mut sender = Publisher { targets, seen: SeenEpoch::open(dir.path(), "a") };
         for serial in [3, 2, 4, 4] {
-            sender.publish(Target { serial, repos: Default::default(), frozen: Vec::new() }).await;
+            let target = cluster::api::Target { serial, repos: Default::default(), frozen: Vec::new() };
+            sender.publish(AgentTarget { target, timers: Default::default() }).await;
         }
-        assert_eq!(receiver.borrow().as_ref().map(|target| target.serial), Some(4));
+        assert_eq!(receiver.borrow().as_ref().map(|newest| newest.target.serial), Some(4));
     }
 }

@@ -5,31 +5,31 @@
 //! that it needs is on disk. Node-local files alone (`boot.toml`, `agent.toml`) decide what it runs, never
 //! the repository.
 //!
-//! One loop handles every event: a new target, a signal, a changed file, a timer. One update runs at a time,
+//! One loop ([`event_loop`]) handles every event: a new target, a signal, a changed file, a timer. One update runs at a time,
 //! and [`update`] brings it to an end. It runs the commands of [`services`], and has [`install`] put their files in
 //! place. [`control`] answers the requests of operators.
 
 mod config;
 mod control;
 mod epoch;
+mod event_loop;
 pub mod fault;
 mod follow;
 pub(crate) mod install;
 mod report;
+mod servers;
 mod services;
+#[cfg(test)]
+mod simulation;
 mod stop;
 mod update;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cluster::api::{ReportState, Target};
-use cluster::backoff::Backoff;
 use cluster::client::ApiClient;
 use cluster::delegation::{ApiUplink, Delegate};
-use cluster::documents::schema::boot::Autoupdate;
 use cluster::enroll::Renewer;
 use cluster::error::Chain;
 use cluster::http_server::{MetricsError, MetricsOptions};
@@ -38,30 +38,29 @@ use cluster::lock::{DirLock, LockError, Owner};
 use cluster::os::service_manager;
 use cluster::os::shutdown::Shutdown;
 use cluster::os::watch_dir::{DirWatch, WatchError};
-use cluster::sync::locked;
-use repos::worktree::{CreateOptions, Scan, WorkingCopy, WorktreeError};
+use repos::worktree::WorktreeError;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
 use crate::client::ConfigClient;
 use crate::local_agent::AgentStatus;
-use crate::working_copy::CopyMetadata;
 
-use config::{Config, ConfigError};
-use control::revert::{self, Reverted, Reverts};
-use control::trial::{self, Trial, Trials};
+use config::Config;
+use control::revert::{self};
+use control::trial::{self};
 use control::{Commands, metrics};
 use epoch::SeenEpoch;
+use event_loop::Agent;
 use install::Installer;
 use report::Reporter;
+use servers::Cluster;
 use services::activated::ActivatedServices;
-use services::debounce::Debounce;
+use services::leftover;
+use services::step::TERM_GRACE;
 use stop::Stop;
-use update::edits::Writes;
-use update::persistent_error::PersistentError;
 use update::record::RecordFile;
-use update::updater::{Outcome, Updater, UpdaterError};
+use update::updater::Stored;
 use update::uplink::Uplink;
+use update::way_back::WayBack;
 
 pub use services::isolate;
 
@@ -122,6 +121,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let data = options.data.clone().unwrap_or_else(|| PathBuf::from("/var/lib/eccluster/agent").join(&node));
     cluster::os::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
     let _lock = acquire(&data, &node).await?;
+    leftover::end(&data, &options.wc, TERM_GRACE).await;
+    let way_back = WayBack::open(&data, Instant::now()).map_err(|error| AgentError::Record(Box::new(error)))?;
     let record = RecordFile::open(&data).map_err(|error| AgentError::Record(Box::new(error)))?;
     let is_new = record.get().applied.is_empty();
     let running = config.services.0.iter().filter(|_| !is_new).map(|service| service.name.clone());
@@ -141,6 +142,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
     let (targets, outage, following) = follow::follow(client.clone(), &node, seen, polls, requests, stop.clone());
     let (reporter, reporting) = Reporter::new(client.clone(), node.clone());
+    reporter.declare(&config.services.declarations());
     shutdown.spawn(following);
     shutdown.spawn(reporting);
     shutdown.spawn(Arc::clone(&identity).watch(stop.clone()));
@@ -179,13 +181,17 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     shutdown.spawn(socket.serve(commands, stop));
     // Untracked, because a stop does not wait for it.
     tokio::spawn(limit_start(targets.clone()));
-    let uplink = Uplink::new(client.clone(), &data);
+    let uplink = Uplink::new(client.clone(), Some(Arc::clone(&identity)), &data);
+    let ((deadline, deadlines), (is_cut_off, cut_off)) = (watch::channel(None), watch::channel(false));
+    shutdown.spawn(servers::listen(uplink.clone(), deadlines, is_cut_off));
     let client = ConfigClient::new(client, identity.current().ca_pem().to_owned());
     let agent = Agent {
         node,
         config,
         identity,
-        client,
+        cluster: Cluster { client, stop: shutdown.token(), cut_off },
+        deadline,
+        verified: Instant::now(),
         targets,
         retries,
         poll,
@@ -200,7 +206,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         has_attempted: false,
         options,
     };
-    agent.run(record, activated, installer, uplink, Stop::new(&shutdown)).await
+    agent.run(Stored { data, record, activated, installer, way_back, uplink }, Stop::new(&shutdown)).await
 }
 
 /// Locks the data directory. The lock of an agent that was killed a moment ago may still be held by a command
@@ -266,443 +272,5 @@ fn verify_node(options: &Options, config: &Config, identity: &ReloadingIdentity)
             Err(AgentError::OtherSubcluster { configured: configured.clone(), certified: subcluster.clone() })
         }
         _ => Ok(certified),
-    }
-}
-
-/// The state of the agent's loop.
-struct Agent {
-    options: Options,
-    node: String,
-    config: Config,
-    identity: Arc<ReloadingIdentity>,
-    client: ConfigClient,
-    targets: follow::Targets,
-    /// Notified when an operator wants a failed target to be tried again.
-    retries: Arc<Notify>,
-    /// The interval at which the target is polled while it cannot be watched. Sending also makes the follower
-    /// check whether the servers have changed.
-    poll: watch::Sender<Duration>,
-    reporter: Reporter,
-    /// Changes with every SIGHUP.
-    reloads: watch::Receiver<u64>,
-    /// Notified by the control command `update`.
-    updates: Arc<Notify>,
-    /// Edits of installed files that an operator discards.
-    reverts: Reverts,
-    /// Revisions that users want to be checked.
-    trials: Trials,
-    /// Watches `boot.toml` and `agent.toml`.
-    files: Option<DirWatch>,
-    stop: CancellationToken,
-    /// What the control socket answers.
-    status: Arc<Mutex<AgentStatus>>,
-    /// False until the agent has tried to reach its target for the first time.
-    has_attempted: bool,
-}
-
-/// An event that the loop waits for.
-enum Wake {
-    /// There may be a new target.
-    Target,
-    /// The wait is over. Since the last attempt local edits may have been reverted, or the working copy moved
-    /// by hand.
-    Timer,
-    /// SIGHUP.
-    Reload,
-    /// The control command `update`, which `eccfg` sends after it has moved the working copy. It is no
-    /// request to try a failed target again: a bad commit on this node would run twice.
-    Update,
-    /// `boot.toml` or `agent.toml` has changed.
-    FilesChanged,
-    /// `eccfg node retry`.
-    Retry,
-    /// `eccfg revert` of installed files.
-    Revert(Reverted),
-    /// `eccfg try`.
-    Try(Trial),
-    Stop,
-}
-
-impl Agent {
-    async fn run(
-        mut self,
-        record: RecordFile,
-        activated: ActivatedServices,
-        installer: Arc<Mutex<Installer>>,
-        uplink: Uplink,
-        stop: Stop,
-    ) -> Result<(), AgentError> {
-        let Some(wc) = self.open_or_create().await? else { return Ok(()) };
-        let mut updater = Updater {
-            wc,
-            node: self.node.clone(),
-            subcluster: self.identity.current().peer().subcluster.clone(),
-            services: self.config.services.clone(),
-            record,
-            reporter: self.reporter.clone(),
-            only_unchanged: self.config.boot.autoupdate == Autoupdate::IfUnchanged,
-            is_manual: self.config.boot.autoupdate == Autoupdate::Never,
-            config_error: None,
-            reload: self.config.boot.reload_config_on_update,
-            activated,
-            installer,
-            affected: Vec::new(),
-            is_install_due: false,
-            uplink,
-            writes: Writes::new(),
-            is_stuck: false,
-            stop,
-        };
-        updater.watch();
-        updater.forget_rejected();
-        updater.expect_installation();
-        updater.report_installs();
-        // The last run may have had invalid files.
-        updater.report_config_error(None);
-        let mut reverted: Option<Reverted> = None;
-        let mut backoff = Backoff::default();
-        let mut persistent_error = PersistentError::default();
-        let mut debounce = Debounce::default();
-        let mut scan = Scan::Full;
-        let mut is_starting = true;
-        loop {
-            let mut wait = self.config.boot.poll.get();
-            let attempted = self.attempt(&mut updater, &mut debounce).await;
-            self.has_attempted = true;
-            if is_starting && matches!(attempted, Ok(None)) && self.has_tried_newest() {
-                is_starting = false;
-                service_manager::notify_ready();
-            }
-            if !matches!(attempted, Ok(Some(_))) {
-                // The command that waits for it finds out what has become of the files.
-                drop(reverted.take());
-            }
-            match attempted {
-                Ok(None) => {
-                    backoff.reset();
-                    if persistent_error.end() {
-                        updater.report_last();
-                    }
-                    self.set_status(&updater, None);
-                }
-                Ok(Some(remaining)) => wait = remaining,
-                Err(error) => {
-                    wait = backoff.next_delay();
-                    let why = error.explain();
-                    if persistent_error.has_to_log(&why) {
-                        tracing::warn!(error = why, "the update is tried again");
-                    }
-                    let target = self.targets.borrow().clone().filter(|_| !error.is_outage());
-                    if let Some(target) = target.filter(|_| backoff.failures() > 1)
-                        && persistent_error.has_to_report(&why)
-                    {
-                        updater.report_stuck(&target, why.clone());
-                    }
-                    self.set_status(&updater, Some(why));
-                }
-            }
-            // Concurrently with the wait: work that is done now does not delay the next update.
-            let maintenance = updater.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
-            let event = self.wait(wait, &mut updater).await;
-            updater.finish_maintenance(maintenance).await;
-            match event {
-                Wake::Target => {}
-                Wake::Timer => {
-                    updater.retry_blocked();
-                    updater.report_edits(Scan::Full).await;
-                    scan = Scan::Full;
-                }
-                Wake::Reload | Wake::FilesChanged => {
-                    let _reload = matches!(event, Wake::Reload).then(service_manager::Reload::begin);
-                    updater.report_edits(Scan::Full).await;
-                    if self.follow_config(&event, &mut updater) {
-                        updater.forget_rejected();
-                    }
-                }
-                Wake::Retry => updater.forget_rejected(),
-                Wake::Revert(request) => {
-                    updater.expect_installation();
-                    updater.retry_blocked();
-                    reverted = Some(request);
-                }
-                Wake::Try(trial) => self.try_revisions(&mut updater, trial).await,
-                Wake::Update => {
-                    self.follow_config(&event, &mut updater);
-                    updater.retry_blocked();
-                }
-                Wake::Stop => return Ok(()),
-            }
-        }
-    }
-
-    /// Waits for an event, and reports meanwhile which files are edited by hand. A target that such edits
-    /// blocked is tried again when they change.
-    async fn wait(&mut self, wait: Duration, updater: &mut Updater) -> Wake {
-        let mut event = std::pin::pin!(self.wake(wait));
-        loop {
-            tokio::select! {
-                biased;
-                event = &mut event => return event,
-                () = updater.written() => {
-                    if updater.report_edits(Scan::Watched).await && updater.retry_blocked() {
-                        return Wake::Target;
-                    }
-                }
-            }
-        }
-    }
-
-    async fn wake(&mut self, wait: Duration) -> Wake {
-        tokio::select! {
-            // In this order: a stopping agent begins nothing new, and changed files count before the next
-            // target does.
-            biased;
-            () = self.stop.cancelled() => Wake::Stop,
-            reload = self.reloads.changed() => if reload.is_ok() { Wake::Reload } else { Wake::Stop },
-            () = changed(&mut self.files) => Wake::FilesChanged,
-            () = self.retries.notified() => Wake::Retry,
-            Some(request) = self.reverts.recv() => Wake::Revert(request),
-            () = self.updates.notified() => Wake::Update,
-            changed = self.targets.changed() => if changed.is_ok() { Wake::Target } else { Wake::Stop },
-            Some(trial) = self.trials.recv() => Wake::Try(trial),
-            () = tokio::time::sleep(wait) => Wake::Timer,
-        }
-    }
-
-    /// Takes the node to its newest target, as far as that is possible now. Returns how long to wait where an
-    /// affected service was updated less than its debounce ago.
-    async fn attempt(
-        &mut self,
-        updater: &mut Updater,
-        debounce: &mut Debounce,
-    ) -> Result<Option<Duration>, UpdaterError> {
-        // An earlier attempt may have failed to write it.
-        let stored = updater.record.store();
-        debounce.start(&updater.interrupted_services());
-        if updater.resume().await?.is_err() {
-            return Ok(None);
-        }
-        if let Some(serial) = self.targets.borrow().as_ref().map(|target| target.serial) {
-            updater.report_mode(serial)?;
-        }
-        let Some(target) = self.target(updater)? else { return Ok(None) };
-        let applied = &updater.record.get().applied;
-        let is_ahead = *applied != target.repos && *applied == updater.base()?;
-        if updater.is_install_due && is_ahead && updater.has_rejected(&target) {
-            let outcome = updater.reinstall(debounce).await?;
-            return Ok(if let Outcome::Early(remaining) = outcome { Some(remaining) } else { None });
-        }
-        if !updater.needs_update(&target)? {
-            if self.config.boot.autoupdate != Autoupdate::Never {
-                updater.acknowledge(&target);
-            }
-            return Ok(None);
-        }
-        // The update would fail after its checks, time and again.
-        stored?;
-        tracing::debug!(serial = target.serial, "a new target");
-        let targets = crate::update::targets_of(&updater.wc, &target.repos)?;
-        tokio::select! {
-            fetched = crate::update::fetch(&self.client, &updater.wc, &targets) => drop(fetched?),
-            () = self.stop.cancelled() => return Ok(None),
-        }
-        tracing::debug!(serial = target.serial, "fetched the target's objects");
-        fault::point("agent.fetched");
-        let changed = updater.changed_since_applied(&target)?;
-        if let Some(remaining) = debounce.remaining(&updater.services.affected(&changed, &BTreeSet::new())) {
-            return Ok(Some(remaining));
-        }
-        let outcome = updater.update_to(&target, &changed, debounce).await?;
-        if let Outcome::Early(remaining) = outcome {
-            return Ok(Some(remaining));
-        }
-        debounce.start(&updater.affected);
-        match outcome {
-            Outcome::Healthy => tracing::info!(serial = target.serial, repos = ?target.repos, "at target"),
-            Outcome::Rejected | Outcome::Interrupted | Outcome::Early(_) => {}
-        }
-        Ok(None)
-    }
-
-    /// True if the last attempt had a target, and none has arrived since then.
-    fn has_tried_newest(&self) -> bool {
-        // In this order: a target that arrives in between has changed.
-        self.targets.borrow().is_some() && !self.targets.has_changed().unwrap_or(false)
-    }
-
-    /// The node's target. With `autoupdate = false` it is whatever the working copy was moved to by hand: the
-    /// services follow that, too.
-    fn target(&mut self, updater: &Updater) -> Result<Option<Target>, UpdaterError> {
-        let newest = self.targets.borrow_and_update().clone();
-        let repos = updater.base()?;
-        // Without a server the installed files follow what is here. At the start a target is about to arrive.
-        let is_offline = newest.is_none() && updater.is_install_due && self.has_attempted;
-        if self.config.boot.autoupdate != Autoupdate::Never && !is_offline {
-            return Ok(newest.map(|mut target| {
-                target.keep_frozen(&repos);
-                target
-            }));
-        }
-        let serial = newest.map_or(updater.record.get().applied_serial, |target| target.serial);
-        Ok((!repos.is_empty()).then_some(Target { serial, repos, frozen: Vec::new() }))
-    }
-
-    /// Reads the node-local files again, and applies them. Returns false when they cannot be used.
-    fn follow_config(&mut self, event: &Wake, updater: &mut Updater) -> bool {
-        let error = self.reload_config(event).err();
-        let is_valid = error.is_none();
-        if is_valid {
-            self.apply_config(updater);
-        }
-        updater.report_config_error(error.map(|error| Chain(&error).to_string()));
-        is_valid
-    }
-
-    /// Reads the node-local files again. If they cannot be used, returns why, and the old configuration stays in
-    /// force.
-    fn reload_config(&mut self, event: &Wake) -> Result<(), AgentError> {
-        match self.load_config(event) {
-            Ok(config) => {
-                config.template_limits().apply();
-                self.config = config;
-                self.poll.send_replace(self.config.boot.poll.get());
-                tracing::info!("read boot.toml and agent.toml again");
-                Ok(())
-            }
-            Err(error) => {
-                tracing::error!(error = %Chain(&error), "boot.toml and agent.toml stay as they were");
-                Err(error)
-            }
-        }
-    }
-
-    /// Reads and validates the node-local files. The servers are set last, so that invalid files change
-    /// nothing.
-    fn load_config(&self, event: &Wake) -> Result<Config, AgentError> {
-        let config = Config::load(&self.options.config)?;
-        if let (Wake::FilesChanged, Some(missing)) = (event, config.missing_since(&self.config)) {
-            return Err(ConfigError::Removed(missing).into());
-        }
-        // A running agent cannot become another node.
-        verify_node(&self.options, &config, &self.identity)?;
-        let servers = config.servers(&self.options.servers, &self.options.config)?;
-        self.client.api().set_servers(servers).map_err(AgentError::Client)?;
-        Ok(config)
-    }
-
-    fn apply_config(&self, updater: &mut Updater) {
-        updater.services = self.config.services.clone();
-        updater.reload = self.config.boot.reload_config_on_update;
-        updater.only_unchanged = self.config.boot.autoupdate == Autoupdate::IfUnchanged;
-        updater.is_manual = self.config.boot.autoupdate == Autoupdate::Never;
-        updater.expect_installation();
-        updater.report_installs();
-        self.refresh_metadata(&updater.wc);
-    }
-
-    fn set_status(&self, updater: &Updater, last_error: Option<String>) {
-        let mut status = locked(&self.status);
-        status.target.clone_from(&self.targets.borrow());
-        let record = updater.record.get();
-        status.report.clone_from(&record.report);
-        let report = record.report.as_ref();
-        let failed = report.filter(|report| matches!(report.state, ReportState::Refused | ReportState::Failed));
-        service_manager::set_status(&match (&last_error, failed) {
-            (Some(error), _) => format!("tries again: {error}"),
-            (None, Some(report)) => format!("does not use its target #{}, which has failed here", report.serial),
-            (None, None) => format!("has its target #{}", record.applied_serial),
-        });
-        status.last_error = last_error;
-    }
-
-    /// Opens the working copy. At a node's first start it is created, as soon as a server has sent the target
-    /// that names its repositories. `None` if the agent is stopped before that.
-    async fn open_or_create(&mut self) -> Result<Option<WorkingCopy>, AgentError> {
-        if let Some(above) = self.options.wc.parent() {
-            cluster::os::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
-        }
-        match WorkingCopy::open(&self.options.wc) {
-            Err(WorktreeError::NotAWorkingCopy(_)) => {}
-            opened => {
-                let wc = opened?;
-                // No servers: a crash came before the metadata was written, or another program made the
-                // working copy.
-                if CopyMetadata::load(&wc).is_ok_and(|metadata| metadata.servers.is_empty()) {
-                    self.write_metadata(&wc);
-                }
-                return Ok(Some(wc));
-            }
-        }
-        loop {
-            let target = self.targets.borrow_and_update().clone();
-            if let Some(target) = target {
-                // The main loop has yet to act on this target.
-                self.targets.mark_changed();
-                return Ok(Some(self.create(&target)?));
-            }
-            match self.wake(Duration::MAX).await {
-                Wake::Target | Wake::Timer | Wake::Retry => {}
-                // Nothing is installed yet.
-                Wake::Revert(request) => drop(request),
-                Wake::Try(trial) => drop(trial),
-                // No target may mean that the configured servers are wrong.
-                event @ (Wake::Reload | Wake::FilesChanged | Wake::Update) => drop(self.reload_config(&event)),
-                Wake::Stop => return Ok(None),
-            }
-        }
-    }
-
-    fn create(&self, target: &Target) -> Result<WorkingCopy, AgentError> {
-        let repos = target.repos.keys().map(String::as_str);
-        let mounts = crate::update::mounts(repos, &self.client.preferred_server());
-        let wc = WorkingCopy::create(&self.options.wc, CreateOptions { mounts, ownership: self.config.ownership })?;
-        fault::point("agent.created");
-        self.write_metadata(&wc);
-        tracing::info!(path = %self.options.wc.display(), "created the working copy");
-        Ok(wc)
-    }
-
-    /// Updates the servers in the metadata of a working copy that the agent made, so that `eccfg` in it uses
-    /// them, too. One that an operator made with `bootstrap` keeps the servers that were chosen then.
-    fn refresh_metadata(&self, wc: &WorkingCopy) {
-        if let Ok(mut metadata) = CopyMetadata::load(wc)
-            && metadata.node.is_some()
-            && metadata.username.is_none()
-            && metadata.servers != self.servers()
-        {
-            metadata.servers = self.servers();
-            if let Err(error) = metadata.store(wc, self.client.ca_pem().as_bytes()) {
-                tracing::warn!(error = %Chain(&error), "eccfg in the working copy does not know the new servers");
-            }
-        }
-    }
-
-    fn servers(&self) -> Vec<String> {
-        self.client.api().servers().iter().map(ToString::to_string).collect()
-    }
-
-    /// Lets `eccfg` and plain git in the working copy find and trust the servers. A failure is only logged:
-    /// the agent does not need the metadata.
-    fn write_metadata(&self, wc: &WorkingCopy) {
-        let servers = self.servers();
-        let subcluster = wc.mounts().first().map(|mount| mount.name.clone()).unwrap_or_default();
-        let metadata = CopyMetadata { servers, subcluster, node: Some(self.node.clone()), username: None };
-        if let Err(error) = metadata.store(wc, self.client.ca_pem().as_bytes()) {
-            tracing::warn!(error = %Chain(&error), "eccfg in the working copy does not know the servers; name them with --server");
-        }
-        // One by one: a repository that fails must not keep the others from it.
-        for mount in wc.mounts() {
-            if let Err(error) = crate::update::connect_git(wc, std::slice::from_ref(mount)) {
-                tracing::warn!(error = %Chain(&error), "plain git in the working copy does not trust the servers");
-            }
-        }
-    }
-}
-
-/// Resolves when a watched file has changed; never, if none is watched.
-async fn changed(files: &mut Option<DirWatch>) {
-    match files {
-        Some(files) => files.changed().await,
-        None => std::future::pending().await,
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster::api::{ClientError, NodeReport};
+use cluster::api::{ClientError, NodeReport, ServiceDeclaration, StepReport};
 use cluster::backoff::Backoff;
 use cluster::client::{ApiClient, Call, escape};
 use cluster::control::{self, ControlError};
@@ -28,24 +28,53 @@ const OLD_DAEMON_INTERVAL: Duration = Duration::from_secs(2);
 /// Takes reports for delivery.
 #[derive(Clone, Debug)]
 pub(crate) struct Reporter {
-    newest: watch::Sender<Option<NodeReport>>,
+    outbox: watch::Sender<Outbox>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outbox {
+    newest: Option<NodeReport>,
+    /// The steps that declare the node's services. Only the servers get them.
+    declarations: Vec<StepReport>,
+}
+
+impl Outbox {
+    /// The report that the servers should have.
+    pub(crate) fn report(&self) -> Option<NodeReport> {
+        let mut report = self.newest.clone()?;
+        report.steps.extend(self.declarations.iter().cloned());
+        Some(report)
+    }
 }
 
 impl Reporter {
     /// Returns a reporter, and the task that delivers its reports. The task ends when the last reporter is
     /// dropped, not at shutdown: the report of an update that is running then is still delivered.
     pub(crate) fn new(client: ApiClient, node: String) -> (Reporter, impl Future<Output = ()>) {
-        let (newest, reports) = watch::channel(None);
-        (Reporter { newest }, deliver(client, node, reports))
+        let (reporter, outbox) = Reporter::without_delivery();
+        (reporter, deliver(client, node, outbox))
+    }
+
+    pub(crate) fn without_delivery() -> (Reporter, watch::Receiver<Outbox>) {
+        let (outbox, receiver) = watch::channel(Outbox::default());
+        (Reporter { outbox }, receiver)
     }
 
     /// Queues a report; it replaces one that was not delivered yet.
     pub(crate) fn send(&self, report: NodeReport) {
-        self.newest.send_replace(Some(report));
+        self.outbox.send_modify(|outbox| outbox.newest = Some(report));
+    }
+
+    /// Sends these services with every report. If they have changed, the newest one is sent again.
+    pub(crate) fn declare(&self, services: &[ServiceDeclaration]) {
+        let declarations: Vec<StepReport> = services.iter().map(StepReport::declaring).collect();
+        self.outbox.send_if_modified(|outbox| {
+            std::mem::replace(&mut outbox.declarations, declarations) != outbox.declarations
+        });
     }
 }
 
-async fn deliver(client: ApiClient, node: String, mut reports: watch::Receiver<Option<NodeReport>>) {
+async fn deliver(client: ApiClient, node: String, mut reports: watch::Receiver<Outbox>) {
     let path = format!("/api/v1/nodes/{}/report", escape(&node));
     let mut backoff = Backoff::default();
     let mut daemons = DaemonVersions::default();
@@ -77,7 +106,7 @@ async fn deliver(client: ApiClient, node: String, mut reports: watch::Receiver<O
         }
         tokio::select! {
             changed = reports.changed() => match changed {
-                Ok(()) => (newest, delivered) = (reports.borrow_and_update().clone(), None),
+                Ok(()) => (newest, delivered) = (reports.borrow_and_update().report(), None),
                 Err(_) => break,
             },
             () = tokio::time::sleep(wait) => {}

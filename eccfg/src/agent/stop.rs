@@ -21,12 +21,13 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(250);
 pub(crate) struct Stop {
     requested: CancellationToken,
     expired: CancellationToken,
+    signal_delay: Duration,
 }
 
 impl Stop {
     /// Must be called on a tokio runtime.
     pub(crate) fn new(shutdown: &Shutdown) -> Stop {
-        let stop = Stop { requested: shutdown.token(), expired: CancellationToken::new() };
+        let stop = Stop { requested: shutdown.token(), expired: CancellationToken::new(), signal_delay: SIGNAL_DELAY };
         let (shutdown, expired) = (shutdown.clone(), stop.expired.clone());
         tokio::spawn(async move {
             shutdown.requested().await;
@@ -42,7 +43,7 @@ impl Stop {
 
     /// For one task that may have to end before the agent: [`Stop::end`] of it concerns no other.
     pub(crate) fn child(&self) -> Stop {
-        Stop { requested: self.requested.child_token(), expired: self.expired.child_token() }
+        Stop { requested: self.requested.child_token(), expired: self.expired.child_token(), ..*self }
     }
 
     /// Ends running commands now.
@@ -51,10 +52,10 @@ impl Stop {
         self.expired.cancel();
     }
 
-    /// For tests of commands alone.
+    /// For tests, in which no signal arrives.
     #[cfg(test)]
     pub(crate) fn never() -> Stop {
-        Stop { requested: CancellationToken::new(), expired: CancellationToken::new() }
+        Stop { requested: CancellationToken::new(), expired: CancellationToken::new(), signal_delay: Duration::ZERO }
     }
 
     pub(crate) fn is_requested(&self) -> bool {
@@ -64,7 +65,7 @@ impl Stop {
     /// True if the agent is stopping, or is about to: its signal may arrive just after a command has died of
     /// the same one.
     pub(crate) async fn is_imminent(&self) -> bool {
-        tokio::time::timeout(SIGNAL_DELAY, self.requested.cancelled()).await.is_ok()
+        tokio::time::timeout(self.signal_delay, self.requested.cancelled()).await.is_ok()
     }
 
     pub(crate) fn has_expired(&self) -> bool {

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 
 use cluster::documents::schema::agent::{Agent, Install, Service};
 use cluster::documents::schema::values::FileMode;
-use cluster::documents::{Checkout, ConfError, DocumentKind, load_local};
+use cluster::documents::{Checkout, ConfError, DocumentKind, Files, load_local};
 use cluster::error::Chain;
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
+use serde_json::json;
 
 use super::commit;
-use crate::agent::install::{Found, LeftOut, Target, deleted, find, wanted_files};
+use crate::agent::install::{AdoptedFile, DeletedFile, Found, OwnKeys, Selection, Target, deleted, find, wanted_files};
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::local_agent;
@@ -22,15 +23,21 @@ use crate::working_copy::CopyMetadata;
 
 /// Commit the files that a service has on this machine
 ///
-/// Compares the directories that agent.toml installs for the service with what the repository gives this
-/// node, and commits what differs: all files of a new service, or an edit that was made here. An edited or
-/// deleted file is changed in the layer that it was installed from, a new one is added to default/. Files that
-/// not every user may read, and private keys, are left out.
+/// Commits what was edited or deleted by hand in the directories that agent.toml installs for the service, and the
+/// files there that the repository does not have. An edited or deleted file is changed in the layer that it was
+/// installed from, a new one is added to default/. Private keys are left out. So are the leftovers of editors and package
+/// managers, and new files that not every user may read, unless you name them.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The service, as agent.toml names it
     #[arg(value_name = "SERVICE")]
     service: String,
+    /// Only these files or directories of the machine [default: all]
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Show what would be committed, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     /// The directory on this machine [default: those in agent.toml]
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
@@ -53,20 +60,87 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let services = load_local::<Agent>(&file).map_err(SettingsError::File)?.unwrap_or_default().services;
     let from = args.from.as_ref().map(|dir| cx.environment.absolute(dir));
     let targets = targets(args, &services, from.as_deref(), &file)?;
-    let (copy, layer, of_node) = (wc.clone(), args.layer.clone(), node.clone());
-    let edited = local_agent::edited().await;
+    let directories: Vec<&str> = targets.iter().map(|target| target.install.to.as_str()).collect();
+    let named = args.files.iter().map(|file| named(&cx.environment.absolute(file), &directories));
+    let named = named.collect::<Result<_, _>>()?;
+    let selection = Selection { known: local_agent::known(&directories).await, named, layer: args.layer.clone() };
+    let (copy, of_node) = (wc.clone(), node.clone());
     let found = blocking(move || {
         let all: Vec<Target> = services.iter().flat_map(all_targets).collect();
-        search(&copy, &of_node, subcluster.as_deref(), &targets, &all, &layer, &edited)
+        let found = search(&copy, &of_node, subcluster.as_deref(), &targets, &all, &selection)?;
+        without_copy_edits(&copy, found)
     })
     .await?;
-    let copy = wc.clone();
-    let (paths, left_out) = blocking(move || write(&copy, found)).await?;
-    for (path, why) in left_out {
+    for (path, why) in &found.left_out {
         cx.ui.note(format!("left out {path}: {why}"));
     }
+    if found.files.is_empty() && found.deleted.is_empty() && found.misses_edit {
+        let error = CommandError::failed("nothing was committed: see what was left out");
+        return Err(error.or_hint("`eccfg revert FILE` saves and drops an edit"));
+    }
+    if args.dry_run {
+        return preview(&found, cx);
+    }
     let message = args.message.clone().unwrap_or_else(|| format!("Adopt {} from {node}", args.service));
-    commit::run(&commit::Args::of_files(paths, message, args.wait), cx).await
+    commit_found(found, message, args.wait, &wc, cx).await
+}
+
+/// A file that the user has named, which must be in one of the service's directories.
+fn named(file: &Path, directories: &[&str]) -> Result<String, CommandError> {
+    let path = file.components().collect::<PathBuf>();
+    match path.to_str().filter(|_| directories.iter().any(|directory| path.starts_with(directory))) {
+        Some(path) => Ok(path.to_owned()),
+        None => Err(CommandError::failed(format!("{} is not in {}", path.display(), directories.join(" or ")))),
+    }
+}
+
+fn preview(found: &Found, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let files = found.files.iter().map(|file| (&file.path, &file.layer, false));
+    let all: Vec<_> = files.chain(found.deleted.iter().map(|file| (&file.path, &file.layer, true))).collect();
+    if cx.ui.json() {
+        let files: Vec<_> =
+            all.iter().map(|(path, layer, delete)| json!({ "path": path, "to": layer, "delete": delete })).collect();
+        cx.ui.json_document(&json!({ "files": files }))?;
+        return Ok(0);
+    }
+    for (path, layer, is_deleted) in &all {
+        let line =
+            if *is_deleted { format!("Would delete {layer}") } else { format!("Would commit {path} as {layer}") };
+        cx.ui.line(cluster::text::printable(&line))?;
+    }
+    if all.is_empty() { commit::nothing_to_commit(cx) } else { Ok(0) }
+}
+
+/// Writes the files into the working copy, and commits them. If that is refused, the working copy is as before: an edit
+/// there would keep the agent from the next update.
+async fn commit_found(
+    found: Found,
+    message: String,
+    wait: bool,
+    wc: &WorkingCopy,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
+    let on_machine: Vec<String> = found.files.iter().map(|file| file.path.clone()).collect();
+    let copy = wc.clone();
+    let (paths, earlier) = blocking(move || write(&copy, &found)).await?;
+    // Before the commit, whose target may reach the agent at once.
+    local_agent::mark_adopted(&on_machine, true).await;
+    let committed = commit::run(&commit::Args::of_files(paths, message, wait), cx).await;
+    match committed {
+        Err(error) if matches!(error, CommandError::Conflict { .. } | CommandError::Refused { .. }) => {
+            local_agent::mark_adopted(&on_machine, false).await;
+            let copy = wc.clone();
+            blocking(move || write(&copy, &earlier)).await?;
+            let CommandError::Conflict { paths, .. } = error else { return Err(error) };
+            let hint = "`eccfg revert FILE` saves and drops the edit; then make it again in a working copy".to_owned();
+            Err(CommandError::Conflict {
+                message: "others have changed the same lines; nothing was committed".into(),
+                paths,
+                hint: Some(hint),
+            })
+        }
+        committed => committed,
+    }
 }
 
 /// The directories to read.
@@ -91,11 +165,12 @@ fn targets(args: &Args, services: &[Service], from: Option<&Path>, file: &Path) 
     // Only its paths matter here.
     let directory = configured.first().map_or_else(|| args.service.clone(), |target| target.install.from.clone());
     let install = Install { from: directory, to: from.to_owned(), owner: None, mode: FileMode(0o644), whole: false };
-    Ok(vec![Target { service: args.service.clone(), install }])
+    Ok(vec![Target { service: args.service.clone(), install, own: OwnKeys::default() }])
 }
 
 fn all_targets(service: &Service) -> Vec<Target> {
-    let target = |install: &Install| Target { service: service.name.clone(), install: install.clone() };
+    let target =
+        |install: &Install| Target { service: service.name.clone(), install: install.clone(), own: OwnKeys::default() };
     service.install.iter().map(target).collect()
 }
 
@@ -105,55 +180,64 @@ fn search(
     subcluster: Option<&str>,
     targets: &[Target],
     all: &[Target],
-    layer: &str,
-    edited: &[String],
+    selection: &Selection,
 ) -> Result<Found, CommandError> {
     // Others may install into the same directories.
     let others = all.iter().filter(|other| !targets.contains(other)).cloned();
     let every: Vec<Target> = targets.iter().cloned().chain(others).collect();
     let wanted = wanted_files(&CommittedFiles::open(wc)?, node, subcluster, &every)
         .map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-    let mut found = Found { deleted: deleted(edited, targets, &wanted), ..Found::default() };
+    let mut found = Found { deleted: deleted(selection, targets, &wanted), ..Found::default() };
     for target in targets {
-        let inner = find(target, &wanted, layer).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
+        let inner =
+            find(target, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
         let inner =
             inner.ok_or_else(|| CommandError::failed(format!("there is no directory {}", target.install.to)))?;
         found.files.extend(inner.files);
         found.left_out.extend(inner.left_out);
+        found.misses_edit |= inner.misses_edit;
     }
     Ok(found)
 }
 
-/// Writes the files into the working copy. Returns their paths there, and what is left out because the
-/// working copy has other edits of it.
-fn write(wc: &WorkingCopy, found: Found) -> Result<(BTreeSet<RepoPath>, Vec<LeftOut>), CommandError> {
-    let Found { files, deleted, mut left_out } = found;
-    let mut written = BTreeSet::new();
+fn content(files: &dyn Files, path: &str) -> Result<Option<Content>, CommandError> {
+    Content::of(files, path).map_err(|error| super::effective::refused(ConfError::Files(error)))
+}
+
+/// Leaves out the files of which the working copy has other edits.
+fn without_copy_edits(wc: &WorkingCopy, mut found: Found) -> Result<Found, CommandError> {
     let (committed, checkout) = (CommittedFiles::open(wc)?, Checkout::new(wc.root()));
-    let unreadable = |error| super::effective::refused(ConfError::Files(error));
-    for file in files {
-        let relative = RepoPath::new(file.layer.as_str())
-            .map_err(|error| CommandError::caused_by(format!("{} cannot be committed", file.path), error))?;
-        let here = Content::of(&checkout, &file.layer).map_err(unreadable)?;
-        if here.as_ref() == Some(&file.content) {
-            written.insert(relative);
-            continue;
+    let files = found.files.iter().map(|file| (&file.path, &file.layer, Some(&file.content)));
+    let mut edited = BTreeSet::new();
+    for (path, layer, new) in files.chain(found.deleted.iter().map(|file| (&file.path, &file.layer, None))) {
+        let here = content(&checkout, layer)?;
+        if here.is_some() && here.as_ref() != new && here != content(&committed, layer)? {
+            found.left_out.push((path.clone(), format!("{layer} has other local edits")));
+            edited.insert(path.clone());
         }
-        if here.is_some() && here != Content::of(&committed, &file.layer).map_err(unreadable)? {
-            left_out.push((file.path.clone(), format!("{} has other local edits", file.layer)));
-            continue;
-        }
-        file.write(wc.root()).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-        written.insert(relative);
     }
-    for file in deleted {
-        let here = Content::of(&checkout, &file.layer).map_err(unreadable)?;
-        if here.is_some() && here != Content::of(&committed, &file.layer).map_err(unreadable)? {
-            left_out.push((file.path, format!("{} has local edits", file.layer)));
-            continue;
+    found.files.retain(|file| !edited.contains(&file.path));
+    found.deleted.retain(|file| !edited.contains(&file.path));
+    found.misses_edit |= !edited.is_empty();
+    Ok(found)
+}
+
+/// Writes and deletes the files in the working copy. Returns their paths there, and what would undo that.
+fn write(wc: &WorkingCopy, found: &Found) -> Result<(BTreeSet<RepoPath>, Found), CommandError> {
+    let (checkout, mut paths, mut earlier) = (Checkout::new(wc.root()), BTreeSet::new(), Found::default());
+    let files = found.files.iter().map(|file| (&file.path, &file.layer));
+    for (path, layer) in files.chain(found.deleted.iter().map(|file| (&file.path, &file.layer))) {
+        let invalid = |error| CommandError::caused_by(format!("{path} cannot be committed"), error);
+        paths.insert(RepoPath::new(layer.as_str()).map_err(invalid)?);
+        let (path, layer) = (path.clone(), layer.clone());
+        match content(&checkout, &layer)? {
+            Some(content) => earlier.files.push(AdoptedFile { path, layer, content }),
+            None => earlier.deleted.push(DeletedFile { path, layer }),
         }
-        file.delete(wc.root()).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-        written.extend(RepoPath::new(file.layer.as_str()));
     }
-    Ok((written, left_out))
+    let failed = |error| CommandError::failed(Chain(&error).to_string());
+    // First: a directory may take the place of a file.
+    found.deleted.iter().try_for_each(|file| file.delete(wc.root())).map_err(failed)?;
+    found.files.iter().try_for_each(|file| file.write(wc.root())).map_err(failed)?;
+    Ok((paths, earlier))
 }

@@ -1,10 +1,11 @@
 //! `eccfg commit`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::api::{
-    ChangeRequest, Finding, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout,
+    ChangeRequest, Finding, MultiCommitRequest, MultiCommitResponse, RepoChanges, RevisionSpec, Rollout, RolloutStage,
 };
 use cluster::units::HumanDuration;
 use cluster::version::{self, Feature};
@@ -45,8 +46,7 @@ pub struct Args {
 impl Args {
     /// Commits these files alone.
     pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, wait: bool) -> Args {
-        let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
-        let delivery = Delivery { confirm: None, wait, timeout };
+        let delivery = Delivery { confirm: None, wait, all_rings: false, timeout: None, skip_holds: false };
         let choice = Choice { add_all: true, delete_all: true };
         Args { choice, message: Some(message), delivery, only: Some(paths) }
     }
@@ -56,7 +56,7 @@ impl Args {
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(super) struct Choice {
     /// Add every untracked file, without asking
-    #[arg(long)]
+    #[arg(long, alias = "a")]
     add_all: bool,
     /// Delete every missing file, without asking
     #[arg(long)]
@@ -65,6 +65,9 @@ pub(super) struct Choice {
 
 /// The way out if the working copy is at a revision that the cluster has lost.
 const UNKNOWN_BASE: &str = "if the cluster was restored from a backup, `eccfg pull` follows it, and keeps local edits";
+
+/// How often `--skip-holds` asks whether the rollout has begun.
+const SKIP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What follows a commit: options of every command that makes one.
 #[derive(clap::Args, Debug, Clone, Copy)]
@@ -75,9 +78,15 @@ pub(super) struct Delivery {
     /// Wait until the commit has arrived on every node, like `eccfg wait`
     #[arg(long)]
     pub(super) wait: bool,
-    /// How long to wait at most
-    #[arg(long, value_name = "DURATION", default_value = super::wait::DEFAULT_TIMEOUT, requires = "wait")]
-    timeout: HumanDuration,
+    /// With --wait: until the last ring has the commit, also through holds
+    #[arg(long, requires = "wait")]
+    all_rings: bool,
+    /// How long to wait at most [default: 2m, with --all-rings 1d]
+    #[arg(long, value_name = "DURATION", requires = "wait")]
+    timeout: Option<HumanDuration>,
+    /// The commit is a revert that need not wait for holds.
+    #[arg(skip)]
+    pub(super) skip_holds: bool,
 }
 
 /// The result, as `--json` prints it.
@@ -130,7 +139,10 @@ pub(super) async fn deliver(
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
     if delivery.confirm.is_some() {
-        require_confirmations(client).await?;
+        require(client, "--confirm", Feature::Rollouts).await?;
+    }
+    if delivery.skip_holds {
+        require(client, "--skip-holds", Feature::Plans).await?;
     }
     if !cx.ui.json() {
         announce(&request, cx)?;
@@ -171,25 +183,53 @@ pub(super) async fn deliver(
     }
     follow(client, wc, &answer, contents, cx).await?;
     let mut rollouts = Vec::new();
-    let waited = if delivery.wait { wait(delivery, client, &answer, &mut rollouts, cx).await } else { Ok(()) };
+    let mut waited = if delivery.skip_holds { skip_holds(client, &answer, cx).await } else { Ok(()) };
+    if delivery.wait && waited.is_ok() {
+        waited = wait(delivery, client, &answer, &mut rollouts, cx).await;
+    }
     if cx.ui.json() {
         // Also when waiting has failed: the commit is durable.
         cx.ui.json_document(&Committed { answer: &answer, rollouts: &rollouts })?;
     }
     waited?;
-    super::wait::conclude(&rollouts, cx)?;
+    super::wait::conclude(&rollouts, delivery.all_rings, cx)?;
     Ok(0)
 }
 
-/// Servers that do not know confirmations would ignore the option, and never revert the commit.
-async fn require_confirmations(client: &ConfigClient) -> Result<(), CommandError> {
+/// Refuses an option before the commit is made. Servers that do not know confirmations would never revert it.
+async fn require(client: &ConfigClient, option: &str, feature: Feature) -> Result<(), CommandError> {
     let reached = client.cluster().await?.cluster_version.map_or(version::FIRST, |version| version.reached);
-    let needed = Feature::Rollouts.version();
+    let needed = feature.version();
     if reached >= needed {
         return Ok(());
     }
-    let message = format!("--confirm needs cluster version {needed}, and the cluster is at {reached}");
+    let message = format!("{option} needs cluster version {needed}, and the cluster is at {reached}");
     Err(CommandError::failed(message).or_hint("`eccfg cluster version` says what keeps it there"))
+}
+
+/// Ends the holds of the commit's rollouts. One that waits behind another has none yet.
+async fn skip_holds(
+    client: &ConfigClient,
+    answer: &MultiCommitResponse,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
+    for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
+        let failed = |error| CommandError::caused_by("the revert is committed, and keeps its holds", error);
+        let mut has_waited = false;
+        loop {
+            let rollout = client.rollout(repo, &RevisionSpec::Number(committed.revision)).await?;
+            client.skip_holds(repo, committed.revision).await.map_err(failed)?;
+            let Some(stage) = rollout.subclusters.iter().find(|stage| stage.state == RolloutStage::Waiting) else {
+                break;
+            };
+            if let Some(why) = stage.reason.as_ref().filter(|_| !has_waited) {
+                cx.ui.note(format!("waiting for the rollout of the revert: {why}"));
+                has_waited = true;
+            }
+            tokio::time::sleep(SKIP_INTERVAL).await;
+        }
+    }
+    Ok(())
 }
 
 /// Waits until the commit has arrived on every node.
@@ -200,14 +240,14 @@ async fn wait(
     rollouts: &mut Vec<Rollout>,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
-    let deadline = Instant::now() + delivery.timeout.get();
+    let until = super::wait::Until::new(delivery.all_rings, delivery.timeout);
     for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
         // What the first repository has shown is worth more than another timeout.
-        if !rollouts.is_empty() && Instant::now() >= deadline {
+        if !rollouts.is_empty() && Instant::now() >= until.deadline {
             break;
         }
         let revision = RevisionSpec::Number(committed.revision);
-        rollouts.push(super::wait::until_done(client, repo, &revision, deadline, cx).await?);
+        rollouts.push(super::wait::until_done(client, repo, &revision, until, cx).await?);
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! `eccfg confirm`.
 
-use cluster::api::RevisionSpec;
+use cluster::api::{ConfirmResponse, ConfirmedCommit};
+use cluster::version::Feature;
 
 use crate::connect::Access;
 use crate::context::Context;
@@ -13,10 +14,10 @@ use crate::error::CommandError;
 /// ring, and the commit is kept once it was confirmed in the last one.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The revision [default: the newest one that waits]
+    /// The revision [default: your own commit that waits, or else the only one that does]
     #[arg(value_name = "REV")]
     revision: Option<String>,
-    /// The repository [default: the one at the working copy's root]
+    /// The repository [default: with REV the one at the working copy's root, otherwise any]
     #[arg(long, value_name = "NAME")]
     repo: Option<String>,
 }
@@ -27,28 +28,28 @@ pub(super) fn repo_option(repo: &str, cx: &Context<'_>) -> String {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let revision = args.revision.as_deref().map(super::revision).transpose()?;
-    let revision = match revision {
-        None => None,
-        Some(RevisionSpec::Number(number)) => Some(number),
-        Some(RevisionSpec::Commit(id)) => {
-            return Err(CommandError::usage(format!("{id} is not a revision number"), "`eccfg log` lists them"));
-        }
-    };
+    let revision = args.revision.as_deref().map(super::revision_number).transpose()?;
     let wc = cx.working_copy_if_any()?;
     let repo = cx.repo_or_outer(args.repo.as_deref(), wc.as_ref());
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let answer = client.confirm(&repo, revision).await?;
+    let answer = if revision.is_none() && args.repo.is_none() && client.supports(Feature::Plans).await? {
+        client.confirm_own().await?
+    } else {
+        let ConfirmResponse { revisions, to_come } = client.confirm(&repo, revision).await?;
+        ConfirmedCommit { revisions, to_come, author: None }
+    };
     if cx.ui.json() {
         cx.ui.json_document(&answer)?;
         return Ok(0);
     }
     let revisions = answer.revisions.iter().map(|(repo, revision)| format!("revision {revision} of {repo}"));
     let revisions = revisions.collect::<Vec<_>>().join(" and ");
+    let by =
+        answer.author.as_deref().map(|author| format!(" by {}", cluster::text::printable(author))).unwrap_or_default();
     if answer.to_come.is_empty() {
-        cx.ui.progress(format!("Confirmed {revisions}"))?;
+        cx.ui.progress(format!("Confirmed {revisions}{by}"))?;
     } else {
-        cx.ui.progress(format!("Confirmed {revisions} in the rings so far"))?;
+        cx.ui.progress(format!("Confirmed {revisions}{by} in the rings so far"))?;
         cx.ui.note(format!("the time begins anew with the next ring of {}: confirm again", answer.to_come.join(", ")));
     }
     Ok(0)

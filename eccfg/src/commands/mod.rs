@@ -181,6 +181,16 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
     }
 }
 
+/// A revision that must be named by its number.
+fn revision_number(text: &str) -> Result<u64, CommandError> {
+    match revision(text)? {
+        RevisionSpec::Number(number) => Ok(number),
+        RevisionSpec::Commit(id) => {
+            Err(CommandError::usage(format!("{id} is not a revision number"), "`eccfg log` lists them"))
+        }
+    }
+}
+
 /// Parses a revision as users write it.
 fn revision(text: &str) -> Result<RevisionSpec, CommandError> {
     text.parse()

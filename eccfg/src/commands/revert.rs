@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use cluster::api::RevisionSpec;
 use cluster::control::ControlError;
 use repos::RepoPath;
-use repos::worktree::{WorkingCopy, WorktreeError};
+use repos::worktree::WorktreeError;
 
-use super::commit::{self, Delivery};
-use super::rollback;
+use super::commit;
+use super::rollback::{self, Undo};
 use super::stored::{self, name_of};
 use crate::commands::note_no_match;
 use crate::connect::Access;
@@ -39,21 +39,24 @@ pub struct Args {
     #[arg(short, long, value_name = "TEXT", requires = "commit")]
     message: Option<String>,
     #[command(flatten)]
-    delivery: Delivery,
+    undo: Undo,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     if let Some(revision) = &args.commit {
         return undo(&super::revision(revision)?, args, cx).await;
     }
-    if args.delivery.wait || args.delivery.confirm.is_some() {
-        return Err(CommandError::usage("--wait and --confirm need --commit", "local edits are reverted at once"));
+    if args.undo.delivery.wait || args.undo.delivery.confirm.is_some() || args.undo.skip_holds {
+        return Err(CommandError::usage(
+            "--wait, --confirm and --skip-holds need --commit",
+            "local edits are reverted at once",
+        ));
     }
     let wc = cx.working_copy()?;
     let (own, installed): (Vec<PathBuf>, Vec<PathBuf>) = args.files.iter().cloned().partition(|file| {
         !matches!(wc.relative(cx.environment.current_dir(), file), Err(WorktreeError::BadPath { .. }))
     });
-    let mut reverted = revert_installed(&wc, &installed, cx).await?;
+    let mut reverted = revert_installed(&installed, cx).await?;
     if !own.is_empty() {
         let paths = working_copy::relative_paths(&wc, &cx.environment, &own)?;
         let own: Vec<RepoPath> = blocking(move || wc.revert(&paths)).await?;
@@ -100,7 +103,8 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
     }
     let subject = detail.message.lines().next().unwrap_or_default();
     let message = args.message.clone().unwrap_or_else(|| format!("Revert {name}: {subject}"));
-    commit::deliver(&args.delivery, request, message, &client, wc, cx).await.map_err(|error| match error {
+    let message = rollback::revert_message(message, &repo, &before, &undone);
+    commit::deliver(&args.undo.delivery(), request, message, &client, wc, cx).await.map_err(|error| match error {
         CommandError::Conflict { paths, .. } if !paths.is_empty() => CommandError::Conflict {
             message: format!("later revisions overlap with {name}; nothing was committed"),
             paths,
@@ -114,15 +118,16 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
 }
 
 /// Lets the agent restore files outside of the working copy.
-async fn revert_installed(wc: &WorkingCopy, files: &[PathBuf], cx: &Context<'_>) -> Result<Vec<String>, CommandError> {
+async fn revert_installed(files: &[PathBuf], cx: &Context<'_>) -> Result<Vec<String>, CommandError> {
     let Some(first) = files.first() else { return Ok(Vec::new()) };
     let paths = files.iter().map(|file| cx.environment.absolute(file).display().to_string()).collect();
     let answer = match local_agent::revert(paths).await {
         Ok(answer) => answer,
-        // Then no file there can be an installed one.
         Err(ControlError::NotRunning { .. }) => {
-            wc.relative(cx.environment.current_dir(), first)?;
-            return Ok(Vec::new());
+            let message = format!("{} is outside the working copy, and the agent does not run", first.display());
+            return Err(
+                CommandError::failed(message).or_hint("only the agent restores installed files: start it first")
+            );
         }
         Err(error) => return Err(CommandError::caused_by("the agent cannot revert the files", error)),
     };

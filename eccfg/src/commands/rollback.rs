@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cluster::api::RevisionSpec;
+use cluster::api::{REVERTS_TRAILER, Revert, RevisionSpec};
 use cluster::documents::schema::version_plan;
 use cluster::plan::gate::GLOBAL;
 use repos::RepoPath;
@@ -34,7 +34,33 @@ pub struct Args {
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
     #[command(flatten)]
-    delivery: Delivery,
+    undo: Undo,
+}
+
+/// What follows a commit that takes others back.
+#[derive(clap::Args, Debug, Clone, Copy)]
+pub(super) struct Undo {
+    /// Let each ring follow as soon as the one before is healthy; needs the right of `rollout promote`
+    #[arg(long)]
+    pub(super) skip_holds: bool,
+    #[command(flatten)]
+    pub(super) delivery: Delivery,
+}
+
+impl Undo {
+    pub(super) fn delivery(self) -> Delivery {
+        let mut delivery = self.delivery;
+        delivery.skip_holds = self.skip_holds;
+        delivery
+    }
+}
+
+/// The message of a revert. Nodes treat a commit as one only if its message says so.
+pub(super) fn revert_message(message: String, repo: &str, before: &RevisionSpec, undone: &RevisionSpec) -> String {
+    if Revert::is_claimed_by(&message) || message.trim().is_empty() {
+        return message;
+    }
+    format!("{}\n\n{REVERTS_TRAILER}{repo} {}..{}\n", message.trim_end(), name_of(before), name_of(undone))
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -60,7 +86,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             format!("Roll back {} to {}", shown(&subjects, wc), name_of(&to))
         }
     });
-    commit::deliver(&args.delivery, request, message, &client, wc, cx).await
+    let message = revert_message(message, &repo, &to, &head);
+    commit::deliver(&args.undo.delivery(), request, message, &client, wc, cx).await
 }
 
 /// The repository that a command with revisions is about, and the paths in it. A whole repository is no limit.

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use cluster::api::{
-    NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState,
+    NodeHealth, RevisionSpec, Rollout, RolloutAction, RolloutNode, RolloutRing, RolloutStage, RolloutState, Stop,
     SubclusterRollout,
 };
 use cluster::units::HumanDuration;
+use cluster::version::Feature;
 use serde::Serialize;
 
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::fleet::progress;
+use crate::fleet::{one_line, progress};
 use crate::output::Style;
 
 /// The width of a ring's bar.
@@ -56,8 +57,15 @@ enum Change {
     Resume(Target),
     /// Stop, and revert the change
     ///
-    /// The nodes get their former configuration at once. Also ends the wait for `eccfg confirm`.
-    Abort(Target),
+    /// The nodes get their former configuration at once. REV may also wait for `eccfg confirm`, or behind another
+    /// rollout. Other revisions of its rollout begin again in the first ring.
+    Abort {
+        /// The revision [default: all that the running rollout brings, or else your own commit that waits]
+        #[arg(value_name = "REV")]
+        revision: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Go on to the next ring at once
     ///
     /// Neither waits for the nodes of the present ring nor counts their failures.
@@ -76,6 +84,9 @@ struct RolloutJson<'a> {
     nodes: BTreeMap<&'a str, &'a RolloutNode>,
     #[serde(skip_serializing_if = "Option::is_none")]
     confirm_within: Option<HumanDuration>,
+    /// What the cluster has reverted since a user's commit last reached all nodes.
+    #[serde(skip_serializing_if = "<[Stop]>::is_empty")]
+    stops: &'a [Stop],
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -84,7 +95,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         None => (None, &args.target),
         Some(Change::Pause(target)) => (Some((RolloutAction::Pause, "paused")), target),
         Some(Change::Resume(target)) => (Some((RolloutAction::Resume, "resumed")), target),
-        Some(Change::Abort(target)) => (Some((RolloutAction::Abort, "aborted: the change is reverted")), target),
+        Some(Change::Abort { revision, target }) => {
+            let revision = revision.as_deref().map(super::revision_number).transpose()?;
+            let repo = cx.repo_or_outer(target.repo.as_deref(), wc.as_ref());
+            let client = cx.connect(wc.as_ref(), Access::User).await?;
+            return abort(&client, &repo, revision, cx).await;
+        }
         Some(Change::Promote(target)) => (Some((RolloutAction::Promote, "promoted to the next ring")), target),
     };
     let repo = cx.repo_or_outer(target.repo.as_deref(), wc.as_ref());
@@ -96,11 +112,42 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     let revision = args.revision.as_deref().map(super::revision).transpose()?;
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
-    for rollout in read(&client, &repo, revision).await? {
-        for stage in &stages(&rollout) {
-            show(&rollout, stage, cx)?;
+    let wants_stops = revision.is_none();
+    let rollouts = read(&client, &repo, revision).await?;
+    let stops =
+        if wants_stops && client.supports(Feature::Plans).await? { client.stops(&repo).await? } else { Vec::new() };
+    for rollout in &rollouts {
+        for stage in &stages(rollout) {
+            show(rollout, stage, &stops, cx)?;
         }
     }
+    if !cx.ui.json() {
+        for Stop { revision, reason } in &stops {
+            cx.ui.line(format!("Revision {revision} of {repo} was stopped and reverted: {}", one_line(reason)))?;
+        }
+    }
+    Ok(0)
+}
+
+async fn abort(
+    client: &ConfigClient,
+    repo: &str,
+    revision: Option<u64>,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
+    let mut what = "the change".to_owned();
+    if revision.is_none() && !client.supports(Feature::Plans).await? {
+        client.change_rollout(repo, RolloutAction::Abort).await?;
+    } else {
+        let aborted = client.abort(repo, revision).await?;
+        if cx.ui.json() {
+            cx.ui.json_document(&aborted)?;
+        }
+        let revisions =
+            aborted.revisions.iter().flat_map(|(repo, all)| all.iter().map(move |one| format!("r{one} of {repo}")));
+        what = Some(revisions.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty()).unwrap_or(what);
+    }
+    cx.ui.progress(format!("The rollout of {repo} is aborted: the cluster reverts {what}"))?;
     Ok(0)
 }
 
@@ -139,7 +186,12 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
     }]
 }
 
-fn show(rollout: &Rollout, stage: &SubclusterRollout, cx: &mut Context<'_>) -> Result<(), CommandError> {
+fn show(
+    rollout: &Rollout,
+    stage: &SubclusterRollout,
+    stops: &[Stop],
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
     let is_its = |name: &&String| stage.rings.iter().any(|ring| ring.nodes.contains(name));
     let nodes: BTreeMap<&str, &RolloutNode> =
         rollout.nodes.iter().filter(|(name, _)| is_its(name)).map(|(name, node)| (name.as_str(), node)).collect();
@@ -153,6 +205,7 @@ fn show(rollout: &Rollout, stage: &SubclusterRollout, cx: &mut Context<'_>) -> R
             rings: &stage.rings,
             nodes,
             confirm_within: rollout.confirm_within,
+            stops,
         };
         return Ok(cx.ui.json_document(&shown)?);
     }

@@ -20,33 +20,69 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 /// Prints the nodes as they finish. A node counts when it runs the revision, or a later one, and its services
 /// have accepted it. Nodes of other subclusters, nodes without an agent, and nodes that are updated by hand
 /// (`autoupdate = false`) are not waited for. Where nodes get revisions in rings (`.rollout.toml`), this waits for the
-/// rings that have begun, and says what is still to come.
+/// rings that have begun, and says what is still to come, unless you ask for all rings.
 ///
 /// Exits with 0 if all are healthy; with 1 if a node has failed, is silent or did not finish in time, and names
 /// it with the reason.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// A revision number or commit id
+    /// A revision number or commit id [default: the newest]
     #[arg(value_name = "REV")]
-    revision: String,
+    revision: Option<String>,
+    /// Wait until the last ring has the revision, also through holds
+    #[arg(long)]
+    all_rings: bool,
     /// The repository [default: the one at the working copy's root]
     #[arg(long, value_name = "NAME")]
     repo: Option<String>,
-    /// How long to wait at most
-    #[arg(long, value_name = "DURATION", default_value = DEFAULT_TIMEOUT)]
-    timeout: HumanDuration,
+    /// How long to wait at most [default: 2m, with --all-rings 1d]
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<HumanDuration>,
+}
+
+/// How far, and how long, a revision is followed.
+#[derive(Clone, Copy, Debug)]
+pub struct Until {
+    all_rings: bool,
+    pub deadline: Instant,
+}
+
+impl Until {
+    pub fn new(all_rings: bool, timeout: Option<HumanDuration>) -> Until {
+        // Holds may take hours.
+        let default = if all_rings { "1d" } else { DEFAULT_TIMEOUT };
+        let timeout = timeout.unwrap_or_else(|| default.parse().expect("the default is a duration"));
+        Until { all_rings, deadline: Instant::now() + timeout.get() }
+    }
+
+    fn is_reached(self, rollout: &Rollout) -> bool {
+        rollout.state == RolloutState::Done && !(self.all_rings && has_rings_to_come(rollout))
+    }
+}
+
+/// Whether further nodes are going to get the revision, unless an operator or a failure prevents it.
+fn has_rings_to_come(rollout: &Rollout) -> bool {
+    rollout.subclusters.iter().any(|stage| match stage.state {
+        RolloutStage::Running | RolloutStage::Paused => stage.rings.iter().any(|ring| !ring.reached),
+        RolloutStage::Waiting => !stage.blocked,
+        RolloutStage::Done | RolloutStage::Stopped | RolloutStage::Reverted => false,
+    })
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let revision = super::revision(&args.revision)?;
+    let revision = args.revision.as_deref().map(super::revision).transpose()?;
     let wc = cx.working_copy_if_any()?;
     let repo = cx.repo_or_outer(args.repo.as_deref(), wc.as_ref());
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
-    let rollout = until_done(&client, &repo, &revision, Instant::now() + args.timeout.get(), cx).await?;
+    let revision = match revision {
+        Some(revision) => revision,
+        None => RevisionSpec::Number(client.head(&repo).await?.revision),
+    };
+    let rollout = until_done(&client, &repo, &revision, Until::new(args.all_rings, args.timeout), cx).await?;
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
-    conclude(&[rollout], cx)?;
+    conclude(&[rollout], args.all_rings, cx)?;
     Ok(0)
 }
 
@@ -55,13 +91,13 @@ pub async fn until_done(
     client: &ConfigClient,
     repo: &str,
     revision: &RevisionSpec,
-    deadline: Instant,
+    until: Until,
     cx: &mut Context<'_>,
 ) -> Result<Rollout, CommandError> {
     let mut events = client.rollout_events(repo, revision);
     let (mut newest, mut last_error) = (None::<Rollout>, None);
-    while newest.as_ref().is_none_or(|rollout| rollout.state == RolloutState::Running) {
-        let event = match tokio::time::timeout_at(deadline, events.next()).await {
+    while newest.as_ref().is_none_or(|rollout| !until.is_reached(rollout)) {
+        let event = match tokio::time::timeout_at(until.deadline, events.next()).await {
             Err(_) => break,
             Ok(Err(error)) => return Err(refusal(error)),
             Ok(Ok(Incoming::Connected)) => continue,
@@ -103,7 +139,7 @@ fn print_ended(known: Option<&Rollout>, now: &Rollout, cx: &mut Context<'_>) -> 
 }
 
 /// Prints the result. An error names the nodes that are not healthy.
-pub fn conclude(rollouts: &[Rollout], cx: &mut Context<'_>) -> Result<(), CommandError> {
+pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> Result<(), CommandError> {
     let (mut nodes, mut messages, mut first) = (Vec::new(), Vec::new(), None);
     for rollout in rollouts {
         let (repo, revision) = (&rollout.repo, rollout.revision);
@@ -131,7 +167,15 @@ pub fn conclude(rollouts: &[Rollout], cx: &mut Context<'_>) -> Result<(), Comman
             nodes.extend(bad.iter().map(|(name, node)| format!("{name}  {}", progress(node))));
         }
     }
-    let Some(first) = first else { return Ok(()) };
+    let Some(first) = first else {
+        let Some(Rollout { repo, revision, .. }) =
+            rollouts.iter().find(|rollout| all_rings && has_rings_to_come(rollout))
+        else {
+            return Ok(());
+        };
+        let error = CommandError::failed(format!("revision {revision} of {repo} has not reached all rings in time"));
+        return Err(error.or_hint("`eccfg rollout` shows how far it is"));
+    };
     let in_rings = rollouts.iter().find(|rollout| rollout.subclusters.iter().any(|stage| stage.rings.len() > 1));
     let hint = match in_rings {
         Some(Rollout { repo, revision, .. }) => {
@@ -144,9 +188,12 @@ pub fn conclude(rollouts: &[Rollout], cx: &mut Context<'_>) -> Result<(), Comman
     Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
 }
 
-/// Says which rings have not begun.
+/// Says which rings have not begun, and which nodes have joined an earlier one.
 fn note_to_come(rollout: &Rollout, cx: &mut Context<'_>) {
     for stage in &rollout.subclusters {
+        if let (RolloutStage::Running | RolloutStage::Done, Some(joined)) = (stage.state, &stage.reason) {
+            cx.ui.note(joined.clone());
+        }
         let rings = stage.rings.iter().filter(|ring| !ring.reached);
         let shown = rings.map(|ring| match ring.nodes.len() {
             1 => format!("{} (1 node)", ring.name),

@@ -1,22 +1,37 @@
-//! The control commands `edited` and `revert`: list and discard edits of installed files.
+//! The control commands about edits by hand: `edited` and `known` list them, `adopted` marks them as committed, and
+//! `revert` and `discard` drop them.
 //!
 //! The agent's loop installs the repository's version like any other update, so it is checked first, and the
 //! service loads it. The edits are saved in the agent's data directory.
 
 use std::sync::{Arc, Mutex};
 
-use cluster::control::Router;
+use cluster::control::{Router, programs};
 use cluster::error::Failure;
 use cluster::sync::{blocking, locked};
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::agent::install::Installer;
 use crate::local_agent::RevertedFiles;
 
-/// Dropped once the loop has tried to install the files.
-pub(crate) type Reverted = oneshot::Sender<()>;
+/// What the loop is asked to do before its next attempt.
+pub(crate) struct Reverted {
+    pub(crate) discard: Option<Discard>,
+    /// Dropped once the loop has tried to install the files.
+    _done: oneshot::Sender<()>,
+}
+
+/// `eccfg node discard`.
+pub(crate) struct Discard {
+    pub(crate) service: Option<String>,
+    pub(crate) answer: oneshot::Sender<Discarded>,
+}
+
+/// The edited files of the working copy, and the edited installed files.
+pub(crate) type Discarded = Result<(Vec<String>, Vec<String>), Failure>;
 pub(crate) type Reverts = mpsc::Receiver<Reverted>;
 
 #[derive(Deserialize)]
@@ -26,41 +41,109 @@ struct Arguments {
     paths: Vec<String>,
 }
 
-/// Adds the commands. `revert` answers with the `reverted` paths, and with those that are `left` as they were
-/// edited.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Adopted {
+    paths: Vec<String>,
+    adopted: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OfService {
+    service: Option<String>,
+}
+
+/// What the commands share.
+#[derive(Clone)]
+struct Edits {
+    installer: Arc<Mutex<Installer>>,
+    requests: mpsc::Sender<Reverted>,
+}
+
+/// Adds the commands. `revert` and `discard` answer with the `reverted` paths, and with those that are `left` as they
+/// were edited.
 pub(crate) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> (Router, Reverts) {
-    let of_edited = Arc::clone(&installer);
-    let router = router.command("edited", "list installed files that were edited by hand", move |_, _| {
-        let installer = Arc::clone(&of_edited);
-        async move { with(&installer, Installer::edited).await.map(Value::from) }
-    });
     // One at a time: the loop handles a request with its next update.
     let (requests, reverts) = mpsc::channel(1);
-    let help = "restore installed files that were edited by hand";
-    let router = router.command("revert", help, move |arguments, _| {
-        let (installer, requests) = (Arc::clone(&installer), requests.clone());
-        async move {
-            let Arguments { paths } = serde_json::from_value(arguments).map_err(|error| Failure::of(&error))?;
-            let edited = with(&installer, move |installer| {
-                // A mistyped path must not pass for a file without edits.
-                match paths.iter().find(|path| !installer.has_installed(path)) {
-                    Some(path) => Err(Failure::new(format!("{path} is outside the working copy, and not installed"))),
-                    None => Ok(installer.discard_edits(&paths)),
-                }
-            });
-            let edited = edited.await??;
-            if !edited.is_empty() {
-                let (done, tried) = oneshot::channel();
-                requests.send(done).await.map_err(|_| Failure::new("the agent stops"))?;
-                // The loop drops the sender.
-                let _ = tried.await;
-            }
-            let left = with(&installer, Installer::edited).await?;
-            let (left, reverted) = edited.into_iter().partition(|path| left.contains(path));
-            serde_json::to_value(RevertedFiles { reverted, left }).map_err(|error| Failure::of(&error))
-        }
-    });
+    let edits = Edits { installer, requests };
+    let [edited, known, adopted, revert, discard] = [(); 5].map(|()| edits.clone());
+    let router = router
+        .command("edited", "list installed files that were edited by hand", move |_, _| edited.clone().edited())
+        .command("known", "list the installed files below directories, with their edits", move |arguments, _| {
+            known.clone().known(arguments)
+        })
+        .command("adopted", "let updates replace edits that were committed", move |arguments, _| {
+            adopted.clone().adopted(arguments)
+        })
+        .command("revert", "restore installed files that were edited by hand", move |arguments, _| {
+            revert.clone().revert(arguments)
+        })
+        .declare(&programs::agent::DISCARD, move |arguments, _| discard.clone().discard(arguments));
     (router, reverts)
+}
+
+impl Edits {
+    async fn edited(self) -> Result<Value, Failure> {
+        with(&self.installer, Installer::edited).await.map(Value::from)
+    }
+
+    async fn known(self, arguments: Value) -> Result<Value, Failure> {
+        let Arguments { paths } = parse(arguments)?;
+        Ok(json!(with(&self.installer, move |installer| installer.known(&paths)).await?))
+    }
+
+    async fn adopted(self, arguments: Value) -> Result<Value, Failure> {
+        let Adopted { paths, adopted } = parse(arguments)?;
+        let marked = with(&self.installer, move |installer| installer.mark_adopted(&paths, adopted)).await?;
+        marked.map(|()| Value::Null).map_err(|error| Failure::of(&error))
+    }
+
+    async fn revert(self, arguments: Value) -> Result<Value, Failure> {
+        let Arguments { paths } = parse(arguments)?;
+        let edited = with(&self.installer, move |installer| {
+            // A mistyped path must not pass for a file without edits.
+            match paths.iter().find(|path| !installer.has_installed(path)) {
+                Some(path) => Err(Failure::new(format!("{path} is outside the working copy, and not installed"))),
+                None => Ok(installer.discard_edits(&paths)),
+            }
+        });
+        let edited = edited.await??;
+        if !edited.is_empty() {
+            self.attempt(None).await?;
+        }
+        Ok(json!(self.result(edited).await?))
+    }
+
+    async fn discard(self, arguments: Value) -> Result<Value, Failure> {
+        let OfService { service } = parse(arguments)?;
+        let (answer, answered) = oneshot::channel();
+        self.attempt(Some(Discard { service, answer })).await?;
+        let (in_copy, installed) = answered.await.map_err(|_| Failure::new("the agent has no working copy yet"))??;
+        let mut result = self.result(installed).await?;
+        result.reverted.extend(in_copy);
+        Ok(json!(result))
+    }
+
+    /// Has the loop make an attempt, and waits for its end.
+    async fn attempt(&self, discard: Option<Discard>) -> Result<(), Failure> {
+        let (done, tried) = oneshot::channel();
+        self.requests.send(Reverted { discard, _done: done }).await.map_err(|_| Failure::new("the agent stops"))?;
+        // The loop drops the sender.
+        let _ = tried.await;
+        Ok(())
+    }
+
+    /// What has become of installed files that were edited.
+    async fn result(&self, edited: Vec<String>) -> Result<RevertedFiles, Failure> {
+        let left = with(&self.installer, Installer::edited).await?;
+        let (left, reverted) = edited.into_iter().partition(|path| left.contains(path));
+        Ok(RevertedFiles { reverted, left })
+    }
+}
+
+fn parse<T: DeserializeOwned>(arguments: Value) -> Result<T, Failure> {
+    serde_json::from_value(arguments).map_err(|error| Failure::of(&error))
 }
 
 async fn with<T: Send + 'static>(

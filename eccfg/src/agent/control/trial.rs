@@ -12,7 +12,6 @@ use cluster::api::Target;
 use cluster::control::{Parts, Router, programs};
 use cluster::delegation::trial::{Accepted, BadRevisions, REFUSED, Revisions};
 use cluster::error::{Chain, Failure};
-use repos::RepoPath;
 use repos::worktree::Staged;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -22,8 +21,10 @@ use crate::agent::Agent;
 use crate::agent::install::Installer;
 use crate::agent::services::isolate::View;
 use crate::agent::stop::Stop;
+use crate::agent::update::error::{UpdaterError, with_hint};
+use crate::agent::update::forward::Update;
 use crate::agent::update::record::Heads;
-use crate::agent::update::updater::{Updater, UpdaterError, with_hint};
+use crate::agent::update::updater::Updater;
 use crate::error::UpdateError;
 use crate::update;
 
@@ -101,12 +102,12 @@ impl Agent {
         for mount in updater.wc.mounts() {
             let head = match revisions.0.get(&mount.name) {
                 Some(head) => head.clone(),
-                None => self.client.head(&mount.name).await.map_err(UpdateError::from)?,
+                None => self.cluster.client.head(&mount.name).await.map_err(UpdateError::from)?,
             };
             heads.insert(mount.name.clone(), head);
         }
         let targets = update::targets_of(&updater.wc, &heads)?;
-        update::fetch(&self.client, &updater.wc, &targets).await?;
+        update::fetch(&self.cluster.client, &updater.wc, &targets).await?;
         updater.rehearse(heads, parts, stop).await
     }
 }
@@ -120,7 +121,7 @@ impl Updater {
             return Ok(Err(busy));
         }
         let target = Target { serial: self.record.get().applied_serial, repos, frozen: Vec::new() };
-        let changed = self.changed_since_applied(&target)?;
+        let update = Update::plain(&target, self.changed_since_applied(&target)?);
         if self.only_unchanged && !self.is_clean().await? {
             return refused("there are local edits, and autoupdate is \"ifunchanged\"".into());
         }
@@ -129,7 +130,7 @@ impl Updater {
             Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => return refused(with_hint(&error)),
             Err(error) => return Err(error),
         };
-        let answer = self.check_sealed(&staged, &target, &changed, parts, stop).await;
+        let answer = self.check_sealed(&staged, &update, parts, stop).await;
         self.with_installer(Installer::postpone).await?;
         update::discard(staged).await.map_err(|error| self.failed(error))?;
         answer
@@ -138,16 +139,17 @@ impl Updater {
     async fn check_sealed(
         &self,
         staged: &Staged,
-        target: &Target,
-        changed: &[RepoPath],
+        update: &Update<'_>,
         parts: &Parts,
         stop: &Stop,
     ) -> Result<Answer, UpdaterError> {
-        let planned = match self.plan_installation(target).await? {
+        let Update { target, changed, .. } = update;
+        let planned = match self.plan_installation(update).await? {
             Ok(planned) => planned,
             Err(refusal) => return Ok(Err(Failure::new(Chain(&refusal).to_string()).code(REFUSED))),
         };
         let affected = self.services.affected(changed, &planned.services);
+        self.list_changes(&affected, changed).await?;
         let scratch = self.with_installer(|installer| installer.scratch()).await?;
         let scratch = scratch.map_err(crate::agent::install::InstallError::from)?;
         let preview = planned.preview.as_ref();

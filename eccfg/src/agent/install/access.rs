@@ -319,7 +319,12 @@ pub(crate) fn remove_temporary(path: &str) -> Result<(), AccessError> {
 /// Makes the file's content, or its absence, durable.
 pub(crate) fn sync(path: &str) -> Result<(), AccessError> {
     let failed = |error: Errno| AccessError::io("sync", path)(error);
-    let Some(directory) = directory(split(path).0)? else { return Ok(()) };
+    let directory = match directory(split(path).0) {
+        Ok(Some(directory)) => directory,
+        // A file has taken the place of its directory.
+        Err(error) if error.is_obstacle() => return Ok(()),
+        missing => return missing.map(drop),
+    };
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     // A link has no content of its own.
     if let Ok(file) = fs::openat(&directory, split(path).1, flags, Mode::empty()) {

@@ -1,20 +1,73 @@
-//! Finds what a machine has in the directories of a service and the layers do not give it: the files of a new
-//! user, or an edit of last night.
+//! Finds what was done by hand in the directories of a service: edits of installed files, and new files.
 //!
-//! Everyone who may read the repository will see them. So what not every user of the machine may read is left
-//! out, and so are private keys. Of `/etc` itself only files that the layers give count: other nodes must not
-//! get this one's users, name and mounts.
+//! A file that merely differs from the repository is no edit: it may be a package's default that was never replaced,
+//! or an older version. Only the agent knows what was installed.
+//!
+//! Everyone who may read the repository will see the files. So a new file that not every user of the machine may read
+//! is left out unless it is named, and private keys always are. Of `/etc` itself only files that the layers give
+//! count: other nodes must not get this one's users, name and mounts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use rustix::fs::{self, FileType};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
 use super::access::{self, AccessError, FileState, Kind, NewDirectory, Ownership};
 use super::change::is_within;
+use super::inventory::below;
 use super::wanted::{Target, WantedFile, stays_inside};
 use crate::node_diff::Content;
+
+/// The endings of what editors, package managers and `patch` leave behind.
+const LEFTOVER_ENDINGS: [&str; 17] = [
+    "~",
+    ".bak",
+    ".old",
+    ".orig",
+    ".rej",
+    ".save",
+    ".swo",
+    ".swp",
+    ".swx",
+    ".tmp",
+    ".rpmnew",
+    ".rpmorig",
+    ".rpmsave",
+    ".pacnew",
+    ".pacsave",
+    ".apk-new",
+    ".merge-error",
+];
+
+/// What the agent knows about the files of a service.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Known {
+    pub(crate) installed: BTreeSet<String>,
+    /// Those that were edited or deleted by hand, each with the state in which it was installed.
+    pub(crate) edited: BTreeMap<String, FileState>,
+}
+
+/// Which files are wanted, and where new ones belong.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Selection {
+    /// `None` if the agent does not run.
+    pub(crate) known: Option<Known>,
+    /// Paths of the machine: only these files, or those below these directories. Empty for all.
+    pub(crate) named: Vec<String>,
+    pub(crate) layer: String,
+}
+
+impl Selection {
+    fn includes(&self, path: &str) -> bool {
+        self.named.is_empty() || self.named.iter().any(|named| is_within(path, named))
+    }
+
+    fn names(&self, path: &str) -> bool {
+        self.named.iter().any(|named| named == path)
+    }
+}
 
 /// A file of the machine that the repository can have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,42 +131,43 @@ pub(crate) struct Found {
     pub(crate) files: Vec<AdoptedFile>,
     pub(crate) deleted: Vec<DeletedFile>,
     pub(crate) left_out: Vec<LeftOut>,
+    /// One of these is, or may be, an edit that blocks updates.
+    pub(crate) misses_edit: bool,
 }
 
-/// Compares the directory of a target with what the layers give, `wanted`. New files belong to the layer
-/// `layer`.
+/// Compares the directory of a target with what the layers give, `wanted`.
 pub(crate) fn find(
     target: &Target,
     wanted: &BTreeMap<String, WantedFile>,
-    layer: &str,
+    selection: &Selection,
 ) -> Result<Option<Found>, AccessError> {
     let to = &target.install.to;
     if access::directory(to)?.is_none() {
         return Ok(None);
     }
-    let mut search = Search { target, wanted, layer, is_shared: is_shared(to), found: Found::default() };
+    let mut search = Search { target, wanted, selection, is_shared: is_shared(to), found: Found::default() };
     let mut is_open = true;
     for (end, _) in to.match_indices('/').skip(1) {
         is_open &= is_enterable(&to[..end])?;
     }
     search.walk(to, is_open)?;
     if search.is_shared && !search.is_given(to) {
-        let (service, from) = (&target.service, &target.install.from);
-        let why = format!("most files there belong to other programs; copy those of {service} to {layer}/{from} first");
+        let why = format!("most files there belong to other programs; name those of {}", target.service);
         search.leave_out(to, why);
     }
     Ok(Some(search.found))
 }
 
-/// Which of the `edited` installed files are missing in the directories of these targets.
+/// The installed files that were deleted by hand in the directories of these targets.
 pub(crate) fn deleted(
-    edited: &[String],
+    selection: &Selection,
     targets: &[Target],
     wanted: &BTreeMap<String, WantedFile>,
 ) -> Vec<DeletedFile> {
     let is_theirs =
         |file: &WantedFile| targets.iter().any(|target| target.service == file.service && target.install.to == file.to);
-    let files = edited.iter().filter_map(|path| wanted.get_key_value(path));
+    let edited = selection.known.iter().flat_map(|known| known.edited.keys()).filter(|path| selection.includes(path));
+    let files = edited.filter_map(|path| wanted.get_key_value(path));
     let missing = files.filter(|(path, file)| is_theirs(file) && matches!(access::state(path), Ok(None)));
     missing.map(|(path, file)| DeletedFile { path: path.clone(), layer: file.layer.clone() }).collect()
 }
@@ -132,7 +186,7 @@ fn is_enterable(path: &str) -> Result<bool, AccessError> {
 struct Search<'a> {
     target: &'a Target,
     wanted: &'a BTreeMap<String, WantedFile>,
-    layer: &'a str,
+    selection: &'a Selection,
     /// Files that the layers do not give are left alone.
     is_shared: bool,
     found: Found,
@@ -152,7 +206,8 @@ impl Search<'_> {
         };
         for (name, kind) in entries {
             let inner = format!("{path}/{}", name.to_string_lossy());
-            if self.is_shared && !self.is_given(&inner) {
+            let leads_to_named = self.selection.named.iter().any(|named| is_within(named, &inner));
+            if !leads_to_named && (!self.selection.includes(&inner) || (self.is_shared && !self.is_given(&inner))) {
                 continue;
             }
             if name.to_str().is_none() {
@@ -168,12 +223,20 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// True if the layers give the service this file, or one below this directory.
+    /// True if the layers give the service this file, or one below this directory, or the user names one.
     fn is_given(&self, path: &str) -> bool {
-        self.wanted.iter().any(|(given, file)| file.service == self.target.service && is_within(given, path))
+        let mut given = self.wanted.get(path).into_iter().chain(below(self.wanted, path).map(|(_, file)| file));
+        given.any(|file| file.service == self.target.service)
+            || self.selection.named.iter().any(|named| is_within(named, path))
     }
 
     fn leave_out(&mut self, path: &str, why: impl Into<String>) {
+        let is_edit = self
+            .selection
+            .known
+            .as_ref()
+            .map_or(self.wanted.contains_key(path), |known| known.edited.contains_key(path));
+        self.found.misses_edit |= is_edit || self.selection.names(path);
         self.found.left_out.push((path.to_owned(), why.into()));
     }
 
@@ -198,8 +261,16 @@ impl Search<'_> {
             *target = relative(target, name, to);
         }
         let wanted = self.wanted.get(path);
-        if wanted.is_some_and(|wanted| wanted.service != self.target.service || is_same(path, &wanted.state, &state)) {
+        if wanted.is_some_and(|wanted| wanted.service != self.target.service) {
             return Ok(());
+        }
+        match self.origin(path, wanted, &state, is_open) {
+            Origin::ByHand => {}
+            Origin::Repository => return Ok(()),
+            Origin::Doubtful(why) => {
+                self.leave_out(path, why);
+                return Ok(());
+            }
         }
         let content = match &state.kind {
             Kind::Link { target } if !stays_inside(target, name, to) => {
@@ -207,10 +278,6 @@ impl Search<'_> {
                 return Ok(());
             }
             Kind::Link { target } => Content::Link(target.clone().into_bytes()),
-            Kind::File { mode, .. } if !is_open || mode & 0o004 == 0 => {
-                self.leave_out(path, "not every user may read it");
-                return Ok(());
-            }
             Kind::File { .. } if has_private_key(&data) => {
                 self.leave_out(path, "it has a private key");
                 return Ok(());
@@ -225,13 +292,63 @@ impl Search<'_> {
                 self.leave_out(path, "the repository would take it for a template");
             }
             _ => {
-                let layer =
-                    wanted.map_or_else(|| format!("{}/{from}/{name}", self.layer), |wanted| wanted.layer.clone());
+                // A file that was never installed here is this machine's own version, and no edit of the layer's.
+                let is_installed = self.selection.known.as_ref().is_some_and(|known| known.installed.contains(path));
+                let layer = match wanted.filter(|_| is_installed) {
+                    Some(wanted) => wanted.layer.clone(),
+                    None => format!("{}/{from}/{name}", self.selection.layer),
+                };
                 self.found.files.push(AdoptedFile { path: path.to_owned(), layer, content });
             }
         }
         Ok(())
     }
+
+    /// Where the content of a file comes from.
+    fn origin(&self, path: &str, wanted: Option<&WantedFile>, state: &FileState, is_open: bool) -> Origin {
+        let known = self.selection.known.as_ref();
+        let accepted = known.and_then(|known| known.edited.get(path));
+        let is_installed = known.is_some_and(|known| known.installed.contains(path));
+        let is_private = matches!(state.kind, Kind::File { mode, .. } if !is_open || mode & 0o004 == 0);
+        let why = match (wanted, accepted) {
+            (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, state) && is_same(path, accepted, state) => {
+                "only its owner or mode was changed, and agent.toml decides those"
+            }
+            (Some(wanted), _) if is_same(path, &wanted.state, state) => return Origin::Repository,
+            (_, None) if is_installed => return Origin::Repository,
+            _ if self.selection.names(path) => return Origin::ByHand,
+            (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, accepted) => return Origin::ByHand,
+            (_, Some(_)) => "the repository has changed it since it was installed; name it to replace that change",
+            (Some(_), None) if known.is_none() => {
+                "only the agent knows whether it was edited here, so the agent has to run"
+            }
+            (Some(_), None) => "the repository's version was never installed here; name it to commit this one",
+            (None, None) if is_leftover(access::split(path).1) => "an editor or a package manager has left it behind",
+            (None, None) if is_private => "not every user may read it; name it to commit it",
+            (None, None) => return Origin::ByHand,
+        };
+        Origin::Doubtful(why)
+    }
+}
+
+enum Origin {
+    /// An edit, or a new file.
+    ByHand,
+    /// The present version of the repository, or an earlier one.
+    Repository,
+    /// It is left out for this reason.
+    Doubtful(&'static str),
+}
+
+fn is_leftover(name: &str) -> bool {
+    let is_of_emacs = name.starts_with(".#") || (name.starts_with('#') && name.ends_with('#'));
+    let has_suffix = |start| name.rsplit_once('.').is_some_and(|(_, suffix)| suffix.starts_with(start));
+    let is_of_agent = name.starts_with(".eccluster-");
+    is_of_emacs
+        || is_of_agent
+        || has_suffix("dpkg-")
+        || has_suffix("ucf-")
+        || LEFTOVER_ENDINGS.iter().any(|ending| name.ends_with(ending))
 }
 
 /// The link `name` of the directory `to` as the repository can have it: links inside the directory are
@@ -262,116 +379,4 @@ fn has_private_key(data: &[u8]) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use std::os::unix::fs::{PermissionsExt as _, symlink};
-
-    use cluster::documents::MemoryFiles;
-    use cluster::documents::schema::agent::Install;
-    use cluster::documents::schema::values::FileMode;
-
-    use super::super::wanted::wanted_files;
-    use super::*;
-
-    /// Debian's `sites-enabled` has absolute ones, which the gate refuses.
-    #[test]
-    fn links_inside_the_directory_become_relative() {
-        for (link, name, expected) in [
-            ("/etc/nginx/sites-available/default", "sites-enabled/default", "../sites-available/default"),
-            ("/etc/nginx/a", "b", "a"),
-            ("../a", "b/c", "../a"),
-            ("/etc/nginx2/a", "b", "/etc/nginx2/a"),
-            ("/dev/null", "b", "/dev/null"),
-        ] {
-            assert_eq!(relative(link, name, "/etc/nginx"), expected);
-        }
-    }
-
-    #[test]
-    fn only_given_files_of_shared_directories_are_found() {
-        for (directory, expected) in [("/etc", true), ("/etc/sysconfig", true), ("/etc/nginx", false)] {
-            assert_eq!(is_shared(directory), expected, "{directory}");
-        }
-        let dir = tempfile::tempdir().unwrap();
-        let to = dir.path().canonicalize().unwrap().to_str().unwrap().to_owned();
-        std::fs::set_permissions(&to, std::fs::Permissions::from_mode(0o755)).unwrap();
-        for name in ["app.conf", "fstab"] {
-            std::fs::write(format!("{to}/{name}"), "by hand").unwrap();
-            std::fs::set_permissions(format!("{to}/{name}"), std::fs::Permissions::from_mode(0o644)).unwrap();
-        }
-        let install = Install { from: "app".into(), to: to.clone(), owner: None, mode: FileMode(0o644), whole: false };
-        let target = Target { service: "app".into(), install };
-        let files = MemoryFiles::from_texts([("default/app/app.conf", "old")]);
-        let wanted = wanted_files(&files, "n1", None, std::slice::from_ref(&target)).unwrap();
-        let mut search =
-            Search { target: &target, wanted: &wanted, layer: "default", is_shared: true, found: Found::default() };
-        search.walk(&to, true).unwrap();
-        let found: Vec<&str> = search.found.files.iter().map(|file| file.layer.as_str()).collect();
-        assert_eq!(found, ["default/app/app.conf"]);
-    }
-
-    #[test]
-    fn deleted_files_of_other_directories_stay() {
-        let target = |to: &str| {
-            let install =
-                Install { from: "app".into(), to: to.into(), owner: None, mode: FileMode(0o644), whole: false };
-            Target { service: "app".into(), install }
-        };
-        let targets = [target("/nonexistent/a"), target("/nonexistent/b")];
-        let files = MemoryFiles::from_texts([("default/app/conf", "old")]);
-        let wanted = wanted_files(&files, "n1", None, &targets).unwrap();
-        let edited = ["/nonexistent/a/conf", "/nonexistent/b/conf"].map(str::to_owned);
-        let expected = DeletedFile { path: edited[0].clone(), layer: "default/app/conf".into() };
-        assert_eq!(deleted(&edited, &targets[..1], &wanted), [expected]);
-    }
-
-    #[test]
-    fn only_public_differences_are_found() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().canonicalize().unwrap();
-        std::fs::set_permissions(&root, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let write = |name: &str, text: &str, mode: u32| {
-            std::fs::write(root.join(name), text).unwrap();
-            std::fs::set_permissions(root.join(name), std::fs::Permissions::from_mode(mode)).unwrap();
-        };
-        std::fs::create_dir(root.join("ssl")).unwrap();
-        std::fs::create_dir(root.join("hidden")).unwrap();
-        write("same", "same", 0o644);
-        write("edited", "by hand", 0o644);
-        write("new.sh", "#!/bin/sh", 0o755);
-        write("rendered", "by hand", 0o644);
-        write("passwords", "secret", 0o640);
-        write("ssl/key.pem", "x\n-----BEGIN EC PRIVATE KEY-----\nx", 0o644);
-        write("hidden/file", "x", 0o644);
-        std::fs::set_permissions(root.join("hidden"), std::fs::Permissions::from_mode(0o700)).unwrap();
-        symlink(root.join("same"), root.join("ssl/inside")).unwrap();
-        symlink("/etc/passwd", root.join("outside")).unwrap();
-
-        let to = root.to_str().unwrap().to_owned();
-        let install = Install { from: "app".into(), to: to.clone(), owner: None, mode: FileMode(0o640), whole: false };
-        let target = Target { service: "app".into(), install };
-        let files = MemoryFiles::from_texts([
-            ("default/app/same", "same"),
-            ("n1/app/edited", "old"),
-            ("default/app/rendered.j2", "{{ node.name }}"),
-        ]);
-        let wanted = wanted_files(&files, "n1", None, std::slice::from_ref(&target)).unwrap();
-        let found = find(&target, &wanted, "default").unwrap().unwrap();
-        let adopted: Vec<&str> = found.files.iter().map(|file| file.layer.as_str()).collect();
-        assert_eq!(adopted, ["n1/app/edited", "default/app/new.sh", "default/app/ssl/inside"]);
-        assert!(matches!(&found.files[1].content, Content::File { executable: true, .. }));
-        assert_eq!(found.files[2].content, Content::Link(b"../same".to_vec()));
-        let left_out: Vec<String> =
-            found.left_out.iter().map(|(path, why)| format!("{}: {why}", &path[to.len() + 1..])).collect();
-        assert_eq!(
-            left_out,
-            [
-                "hidden/file: not every user may read it".to_owned(),
-                format!("outside: the link to /etc/passwd leads out of {to}"),
-                "passwords: not every user may read it".to_owned(),
-                "rendered: default/app/rendered.j2 is a template; change it there".to_owned(),
-                "ssl/key.pem: it has a private key".to_owned(),
-            ]
-        );
-    }
-}
+mod tests;

@@ -46,30 +46,31 @@ impl Changer<'_> {
         let changes = |is_removal: bool| {
             plan.changes.iter().filter(move |change| change.after.is_none() == is_removal && applies(&change.path))
         };
-        let directories = plan.directories.iter().filter(|new| applies(&new.path));
-        match side {
-            Side::New => {
-                changes(true).try_for_each(|change| self.set(change, side, &place_of(&change.path)))?;
-                for new in directories {
-                    let new = access::NewDirectory { path: place_of(&new.path), ..new.clone() };
-                    access::make_directory(&new, self.ownership)?;
-                    fault::point("agent.installing");
-                }
-                changes(false).try_for_each(|change| self.set(change, side, &place_of(&change.path)))
-            }
-            Side::Old => {
-                changes(false).try_for_each(|change| self.set(change, side, &place_of(&change.path)))?;
-                for new in directories.rev() {
-                    match access::remove_directory(&place_of(&new.path)) {
-                        // The file is back in its place.
-                        Err(error) if error.is_obstacle() => {}
-                        // One with other files stays.
-                        removed => drop(removed?),
-                    }
-                }
-                changes(true).try_for_each(|change| self.set(change, side, &place_of(&change.path)))
+        let (removals, writes) = (changes(true), changes(false));
+        let (first, old, new, last) = match side {
+            Side::New => (removals, &plan.replaced_directories, &plan.directories, writes),
+            Side::Old => (writes, &plan.directories, &plan.replaced_directories, removals),
+        };
+        for change in first {
+            self.set(change, side, &place_of(&change.path))?;
+        }
+        for directory in old.iter().rev().filter(|directory| applies(&directory.path)) {
+            match access::remove_directory(&place_of(&directory.path)) {
+                // A file has taken the place of a directory above it already.
+                Err(error) if error.is_obstacle() => {}
+                // One with other files stays.
+                removed => drop(removed?),
             }
         }
+        for directory in new.iter().filter(|directory| applies(&directory.path)) {
+            let directory = access::NewDirectory { path: place_of(&directory.path), ..directory.clone() };
+            access::make_directory(&directory, self.ownership)?;
+            fault::point("agent.installing");
+        }
+        for change in last {
+            self.set(change, side, &place_of(&change.path))?;
+        }
+        Ok(())
     }
 
     fn set(&self, change: &Change, side: Side, place: &str) -> Result<(), AccessError> {

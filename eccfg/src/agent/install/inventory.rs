@@ -1,15 +1,18 @@
-//! What the agent has installed on this machine: `installed.json` in its data directory.
+//! The accepted plan of this machine, with the files that it has displaced: `installed.json` in the agent's data
+//! directory.
 //!
 //! A file that differs from its entry was edited by hand. Without the inventory every file counts as one that
 //! was there before, and is saved before it is replaced. Unknown fields are ignored, so that another build
 //! can add some.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::access::FileState;
+use super::former::Former;
 use super::wanted::Target;
 
 pub(super) const FILE: &str = "installed.json";
@@ -22,6 +25,12 @@ pub(crate) struct Inventory {
     /// The directories that the agent has created. It removes them when they are empty again.
     #[serde(default)]
     pub(crate) directories: BTreeSet<String>,
+    /// What the machine had at a path before the agent first installed something there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) former: BTreeMap<String, Former>,
+    /// Edits that `eccfg adopt` has committed. They block no update, although the commit may merge them with others.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) adopted: BTreeMap<String, FileState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,8 +69,47 @@ impl Inventory {
         })
     }
 
+    /// Replaces the entries of one part of the inventory by those of another. Returns false if that changes nothing.
+    /// Idempotent.
+    pub(super) fn replace(&mut self, old: &Inventory, new: &Inventory) -> bool {
+        let is_other = self.directories != new.directories;
+        self.directories.clone_from(&new.directories);
+        is_other
+            | replace(&mut self.files, &old.files, &new.files)
+            | replace(&mut self.former, &old.former, &new.former)
+    }
+
     pub(super) fn store(&self, data: &Path) -> Result<(), cluster::os::files::FileError> {
-        let text = serde_json::to_vec_pretty(self).expect("names, numbers and texts are valid JSON");
+        let text = serde_json::to_vec(self).expect("names, numbers and texts are valid JSON");
         cluster::os::files::write_atomic(&data.join(FILE), &text, 0o600)
     }
+}
+
+fn replace<T: Clone + PartialEq>(
+    all: &mut BTreeMap<String, T>,
+    old: &BTreeMap<String, T>,
+    new: &BTreeMap<String, T>,
+) -> bool {
+    let mut is_other = false;
+    for path in old.keys().filter(|path| !new.contains_key(*path)) {
+        is_other |= all.remove(path).is_some();
+    }
+    for (path, entry) in new {
+        is_other |= all.insert(path.clone(), entry.clone()).as_ref() != Some(entry);
+    }
+    is_other
+}
+
+/// The entries below a directory.
+pub(super) fn below<'a, T>(
+    all: &'a BTreeMap<String, T>,
+    directory: &str,
+) -> impl Iterator<Item = (&'a String, &'a T)> + use<'a, T> {
+    // `0` follows `/`.
+    all.range((Bound::Excluded(format!("{directory}/")), Bound::Excluded(format!("{directory}0"))))
+}
+
+/// The directories above a path, outermost first.
+pub(super) fn above(path: &str) -> impl DoubleEndedIterator<Item = &str> {
+    path.match_indices('/').filter(|(end, _)| *end > 0).map(|(end, _)| &path[..end])
 }

@@ -27,10 +27,16 @@ pub(crate) struct Journal {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Header {
+struct Header<P> {
     version: u32,
-    plan: Plan,
+    plan: P,
     contents: Vec<(String, usize)>,
+}
+
+/// What every version of the header has.
+#[derive(Deserialize)]
+struct Versioned {
+    version: Option<u64>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -50,9 +56,13 @@ pub(crate) enum JournalError {
 }
 
 impl Journal {
-    /// Collects the contents: the new ones from the layers, the old ones from the machine.
-    pub(crate) fn new(plan: Plan, mut wanted: BTreeMap<String, WantedFile>) -> Result<Journal, JournalError> {
-        let mut contents = BTreeMap::new();
+    /// Collects the contents: the new ones from the layers or from `restored` files, the old ones from the machine.
+    pub(crate) fn new(
+        plan: Plan,
+        mut wanted: BTreeMap<String, WantedFile>,
+        restored: Vec<Vec<u8>>,
+    ) -> Result<Journal, JournalError> {
+        let mut contents: BTreeMap<_, _> = restored.into_iter().map(|data| (hash(&data), data)).collect();
         for change in &plan.changes {
             if let Some(file) = wanted.remove(&change.path) {
                 contents.insert(hash(&file.data), file.data);
@@ -77,9 +87,17 @@ impl Journal {
         }
     }
 
+    /// Whether the journal has the content of a file.
+    pub(super) fn has(&self, state: &FileState) -> bool {
+        match &state.kind {
+            Kind::File { sha256, .. } => self.contents.contains_key(sha256),
+            Kind::Link { .. } => true,
+        }
+    }
+
     pub(super) fn store(&self, path: &Path) -> Result<(), FileError> {
         let contents = self.contents.iter().map(|(hash, data)| (hash.clone(), data.len())).collect();
-        let header = Header { version: VERSION, plan: self.plan.clone(), contents };
+        let header = Header { version: VERSION, plan: &self.plan, contents };
         let mut bytes = serde_json::to_vec(&header).expect("names, numbers and texts are valid JSON");
         bytes.push(b'\n');
         self.contents.values().for_each(|data| bytes.extend_from_slice(data));
@@ -96,12 +114,12 @@ impl Journal {
         let damaged = || JournalError::Damaged(path.to_owned());
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or_else(damaged)?;
         let (header, mut rest) = (&bytes[..end], &bytes[end + 1..]);
-        let version = serde_json::from_slice::<serde_json::Value>(header).map_err(|_| damaged())?["version"].as_u64();
+        let version = serde_json::from_slice::<Versioned>(header).map_err(|_| damaged())?.version;
         if version != Some(VERSION.into()) {
             let version = version.and_then(|version| u32::try_from(version).ok()).unwrap_or(0);
             return Err(JournalError::Version(path.to_owned(), version));
         }
-        let header: Header = serde_json::from_slice(header).map_err(|_| damaged())?;
+        let header: Header<Plan> = serde_json::from_slice(header).map_err(|_| damaged())?;
         let mut contents = BTreeMap::new();
         for (sha256, length) in header.contents {
             let (data, more) = rest.split_at_checked(length).ok_or_else(damaged)?;

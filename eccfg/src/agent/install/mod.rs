@@ -2,11 +2,12 @@
 //!
 //! A committer decides contents; the machine's own file decides places, owners and modes. In the order of an
 //! update:
-//! 1. [`wanted`] renders what the layers give, and [`plan`] compares it with the machine.
+//! 1. [`wanted`] renders what the layers give, and [`decide`] compares it with the machine.
 //! 2. A check sees the result at its real place ([`preview`]).
 //! 3. The [`journal`] is written, then the files are changed ([`change`], [`whole`]).
 //! 4. Once the services have accepted them, they enter the [`inventory`]. Otherwise the old ones are
 //!    restored.
+//! 5. While a revision may still be taken back, its journal is [`kept`].
 //!
 //! Invariants: after a crash at any point and the next start, the files of an installation are all old or all
 //! new. What the agent has not installed itself is [`saved`] before it is replaced. No link is followed
@@ -17,8 +18,12 @@
 mod access;
 mod adopt;
 mod change;
+mod decide;
+mod edits;
+mod former;
 mod inventory;
 mod journal;
+mod kept;
 mod mounts;
 mod plan;
 pub(crate) mod preview;
@@ -32,16 +37,22 @@ use std::path::{Path, PathBuf};
 
 use cluster::documents::{ConfError, Files};
 use cluster::os::files::FileError;
+use cluster::plan::node::{CLUSTER_FILE, Planner};
 
 use super::fault;
 use access::{AccessError, Ownership, Stamp};
-pub(crate) use adopt::{Found, LeftOut, deleted, find};
+pub(crate) use adopt::{AdoptedFile, DeletedFile, Found, Selection, deleted, find};
 use change::{Changer, Side};
-use inventory::Inventory;
+use decide::Facts;
+pub(crate) use former::Revisions;
+use former::Undone;
+use inventory::{Inventory, above, below};
 use journal::{Journal, JournalError};
+use plan::Plan;
 pub(crate) use plan::Refusal;
 use saved::Saved;
-pub(crate) use wanted::{Target, wanted_files};
+pub(crate) use wanted::{OwnKeys, Target, wanted_files};
+use wanted::{Wanted, WantedError};
 
 /// In the data directory: the journal of an installation that is checked, and of one that has begun.
 const NEXT: &str = "install.next";
@@ -62,8 +73,8 @@ pub(crate) struct Installer {
     begun: Option<Journal>,
     /// The one that is planned, while its services are checked.
     next: Option<Journal>,
-    /// The inventory after a planned update that changes no file.
-    unrecorded: Option<Inventory>,
+    /// A planned update that changes no file, and so needs no journal.
+    unrecorded: Option<Plan>,
     /// Paths whose edits the next plan may replace.
     discarded: BTreeSet<String>,
     /// Those that the last plan could replace.
@@ -92,11 +103,40 @@ pub(crate) struct Preview {
     pub(crate) scratch: PathBuf,
 }
 
+/// The tree that is to be installed.
+pub(crate) struct Request<'a> {
+    pub(crate) files: &'a dyn Files,
+    pub(crate) revisions: Revisions,
+    pub(crate) node: &'a str,
+    /// That of the certificate.
+    pub(crate) subcluster: &'a str,
+    pub(crate) targets: &'a [Target],
+    /// The tree that was accepted last.
+    pub(crate) before: &'a dyn Files,
+    /// The paths in which the trees differ, if the installed files are known to be those of `before`. Then only what
+    /// they touch is planned.
+    pub(crate) changed: Option<&'a BTreeSet<String>>,
+    pub(crate) reverted: &'a Reverted,
+    /// The number under which the journal is [`kept`].
+    pub(crate) keep_as: Option<u64>,
+}
+
+/// What reverts have changed between the accepted revisions and those of an update.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reverted {
+    /// Of the working copy.
+    pub(crate) paths: BTreeSet<String>,
+    /// They take back changes after these revisions.
+    pub(crate) after: Revisions,
+}
+
 /// What an update is about to install.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Planned {
-    /// The services of which something changes.
+    /// The services whose plans or files change.
     pub(crate) services: BTreeSet<String>,
+    /// Those of them that a revert leaves without any file.
+    pub(crate) emptied: BTreeSet<String>,
     /// `None` if no file changes.
     pub(crate) preview: Option<Preview>,
 }
@@ -125,40 +165,77 @@ impl Installer {
         self.inventory.files.is_empty()
     }
 
-    /// Plans the installation of what `files`, a staged working copy, has for the node. Nothing changes yet.
-    /// `subcluster` is that of the certificate.
-    pub(crate) fn plan(
-        &mut self,
-        files: &dyn Files,
-        node: &str,
-        subcluster: &str,
-        targets: &[Target],
-    ) -> Result<Result<Planned, Refusal>, InstallError> {
+    /// Plans the installation of what a tree has for the node. Nothing changes yet.
+    pub(crate) fn plan(&mut self, request: &Request<'_>) -> Result<Result<Planned, Refusal>, InstallError> {
         self.abandon();
-        self.replaceable = std::mem::take(&mut self.discarded);
-        let planned = wanted_files(files, node, Some(subcluster), targets).map_err(Refusal::from).and_then(|wanted| {
-            let plan = plan::plan(&wanted, targets, &self.inventory, &self.own, &self.replaceable)?;
-            Ok((wanted, plan))
-        });
-        let (wanted, plan) = match planned {
-            Ok(planned) => planned,
+        let (wanted, undone) = match self.desire(request) {
+            Ok(desired) => desired,
             // The target is not at fault, so it is not rejected.
-            Err(Refusal::Wanted(wanted::WantedError::Unfinished(error))) => {
-                self.discarded = std::mem::take(&mut self.replaceable);
-                return Err(InstallError::Template(error));
-            }
+            Err(WantedError::Unfinished(error)) => return Err(InstallError::Template(error)),
+            Err(error) => return Ok(Err(error.into())),
+        };
+        self.replaceable = std::mem::take(&mut self.discarded);
+        self.plan_wanted(wanted, &undone, request.targets, &request.revisions, request.keep_as)
+    }
+
+    /// The desired plan as far as it can differ from the accepted one, and what of that is due to reverts.
+    fn desire(&self, request: &Request<'_>) -> Result<(Wanted, Undone), WantedError> {
+        let Request { targets, before, reverted, .. } = *request;
+        if targets.is_empty() {
+            return Ok(Default::default());
+        }
+        let mut planner = Planner::new(request.files, request.node, Some(request.subcluster))?;
+        let touched = |changed| wanted::touched(&planner, targets, &self.inventory, changed);
+        let is_everything = reverted.paths.contains(CLUSTER_FILE) && planner.has_other_layers(before, &reverted.paths);
+        let undone = Undone { paths: touched(&reverted.paths), is_everything, after: reverted.after.clone() };
+        let changed =
+            request.changed.filter(|changed| self.discarded.is_empty() && !planner.has_other_layers(before, changed));
+        let scope = changed.map(touched).filter(|scope| wanted::stand_alone(scope, &self.inventory));
+        let files = wanted::files_at(&mut planner, targets, scope.as_ref())?;
+        Ok((Wanted { files, scope }, undone))
+    }
+
+    fn plan_wanted(
+        &mut self,
+        wanted: Wanted,
+        undone: &Undone,
+        targets: &[Target],
+        revisions: &Revisions,
+        kept_as: Option<u64>,
+    ) -> Result<Result<Planned, Refusal>, InstallError> {
+        let (inventory, own, discarded, saved) =
+            (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
+        let facts = Facts { wanted: &wanted, inventory, targets, own, discarded, undone, revisions, saved };
+        let (plan, restored) = match decide::decide(facts) {
+            Ok(decided) => decided,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        let services = plan.services.keys().cloned().collect();
+        let mut planned = Planned { services, emptied: plan.emptied.clone(), preview: None };
         if plan.changes.is_empty() {
-            self.unrecorded = Some(plan.inventory);
-            return Ok(Ok(Planned::default()));
+            self.unrecorded = Some(plan);
+            return Ok(Ok(planned));
         }
-        let services = plan.changed_services(&wanted, targets, &self.inventory);
-        let journal = Journal::new(plan, wanted)?;
+        let journal = Journal::new(Plan { kept_as, ..plan }, wanted.files, restored)?;
         let preview = Preview { journal: self.data.join(NEXT), scratch: self.scratch()? };
         journal.store(&preview.journal)?;
-        self.next = Some(journal);
-        Ok(Ok(Planned { services, preview: Some(preview) }))
+        (self.next, planned.preview) = (Some(journal), Some(preview));
+        Ok(Ok(planned))
+    }
+
+    /// The installation that is planned, or has begun.
+    fn current(&self) -> Option<&Plan> {
+        self.next.as_ref().or(self.begun.as_ref()).map(|journal| &journal.plan).or(self.unrecorded.as_ref())
+    }
+
+    /// The paths that it changes for each service.
+    pub(crate) fn changed_paths(&self) -> BTreeMap<String, BTreeSet<String>> {
+        self.current().map(|plan| plan.services.clone()).unwrap_or_default()
+    }
+
+    /// The services that it leaves without any file.
+    pub(crate) fn emptied(&self) -> BTreeSet<String> {
+        self.current().map(|plan| plan.emptied.clone()).unwrap_or_default()
     }
 
     /// An empty directory on which a check that sees no preview can mount something, too.
@@ -214,24 +291,42 @@ impl Installer {
         Changer { journal, saved: Some(&saved), ownership: Ownership::Required }.bring_to(side)
     }
 
-    /// Where the files are that the installation has replaced and that were there before, if there are any.
-    pub(crate) fn replaced(&self) -> Option<String> {
-        let count = self.begun.as_ref()?.plan.changes.iter().filter(|change| change.is_foreign).count();
-        let files = if count == 1 { "file" } else { "files" };
-        (count > 0).then(|| format!("{count} replaced {files} saved in {}", Saved::new(&self.data).root().display()))
+    /// What an operator should know about the files that were there before the installation.
+    pub(crate) fn remarks(&self) -> Vec<String> {
+        let Some(plan) = self.current() else { return Vec::new() };
+        let mut remarks = Vec::new();
+        let count = plan.changes.iter().filter(|change| change.is_foreign).count();
+        if count > 0 {
+            let files = if count == 1 { "file" } else { "files" };
+            remarks.push(format!("{count} replaced {files} saved in {}", Saved::new(&self.data).root().display()));
+        }
+        if let Some((path, mode)) = plan.narrowed.first_key_value() {
+            let others = plan.narrowed.len() - 1;
+            let others = if others == 0 { String::new() } else { format!(", and {others} more keep theirs") };
+            remarks.push(format!("{path} keeps the mode {mode:04o}{others}; `mode` in agent.toml sets another one"));
+        }
+        remarks
+    }
+
+    /// Saves files of the working copy whose edits are about to be dropped.
+    pub(crate) fn save(&self, paths: &[String]) -> Result<(), AccessError> {
+        paths.iter().try_for_each(|path| match Saved::new(&self.data).keep(path, path) {
+            // A directory has taken its place, and stays.
+            Err(error) if error.is_obstacle() => Ok(()),
+            kept => kept,
+        })
     }
 
     /// Ends an installation whose files are restored.
     pub(crate) fn forget(&mut self) -> Result<(), InstallError> {
         self.unrecorded = None;
-        if let Some(journal) = &self.begun {
-            sync(journal)?;
-            // An agent that was killed when the update ended may have recorded the new ones already.
-            let earlier = journal.plan.earlier.clone();
-            self.record(earlier)?;
-            cluster::os::files::remove(&self.data.join(BEGUN))?;
-            self.begun = None;
-        }
+        let Some(journal) = &self.begun else { return Ok(()) };
+        sync(journal)?;
+        // An agent that was killed when the update ended may have recorded the new ones already.
+        self.is_stored &= !self.inventory.replace(&journal.plan.inventory, &journal.plan.earlier);
+        self.store()?;
+        cluster::os::files::remove(&self.data.join(BEGUN))?;
+        self.end();
         Ok(())
     }
 
@@ -243,71 +338,43 @@ impl Installer {
 
     /// Ends an installation that the services have accepted.
     pub(crate) fn finish(&mut self) -> Result<(), InstallError> {
-        let Some(journal) = &self.begun else {
-            return self.unrecorded.take().map_or(Ok(()), |inventory| self.record(inventory));
+        let Some(plan) = self.begun.as_ref().map(|journal| &journal.plan).or(self.unrecorded.as_ref()) else {
+            return self.store();
         };
-        let plan = &journal.plan;
-        let mut inventory = plan.inventory.clone();
+        let kept_as = plan.kept_as;
         for root in &plan.whole {
             whole::finish(root)?;
         }
-        fault::point("agent.installing");
-        // The innermost first.
-        for directory in plan.inventory.directories.iter().rev() {
-            let is_used = inventory.files.keys().any(|path| change::is_within(path, directory));
-            if !is_used && access::remove_directory(directory).is_ok_and(|is_removed| is_removed) {
-                inventory.directories.remove(directory);
-            }
+        let is_other = self.inventory.replace(&plan.earlier, &plan.inventory);
+        self.is_stored &= !is_other && plan.changes.is_empty();
+        self.inventory.adopted.retain(|path, _| !plan.services.values().any(|paths| paths.contains(path)));
+        remove_unused_directories(plan, &mut self.inventory);
+        if let Some(journal) = &self.begun {
+            fault::point("agent.installing");
+            sync(journal)?;
+            self.store()?;
+            fault::point("agent.installing");
+            self.retire_journal(kept_as)?;
         }
-        sync(journal)?;
-        inventory.store(&self.data)?;
-        fault::point("agent.installing");
-        cluster::os::files::remove(&self.data.join(BEGUN))?;
-        (self.inventory, self.is_stored) = (inventory, true);
-        self.seen.clear();
-        self.begun = None;
-        Ok(())
+        self.end();
+        self.store()
     }
 
-    /// Takes over an inventory that differs in nothing but its entries.
-    fn record(&mut self, inventory: Inventory) -> Result<(), InstallError> {
-        if self.inventory != inventory || !self.is_stored {
-            (self.inventory, self.is_stored) = (inventory, false);
-            self.seen.clear();
+    /// Forgets the installation, and what is known about its files.
+    fn end(&mut self) {
+        let plan = self.begun.take().map(|journal| journal.plan).or(self.unrecorded.take()).unwrap_or_default();
+        for path in plan.services.values().flatten().chain(plan.earlier.files.keys()) {
+            self.seen.remove(path);
+        }
+    }
+
+    /// Writes the inventory, unless it is on disk already.
+    fn store(&mut self) -> Result<(), InstallError> {
+        if !self.is_stored {
             self.inventory.store(&self.data)?;
             self.is_stored = true;
         }
         Ok(())
-    }
-
-    /// The installed files that were edited by hand. Those that were not touched since the last call are not
-    /// read.
-    pub(crate) fn edited(&mut self) -> Vec<String> {
-        let mut edited = Vec::new();
-        for (path, installed) in &self.inventory.files {
-            let stamp = access::stamp(path).ok().flatten();
-            let known = self.seen.get(path).filter(|(seen, _)| *seen == stamp).map(|(_, is_edited)| *is_edited);
-            let is_edited = known.unwrap_or_else(|| plan::is_edited(path, installed));
-            self.seen.insert(path.clone(), (stamp, is_edited));
-            if is_edited {
-                edited.push(path.clone());
-            }
-        }
-        edited
-    }
-
-    /// Whether this is an installed file, or a directory with one.
-    pub(crate) fn has_installed(&self, path: &str) -> bool {
-        self.inventory.files.keys().any(|installed| change::is_within(installed, path))
-    }
-
-    /// Lets the next plan replace edits of these files, or of all below these directories. Returns the edited
-    /// files.
-    pub(crate) fn discard_edits(&mut self, paths: &[String]) -> Vec<String> {
-        let mut edited = self.edited();
-        edited.retain(|path| paths.iter().any(|directory| change::is_within(path, directory)));
-        self.discarded.extend(edited.iter().cloned());
-        edited
     }
 }
 
@@ -318,11 +385,21 @@ fn real_path(path: &Path) -> String {
 
 /// Makes the changed files durable.
 fn sync(journal: &Journal) -> Result<(), AccessError> {
-    journal.plan.changes.iter().try_for_each(|change| match access::sync(&change.path) {
-        // An operator has replaced its directory.
-        Err(error) if error.is_obstacle() => Ok(()),
-        synced => synced,
-    })
+    journal.plan.changes.iter().try_for_each(|change| access::sync(&change.path))
+}
+
+/// Removes the directories that the agent has made for files which have gone, if they are empty.
+fn remove_unused_directories(plan: &Plan, inventory: &mut Inventory) {
+    let gone = plan.earlier.files.keys().filter(|path| !plan.inventory.files.contains_key(*path));
+    let directories: BTreeSet<&str> = gone.flat_map(|path| above(path)).collect();
+    // The innermost first.
+    for directory in directories.into_iter().rev() {
+        let is_unused =
+            inventory.directories.contains(directory) && below(&inventory.files, directory).next().is_none();
+        if is_unused && access::remove_directory(directory).is_ok_and(|is_removed| is_removed) {
+            inventory.directories.remove(directory);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,10 @@
 //! them, and over the network, is the business of the machine's owner, who has chosen it.
 
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::geteuid;
 
 use super::access;
 use super::mounts;
@@ -17,6 +20,9 @@ use super::preview::{self, Otherwise, PreviewError, cover};
 /// Where programs write.
 const WRITTEN: [&str; 10] =
     ["/dev/shm", "/etc", "/home", "/opt", "/root", "/run", "/srv", "/tmp", "/usr/local", "/var"];
+
+/// How far below these a directory of an agent that is not root may be: `/var/log/app` is at 2.
+const SEARCHED_DEPTH: usize = 3;
 
 /// The working copy, as a check sees it.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +49,9 @@ pub(crate) fn seal(tree: Tree<'_>, journal: Option<&Path>, scratch: &Path) -> Re
     let mut covered = Vec::new();
     // Last, because the directory around it may be covered, too.
     let live = live.as_deref().and_then(Path::to_str);
-    for (number, directory) in WRITTEN.into_iter().chain(live).enumerate() {
+    let is_root = geteuid().is_root();
+    let owned = if is_root { Vec::new() } else { own_directories() };
+    for (number, directory) in WRITTEN.into_iter().chain(owned.iter().map(String::as_str)).chain(live).enumerate() {
         // A link leads to another one, or to a place that is read-only.
         if !matches!(access::directory(directory), Ok(Some(_))) {
             continue;
@@ -54,5 +62,27 @@ pub(crate) fn seal(tree: Tree<'_>, journal: Option<&Path>, scratch: &Path) -> Re
             covered.push(directory);
         }
     }
-    journal.map_or(Ok(()), |journal| preview::install(journal, scratch, &covered))
+    // Directories of other users may be on the way to the installed files.
+    let covered = if is_root { covered.as_slice() } else { &[] };
+    journal.map_or(Ok(()), |journal| preview::install(journal, scratch, covered))
+}
+
+/// The outermost directories of this user in those where programs write. They need overlays of their own: to write a
+/// file, an overlay copies the directories above it, and a user namespace cannot name the owners of others.
+fn own_directories() -> Vec<String> {
+    let (mut own, mut others) = (Vec::new(), WRITTEN.map(PathBuf::from).to_vec());
+    for _ in 0..SEARCHED_DEPTH {
+        let entries = others.iter().filter_map(|directory| directory.read_dir().ok()).flatten().filter_map(Result::ok);
+        let directories: Vec<_> = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).collect();
+        others.clear();
+        for directory in directories {
+            match directory.metadata() {
+                Ok(metadata) if metadata.uid() == geteuid().as_raw() => {
+                    own.extend(directory.path().to_str().map(str::to_owned))
+                }
+                _ => others.push(directory.path()),
+            }
+        }
+    }
+    own
 }

@@ -24,6 +24,8 @@ struct Machine {
     dir: tempfile::TempDir,
     installer: Installer,
     targets: Vec<Target>,
+    /// The number of the next plan.
+    revision: u64,
 }
 
 impl Machine {
@@ -32,11 +34,11 @@ impl Machine {
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         std::fs::create_dir(data(&dir)).unwrap();
         let installer = Installer::open(&data(&dir), &[]).unwrap();
-        let mut machine = Machine { dir, installer, targets: Vec::new() };
+        let mut machine = Machine { dir, installer, targets: Vec::new(), revision: 1 };
         std::fs::create_dir(machine.to()).unwrap();
         let to = machine.to().to_str().unwrap().to_owned();
         let install = Install { from: "app".into(), to, owner: None, mode: FileMode(0o644), whole };
-        machine.targets.push(Target { service: "app".into(), install });
+        machine.targets.push(Target { service: "app".into(), install, own: OwnKeys { mode: true, owner: false } });
         machine
     }
 
@@ -64,7 +66,39 @@ impl Machine {
     }
 
     fn plan(&mut self, files: &MemoryFiles) -> Result<Planned, Refusal> {
-        self.installer.plan(files, "n1", "default", &self.targets).unwrap()
+        self.plan_with(files, None, &Reverted::default())
+    }
+
+    /// With the `accepted` tree, only what differs from it is planned.
+    fn plan_with(
+        &mut self,
+        files: &MemoryFiles,
+        accepted: Option<&MemoryFiles>,
+        reverted: &Reverted,
+    ) -> Result<Planned, Refusal> {
+        let changed = accepted.map(|accepted| changed_paths(accepted, files));
+        let request = Request {
+            files,
+            revisions: [("default".to_owned(), self.revision)].into(),
+            node: "n1",
+            subcluster: "default",
+            targets: &self.targets,
+            before: accepted.unwrap_or(files),
+            changed: changed.as_ref(),
+            reverted,
+            keep_as: None,
+        };
+        self.revision += 1;
+        self.installer.plan(&request).unwrap()
+    }
+
+    /// An update that takes the last one back, whose tree was `from`.
+    fn revert(&mut self, from: &[(&str, &str)], to: &[(&str, &str)]) {
+        let after = [("default".to_owned(), self.revision - 2)].into();
+        let reverted = Reverted { paths: changed_paths(&tree(from), &tree(to)), after };
+        self.plan_with(&tree(to), Some(&tree(from)), &reverted).unwrap();
+        self.installer.begin().unwrap();
+        self.installer.complete().unwrap();
     }
 
     /// An update that the service accepts.
@@ -104,6 +138,10 @@ fn collect(dir: &Path, above: &str, found: &mut BTreeMap<String, String>) {
 fn tree(files: &[(&str, &str)]) -> MemoryFiles {
     let all = files.iter().copied().chain([("global/cluster.toml", CLUSTER)]);
     MemoryFiles::from_texts(all)
+}
+
+fn changed_paths(one: &MemoryFiles, other: &MemoryFiles) -> BTreeSet<String> {
+    one.0.keys().chain(other.0.keys()).filter(|path| one.0.get(*path) != other.0.get(*path)).cloned().collect()
 }
 
 fn texts(files: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -311,20 +349,109 @@ fn link_to_the_same_file_is_no_difference() {
         kind: Kind::Link { target: "b".into() },
     };
     assert!(access::state(&machine.path("a")).unwrap().unwrap().is_same(&wanted, &machine.path("a")));
-    let wanted = wanted::WantedFile {
-        service: "app".into(),
+    let installed = inventory::InstalledFile {
         from: "app".into(),
-        to: machine.to().to_str().unwrap().into(),
+        to: machine.path(""),
         layer: "default/app/a".into(),
         state: wanted,
-        data: Vec::new(),
-        is_template: false,
     };
-    let wanted = BTreeMap::from([(machine.path("a"), wanted)]);
-    let none = BTreeSet::new();
-    let planned = plan::plan(&wanted, &machine.targets, &Inventory::default(), &[], &none).unwrap();
-    assert_eq!(planned.changes, []);
-    assert_eq!(plan::plan(&wanted, &machine.targets, &planned.inventory, &[], &none).unwrap().changes, []);
+    assert!(!decide::is_edited(&machine.path("a"), &installed));
+}
+
+#[test]
+fn revert_brings_back_what_the_machine_had() {
+    for whole in [false, true] {
+        let mut machine = Machine::new(whole);
+        machine.write("a", "of the machine");
+        machine.write("same", "same");
+        machine.write("site", "a file");
+        symlink("a", machine.to().join("link")).unwrap();
+        std::fs::set_permissions(machine.to().join("a"), std::fs::Permissions::from_mode(0o640)).unwrap();
+        let before = machine.files();
+        let names = ["default/app/a", "default/app/link", "default/app/new", "default/app/same", "default/app/site/x"];
+        let first = names.map(|path| (path, "same"));
+        machine.update(&first).unwrap();
+        machine.write("new", "by hand");
+        machine.write("site/state", "of the service");
+        machine.reopen();
+        machine.revert(&first, &[]);
+        assert_eq!(machine.files(), before, "whole: {whole}");
+        assert_eq!(machine.to().join("a").metadata().unwrap().mode() & 0o777, 0o640);
+        let saved = data(&machine.dir).join("saved").join(machine.path("").trim_start_matches('/'));
+        assert_eq!(std::fs::read_to_string(saved.join("new")).unwrap(), "by hand");
+        assert!(machine.installer.is_empty() && machine.installer.inventory.former.is_empty());
+    }
+}
+
+#[test]
+fn plain_deletion_removes_a_displaced_file() {
+    let mut machine = Machine::new(false);
+    machine.write("a", "of the machine");
+    machine.update(&[("default/app/a", "1"), ("default/app/b", "1")]).unwrap();
+    machine.update(&[("default/app/b", "1")]).unwrap();
+    assert_eq!(machine.files(), texts(&[("b", "1")]));
+    // This commit has displaced nothing.
+    machine.update(&[("default/app/a", "2"), ("default/app/b", "1")]).unwrap();
+    machine.revert(&[("default/app/a", "2"), ("default/app/b", "1")], &[("default/app/b", "1")]);
+    assert_eq!(machine.files(), texts(&[("b", "1")]));
+}
+
+#[test]
+fn directory_may_become_a_file() {
+    for (whole, killed_at, is_accepted) in
+        (0..8).flat_map(|at| [(false, at, true), (false, at, false), (true, at, true), (true, at, false)])
+    {
+        let mut machine = Machine::new(whole);
+        machine.update(&[("default/app/x/y/z", "below")]).unwrap();
+        machine.plan(&tree(&[("default/app/x", "file")])).unwrap();
+        machine.installer.begin().unwrap();
+        let _ = crash::after(killed_at, || machine.installer.install().unwrap());
+        machine.reopen();
+        if is_accepted {
+            machine.installer.complete().unwrap();
+        } else {
+            let _ = crash::after(killed_at, || machine.installer.restore().unwrap());
+            machine.installer.restore().unwrap();
+            machine.installer.forget().unwrap();
+        }
+        let expected = if is_accepted { ("x", "file") } else { ("x/y/z", "below") };
+        assert_eq!(machine.files(), texts(&[expected]), "whole: {whole}, {killed_at}");
+    }
+}
+
+#[test]
+fn commit_wipes_no_directory_of_the_machine() {
+    let mut machine = Machine::new(false);
+    machine.update(&[("default/app/x/y", "ours")]).unwrap();
+    machine.write("x/other", "foreign");
+    let refusal = machine.update(&[("default/app/x", "file")]).unwrap_err();
+    assert!(refusal.contains("x/other, which the agent has not installed"), "{refusal}");
+}
+
+#[test]
+fn narrow_mode_lasts_until_the_entry_sets_one() {
+    let mut machine = Machine::new(false);
+    machine.targets[0].own = OwnKeys::default();
+    machine.write("a", "secret");
+    std::fs::set_permissions(machine.to().join("a"), std::fs::Permissions::from_mode(0o600)).unwrap();
+    let mode = |machine: &Machine| machine.to().join("a").metadata().unwrap().mode() & 0o777;
+    for text in ["1", "2"] {
+        machine.update(&[("default/app/a", text)]).unwrap();
+        machine.reopen();
+        assert_eq!((mode(&machine), machine.installer.edited().len()), (0o600, 0));
+    }
+    machine.targets[0].own.mode = true;
+    machine.update(&[("default/app/a", "2")]).unwrap();
+    assert_eq!(mode(&machine), 0o644);
+}
+
+#[test]
+fn changed_plan_counts_without_a_write() {
+    let mut machine = Machine::new(false);
+    machine.update(&[("default/app/a", "1")]).unwrap();
+    machine.write("a", "2");
+    let planned = machine.plan(&tree(&[("default/app/a", "2")])).unwrap();
+    assert_eq!((planned.services.len(), planned.preview), (1, None));
 }
 
 #[test]
@@ -378,10 +505,10 @@ proptest! {
     ) {
         let mut machine = Machine::new(whole);
         machine.write("sub/foreign", "mine");
-        let mut installed = BTreeMap::new();
+        let (mut installed, mut accepted) = (BTreeMap::new(), None);
         for (layers, is_accepted, killed_at, killed_again_at) in updates {
             let expected = model(&layers);
-            match machine.plan(&tree_of(&layers)) {
+            match machine.plan_with(&tree_of(&layers), accepted.as_ref(), &Reverted::default()) {
                 Ok(_) => {}
                 Err(Refusal::NothingLeft { .. }) => {
                     prop_assert!(expected.is_empty() && !installed.is_empty());
@@ -408,7 +535,7 @@ proptest! {
                 end(&mut machine.installer);
             }
             if is_accepted {
-                installed = expected;
+                (installed, accepted) = (expected, Some(tree_of(&layers)));
             }
             let mut there = machine.files();
             prop_assert_eq!(there.remove("sub/foreign"), Some("mine".to_owned()));

@@ -1,17 +1,18 @@
-//! What the layers of a tree install on this node: which files, with which content, owner and mode.
+//! The desired plan of this machine: which files the layers of a tree give it, with which content, owner and mode.
 //!
 //! Invariants: a path belongs to one service, and nothing is installed outside of the directory that
 //! `agent.toml` names, not even through a link.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::documents::schema::agent::Install;
 use cluster::documents::{ConfError, FileKind, Files};
-use cluster::plan::templates::{LayerFile, Renderer, install_set};
+use cluster::plan::node::Planner;
+use cluster::plan::templates::{EXTENSION, LayerFile};
 use nix::unistd::{getegid, geteuid};
 
 use super::access::{FileState, Kind, hash};
-use super::inventory::InstalledFile;
+use super::inventory::{InstalledFile, Inventory, above, below};
 use crate::ownership::{self, OwnershipError};
 
 /// A directory of `agent.toml` that files are installed into, with what the machine says about its owner.
@@ -19,6 +20,30 @@ use crate::ownership::{self, OwnershipError};
 pub(crate) struct Target {
     pub(crate) service: String,
     pub(crate) install: Install,
+    pub(crate) own: OwnKeys,
+}
+
+/// Which keys the service's own entry sets, and not its recipe or a default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OwnKeys {
+    pub(crate) mode: bool,
+    pub(crate) owner: bool,
+}
+
+/// The desired plan, or a part of it.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted {
+    /// By their paths on the machine.
+    pub(crate) files: BTreeMap<String, WantedFile>,
+    /// The paths that were planned. At all others the accepted plan holds. `None`: all paths.
+    pub(crate) scope: Option<BTreeSet<String>>,
+}
+
+impl Wanted {
+    /// Whether a path was planned.
+    pub(super) fn covers(&self, path: &str) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.contains(path))
+    }
 }
 
 /// A file as the layers give it.
@@ -37,14 +62,9 @@ pub(crate) struct WantedFile {
 }
 
 impl WantedFile {
-    /// Its entry in the inventory, once it is installed.
-    pub(super) fn installed(&self) -> InstalledFile {
-        InstalledFile {
-            from: self.from.clone(),
-            to: self.to.clone(),
-            layer: self.layer.clone(),
-            state: self.state.clone(),
-        }
+    /// Its entry in the inventory, once it is installed with this state.
+    pub(super) fn installed(&self, state: FileState) -> InstalledFile {
+        InstalledFile { from: self.from.clone(), to: self.to.clone(), layer: self.layer.clone(), state }
     }
 }
 
@@ -104,17 +124,59 @@ pub(crate) fn wanted_files(
     subcluster: Option<&str>,
     targets: &[Target],
 ) -> Result<BTreeMap<String, WantedFile>, WantedError> {
-    let mut wanted: BTreeMap<String, WantedFile> = BTreeMap::new();
     if targets.is_empty() {
-        return Ok(wanted);
+        return Ok(BTreeMap::new());
     }
-    let mut renderer = Renderer::new(files, node, subcluster)?;
+    files_at(&mut Planner::new(files, node, subcluster)?, targets, None)
+}
+
+/// The paths of the machine whose files may differ from the accepted ones after a change of these paths of the working
+/// copy, as long as the node has the same layers.
+pub(super) fn touched(
+    planner: &Planner<'_>,
+    targets: &[Target],
+    inventory: &Inventory,
+    changed: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
     for target in targets {
+        let Install { from, to, .. } = &target.install;
+        let installed = below(&inventory.files, to).map(|(_, installed)| installed);
+        let templates =
+            installed.filter(|installed| installed.layer.ends_with(EXTENSION) && installed.belongs_to(target));
+        let names = planner.touched(from, changed, templates.map(|installed| installed.layer.as_str()));
+        paths.extend(names.into_iter().map(|name| format!("{to}/{name}")));
+    }
+    paths
+}
+
+/// Whether these paths can be planned alone: no other installed file is above or below one of them.
+pub(super) fn stand_alone(paths: &BTreeSet<String>, inventory: &Inventory) -> bool {
+    paths.iter().all(|path| {
+        let outer = above(path).filter(|directory| inventory.files.contains_key(*directory));
+        let inner = below(&inventory.files, path).map(|(inner, _)| inner.as_str());
+        outer.chain(inner).all(|other| paths.contains(other))
+    })
+}
+
+/// The files at some paths of the machine, or all.
+pub(super) fn files_at(
+    planner: &mut Planner<'_>,
+    targets: &[Target],
+    scope: Option<&BTreeSet<String>>,
+) -> Result<BTreeMap<String, WantedFile>, WantedError> {
+    let mut wanted: BTreeMap<String, WantedFile> = BTreeMap::new();
+    for target in targets {
+        let Install { from, to, .. } = &target.install;
+        let name_of = |path: &String| Some(path.strip_prefix(to)?.strip_prefix('/')?.to_owned());
+        let names: Option<BTreeSet<String>> = scope.map(|scope| scope.iter().filter_map(name_of).collect());
+        if names.as_ref().is_some_and(BTreeSet::is_empty) {
+            continue;
+        }
         let permissions = Permissions::of(target)?;
-        let set = install_set(files, renderer.conf().search_path(), &target.install.from)?;
-        for (name, file) in set {
-            let path = format!("{}/{name}", target.install.to);
-            let file = read(files, &mut renderer, target, permissions, &name, file)?;
+        for (name, file) in planner.layer_files(from, names.as_ref())? {
+            let path = format!("{to}/{name}");
+            let file = read(planner, target, permissions, &name, file)?;
             if let Some(other) = wanted.get(&path) {
                 return Err(WantedError::Shared {
                     path,
@@ -132,8 +194,7 @@ pub(crate) fn wanted_files(
 }
 
 fn read(
-    files: &dyn Files,
-    renderer: &mut Renderer<'_>,
+    planner: &mut Planner<'_>,
     target: &Target,
     permissions: Permissions,
     name: &str,
@@ -149,13 +210,9 @@ fn read(
             (Kind::Link { target: link }, Vec::new())
         }
         FileKind::File { executable } => {
-            let data = if is_template {
-                match renderer.render(&file.path) {
-                    Err(error) if renderer.is_worth_retrying() => return Err(WantedError::Unfinished(error)),
-                    rendered => rendered?.into_bytes(),
-                }
-            } else {
-                files.read(&file.path).map_err(ConfError::from)?.unwrap_or_default()
+            let data = match planner.content(&file) {
+                Err(error) if is_template && planner.is_worth_retrying() => return Err(WantedError::Unfinished(error)),
+                data => data?,
             };
             (Kind::File { sha256: hash(&data), mode: permissions.file_mode(*executable) }, data)
         }
@@ -190,8 +247,7 @@ pub(crate) fn stays_inside(link: &str, name: &str, to: &str) -> bool {
 /// One service may install a file where another one needs a directory.
 fn refuse_nested(wanted: &BTreeMap<String, WantedFile>) -> Result<(), WantedError> {
     for (path, inner) in wanted {
-        let above = path.match_indices('/').find_map(|(end, _)| wanted.get_key_value(&path[..end]));
-        if let Some((path, file)) = above {
+        if let Some((path, file)) = above(path).find_map(|directory| wanted.get_key_value(directory)) {
             return Err(WantedError::Nested {
                 path: path.clone(),
                 file: file.layer.clone(),
@@ -212,7 +268,7 @@ mod tests {
 
     fn target(service: &str, from: &str, to: &str) -> Target {
         let install = Install { from: from.into(), to: to.into(), owner: None, mode: FileMode(0o640), whole: false };
-        Target { service: service.into(), install }
+        Target { service: service.into(), install, own: OwnKeys::default() }
     }
 
     #[test]

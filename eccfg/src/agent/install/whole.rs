@@ -4,6 +4,9 @@
 //! directory are in both as the same files, by hard links, so nothing about them changes. Until the update
 //! has ended, the displaced directory is kept for the way back. A marker in the new one tells the two apart
 //! after a crash.
+//!
+//! overlayfs cannot rename a directory of its lower layer, as in the image of a container. Such a directory is first
+//! replaced by an equal one of the upper layer. That happens once, and the directory is incomplete meanwhile.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -33,13 +36,20 @@ fn marker(directory: &str) -> String {
 /// Brings the directory `root` to one side. Idempotent.
 pub(super) fn exchange(changer: &Changer<'_>, root: &str, side: Side) -> Result<(), AccessError> {
     let other = beside(root);
+    finish_lift(root)?;
     let is_new = access::state(&marker(root))?.is_some();
     match (side, is_new) {
         (Side::New, true) | (Side::Old, false) => {}
         (Side::New, false) => {
             remove_tree(&other)?;
             build(changer, root, &other)?;
-            swap(root, &other)?;
+            match swap(root, &other) {
+                Err(AccessError::Io { source, .. }) if source.kind() == io::ErrorKind::CrossesDevices => {
+                    lift(root)?;
+                    swap(root, &other)?;
+                }
+                swapped => swapped?,
+            }
             fault::point("agent.installing");
             carry_late(changer, &other, root, Side::New)?;
         }
@@ -63,14 +73,43 @@ pub(super) fn finish(root: &str) -> Result<(), AccessError> {
     access::remove(&marker(root))
 }
 
+/// Makes a directory with the files of the live one.
+fn copy(root: &str, copy: &str) -> Result<(), AccessError> {
+    let failed = |error: io::Error| AccessError::io("copy", root)(error);
+    let (above, name) = access::split(copy);
+    let live = open(root)?;
+    let made = make_like(&live, &open(above)?, OsStr::new(name)).map_err(failed)?;
+    carry(&live, &made, b"", &BTreeSet::new(), Empty::Keep).map_err(failed)
+}
+
+/// The complete copy that is about to take the place of a directory of a lower layer.
+fn lifted(root: &str) -> String {
+    format!("{}.lifted", beside(root))
+}
+
+/// Replaces a directory of overlayfs's lower layer by one that can be renamed.
+fn lift(root: &str) -> Result<(), AccessError> {
+    let unfinished = format!("{}.lifting", beside(root));
+    remove_tree(&unfinished)?;
+    copy(root, &unfinished)?;
+    fs::syncfs(open(&unfinished)?).map_err(AccessError::io("sync", root))?;
+    rename(&unfinished, &lifted(root), RenameFlags::empty())?;
+    finish_lift(root)
+}
+
+/// Puts the complete copy in place, if there is one. Idempotent.
+fn finish_lift(root: &str) -> Result<(), AccessError> {
+    if access::directory(&lifted(root))?.is_none() {
+        return Ok(());
+    }
+    remove_tree(root)?;
+    fault::point("agent.installing");
+    rename(&lifted(root), root, RenameFlags::empty())
+}
+
 /// Builds the next directory: the files of the live one, then the changes.
 fn build(changer: &Changer<'_>, root: &str, next: &str) -> Result<(), AccessError> {
-    let failed = |error: io::Error| AccessError::io("copy", root)(error);
-    let (above, name) = access::split(next);
-    let live = open(root)?;
-    let above = open(above)?;
-    let made = make_like(&live, &above, OsStr::new(name)).map_err(failed)?;
-    carry(&live, &made, b"", &BTreeSet::new(), Empty::Keep).map_err(failed)?;
+    copy(root, next)?;
     let marked = FileState {
         uid: nix::unistd::geteuid().as_raw(),
         gid: nix::unistd::getegid().as_raw(),
@@ -91,9 +130,14 @@ fn open(path: &str) -> Result<OwnedFd, AccessError> {
 }
 
 fn swap(a: &str, b: &str) -> Result<(), AccessError> {
+    rename(a, b, RenameFlags::EXCHANGE)
+}
+
+/// Both are in one directory.
+fn rename(a: &str, b: &str, flags: RenameFlags) -> Result<(), AccessError> {
     let above = open(access::split(a).0)?;
     let (a_name, b_name) = (access::split(a).1, access::split(b).1);
-    fs::renameat_with(&above, a_name, &above, b_name, RenameFlags::EXCHANGE).map_err(AccessError::io("exchange", a))?;
+    fs::renameat_with(&above, a_name, &above, b_name, flags).map_err(AccessError::io("exchange", a))?;
     fs::fsync(&above).map_err(AccessError::io("sync", a))
 }
 

@@ -3,6 +3,7 @@
 pub(super) mod activated;
 pub(super) mod debounce;
 pub mod isolate;
+pub(super) mod leftover;
 pub(super) mod running;
 pub(super) mod step;
 pub(super) mod systemd;
@@ -11,11 +12,11 @@ pub(super) mod verify;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cluster::api::ServiceDeclaration;
 use cluster::documents::schema::agent;
 use globset::{GlobSet, GlobSetBuilder};
-use repos::RepoPath;
 
-use super::install::Target;
+use super::install::{OwnKeys, Target};
 
 /// A `[[service]]` of `agent.toml`.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +24,10 @@ pub(crate) struct Service {
     pub(crate) name: String,
     /// The paths of the working copy whose changes affect the service.
     pub(crate) paths: GlobSet,
+    /// The same as they were written.
+    pub(crate) patterns: Vec<String>,
     /// The files that are installed for it.
-    pub(crate) install: Vec<agent::Install>,
+    pub(crate) install: Vec<Target>,
     /// Run on the staged tree before the exchange; empty if there is no check.
     pub(crate) check: Vec<String>,
     /// Run after the exchange; empty if the service notices changes by itself.
@@ -50,7 +53,7 @@ pub(crate) struct Services(pub(crate) Vec<Service>);
 
 impl Services {
     /// The services that one of these paths belongs to, or whose installed files change, in declared order.
-    pub(crate) fn affected(&self, changed: &[RepoPath], installed: &BTreeSet<String>) -> Vec<Service> {
+    pub(crate) fn affected(&self, changed: &BTreeSet<String>, installed: &BTreeSet<String>) -> Vec<Service> {
         let is_affected =
             |service: &&Service| installed.contains(&service.name) || changed.iter().any(|path| service.owns(path));
         self.0.iter().filter(is_affected).cloned().collect()
@@ -58,12 +61,17 @@ impl Services {
 
     /// All directories that files are installed into.
     pub(crate) fn install_targets(&self) -> Vec<Target> {
-        let targets = |service: &Service| {
-            let name = service.name.clone();
-            let entries = service.install.clone().into_iter();
-            entries.map(move |install| Target { service: name.clone(), install }).collect::<Vec<_>>()
+        self.0.iter().flat_map(|service| service.install.clone()).collect()
+    }
+
+    /// What the servers need to know to make this node's plan.
+    pub(crate) fn declarations(&self) -> Vec<ServiceDeclaration> {
+        let declaration = |service: &Service| ServiceDeclaration {
+            name: service.name.clone(),
+            installs: service.install.iter().map(|target| target.install.from.clone()).collect(),
+            paths: service.patterns.clone(),
         };
-        self.0.iter().flat_map(targets).collect()
+        self.0.iter().map(declaration).collect()
     }
 
     /// The services of these names, in declared order. A name that is no longer declared is skipped: there is
@@ -74,8 +82,9 @@ impl Services {
 }
 
 impl Service {
-    fn owns(&self, path: &RepoPath) -> bool {
-        self.paths.is_match(path.as_path())
+    /// True if the service reads this path of the working copy.
+    pub(crate) fn owns(&self, path: &str) -> bool {
+        self.paths.is_match(path)
     }
 
     /// True if the service has steps after the exchange. They must run even if the agent is restarted in
@@ -87,22 +96,32 @@ impl Service {
 
 impl Services {
     /// Compiles the document's patterns. Each one is valid, but together they may exceed what a matcher can
-    /// hold.
-    pub(crate) fn from_document(document: &agent::Agent) -> Result<Services, globset::Error> {
-        document.services.iter().map(Service::from_document).collect::<Result<_, _>>().map(Services)
+    /// hold. `own` has the keys that an entry of `install` sets itself, by the positions of its service and of the entry.
+    pub(crate) fn from_document(
+        document: &agent::Agent,
+        own: impl Fn(usize, usize) -> OwnKeys,
+    ) -> Result<Services, globset::Error> {
+        let service = |(at, service)| Service::from_document(service, |entry| own(at, entry));
+        document.services.iter().enumerate().map(service).collect::<Result<_, _>>().map(Services)
     }
 }
 
 impl Service {
-    fn from_document(document: &agent::Service) -> Result<Service, globset::Error> {
+    fn from_document(document: &agent::Service, own: impl Fn(usize) -> OwnKeys) -> Result<Service, globset::Error> {
         let mut paths = GlobSetBuilder::new();
         for pattern in &document.paths {
             paths.add(pattern.glob().clone());
         }
+        let target = |(at, install): (usize, &agent::Install)| Target {
+            service: document.name.clone(),
+            install: install.clone(),
+            own: own(at),
+        };
         Ok(Service {
             name: document.name.clone(),
             paths: paths.build()?,
-            install: document.install.clone(),
+            patterns: document.paths.iter().map(ToString::to_string).collect(),
+            install: document.install.iter().enumerate().map(target).collect(),
             check: document.check.clone().unwrap_or_default(),
             reload: document.reload.clone().unwrap_or_default(),
             verify: document.verify.clone().unwrap_or_default(),
@@ -133,7 +152,7 @@ mod tests {
             timeout: Default::default(),
             debounce: Default::default(),
         };
-        Service::from_document(&document).unwrap()
+        Service::from_document(&document, |_| OwnKeys::default()).unwrap()
     }
 
     fn names(services: &[Service]) -> Vec<String> {
@@ -147,7 +166,7 @@ mod tests {
             service("a", &["default/*.conf"]),
             service("all", &["**"]),
         ]);
-        let changed = |paths: &[&str]| paths.iter().map(|path| RepoPath::try_from(*path).unwrap()).collect::<Vec<_>>();
+        let changed = |paths: &[&str]| paths.iter().map(|path| (*path).to_owned()).collect::<BTreeSet<_>>();
         let affected = |paths: &[&str]| names(&services.affected(&changed(paths), &BTreeSet::new()));
         assert_eq!(affected(&["default/a.conf", "n1/b/x/y"]), ["b", "a", "all"]);
         assert_eq!(affected(&["default/deep/a.conf"]), ["all"]);

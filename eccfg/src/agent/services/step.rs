@@ -4,7 +4,8 @@
 //! gets SIGTERM, then SIGKILL.
 //! Only the end of the output is kept, because that is where tools report what went wrong. A daemon that the
 //! command leaves behind may keep the output pipe open: once the command itself has exited, only what is
-//! buffered in the pipe is still read.
+//! buffered in the pipe is still read. The rest goes to a `cat` that outlives the agent, because a write to a closed pipe
+//! would kill the daemon.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -19,12 +20,13 @@ use cluster::os::process_group::ProcessGroup;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 
+use super::leftover::Running;
 use crate::agent::stop::Stop;
 
 /// How much of a command's output is kept: some hundred lines, small enough to be part of every report.
 pub(crate) const OUTPUT_LIMIT_BYTES: usize = 16 * 1024;
 /// How long a command has between SIGTERM and SIGKILL.
-const TERM_GRACE: Duration = Duration::from_secs(2);
+pub(crate) const TERM_GRACE: Duration = Duration::from_secs(2);
 
 /// When a command runs in an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub(crate) struct Step {
     pub(crate) env: Vec<(String, OsString)>,
     pub(crate) cwd: PathBuf,
     pub(crate) timeout: Duration,
+    /// The agent's data directory, where the running command is [recorded](super::leftover).
+    pub(crate) data: Option<PathBuf>,
 }
 
 impl Step {
@@ -81,8 +85,12 @@ impl Step {
             duration_ms: 0,
             output: String::new(),
         };
+        let mut running = self.data.as_deref().map(Running::begin);
         match self.spawn() {
-            Ok((group, output)) => self.supervise(group, output, remaining, stop, &mut report).await,
+            Ok((group, output)) => {
+                running.iter_mut().zip(group.id()).for_each(|(running, pid)| running.started(pid));
+                self.supervise(group, output, remaining, stop, &mut report).await;
+            }
             Err(cause) => report.output = format!("cannot start {}: {cause}{}", self.name(), self.hint(&cause)),
         }
         report.duration_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -145,7 +153,9 @@ impl Step {
             Ok(Ok(status)) => {
                 report.ok = status.success();
                 report.exit = status.code();
-                tail.drain(&output);
+                if !tail.drain(&output) {
+                    discard_rest(output);
+                }
                 if let Some(signal) = std::os::unix::process::ExitStatusExt::signal(&status) {
                     tail.note(&format!("ended by signal {signal}"));
                 }
@@ -158,6 +168,17 @@ impl Step {
             }
         }
         report.output = tail.into_text();
+    }
+}
+
+/// Has what the command's descendants still write read and dropped, until the last of them has closed the pipe.
+fn discard_rest(output: pipe::Receiver) {
+    let started = output.into_blocking_fd().and_then(|pipe| {
+        let mut cat = Command::new("cat");
+        cat.stdin(pipe).stdout(Stdio::null()).stderr(Stdio::null()).current_dir("/").process_group(0).spawn()
+    });
+    if let Err(error) = started {
+        tracing::warn!(%error, "cannot start cat: a program that the command has left running dies when it prints");
     }
 }
 
@@ -196,16 +217,19 @@ impl Tail {
         }
     }
 
-    /// Reads what is buffered in the pipe. The number of reads is bounded, because a daemon may go on
-    /// writing.
-    fn drain(&mut self, output: &pipe::Receiver) {
+    /// Reads what is buffered in the pipe; true if no process can write more. The number of reads is bounded, because a
+    /// daemon may go on writing.
+    fn drain(&mut self, output: &pipe::Receiver) -> bool {
         let mut buffer = [0; OUTPUT_LIMIT_BYTES];
         for _ in 0..8 {
-            match output.try_read(&mut buffer) {
-                Ok(count) if count > 0 => self.push(&buffer[..count]),
-                _ => return,
+            // Directly: the runtime may not have noticed yet that the pipe is readable.
+            match rustix::io::read(output, &mut buffer) {
+                Ok(0) => return true,
+                Ok(count) => self.push(&buffer[..count]),
+                Err(_) => break,
             }
         }
+        false
     }
 
     fn push(&mut self, bytes: &[u8]) {
@@ -242,6 +266,7 @@ mod tests {
             env: vec![("EC_TEST".into(), "here".into())],
             cwd: "/".into(),
             timeout,
+            data: None,
         }
     }
 
@@ -278,6 +303,20 @@ mod tests {
     async fn daemon_left_behind_does_not_block() {
         let report = shell("setsid sleep 30 & echo started", Duration::from_secs(25)).run(&Stop::never()).await;
         assert_eq!((report.ok, report.output.as_str()), (true, "started"));
+    }
+
+    #[tokio::test]
+    async fn daemon_left_behind_may_print() {
+        let dir = tempfile::tempdir().unwrap();
+        let (go, done) = (dir.path().join("go"), dir.path().join("done"));
+        let script = format!("(until test -e {go:?}; do sleep 0.01; done; yes | head -c 1000000 && touch {done:?}) &");
+        assert!(shell(&script, LONG).run(&Stop::never()).await.ok);
+        std::fs::write(go, "").unwrap();
+        let begun = Instant::now();
+        while !done.exists() {
+            assert!(begun.elapsed() < LONG, "the program has died, or blocks");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     #[tokio::test]

@@ -133,6 +133,7 @@ mod tests {
             env: Vec::new(),
             cwd: "/".into(),
             timeout: Duration::from_millis(timeout_ms),
+            data: None,
         };
         let report = hold(&step, Duration::from_millis(settle_ms), Units::default(), &Stop::never()).await;
         (report, std::fs::read_to_string(dir.path().join("runs")).unwrap().lines().count())

@@ -3,14 +3,17 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use cluster::api::{StepReport, Target};
+use cluster::api::{NodeReport, ReportState, StepReport, Target};
 use cluster::os::service_manager;
+use cluster::sync::locked;
 
 use super::updater::Updater;
 use super::uplink::Reached;
 use crate::agent::fault;
 use crate::agent::services::isolate::{self, View};
+use crate::agent::services::leftover::since_boot;
 use crate::agent::services::running::Units;
 use crate::agent::services::step::{Step, StepKind};
 use crate::agent::services::systemd::{self, Past};
@@ -68,13 +71,19 @@ impl Updater {
         let mut failures: Vec<String> = Vec::new();
         // A rollback has to end in any case.
         let can_fail = self.reload && on_failure == OnFailure::Stop;
-        let reached = if can_fail && services.iter().any(|service| service.stay_connected) {
-            Some(self.uplink.before(target.serial).await)
-        } else {
-            None
+        let guarded = services.iter().filter(|service| can_fail && self.stays_connected(service));
+        let reached = match guarded.map(|service| service.timeout).max() {
+            // The way back must not wait for peers that the reverted commit has cut off.
+            Some(timeout) => {
+                Some(self.uplink.before(target.serial, if self.is_revert { Duration::ZERO } else { timeout }).await)
+            }
+            None => None,
         };
+        let emptied = locked(&self.installer).emptied();
         for service in services.iter().filter(|_| self.reload) {
-            failures.extend(self.activate_service(service, target, reached.as_ref(), steps).await?);
+            let failure = self.activate_service(service, target, reached.as_ref(), steps).await?;
+            // It may be unable to run without a file, as before its first one.
+            failures.extend(failure.filter(|_| !(emptied.contains(&service.name) && on_failure == OnFailure::Stop)));
             if !failures.is_empty() && on_failure == OnFailure::Stop {
                 break;
             }
@@ -85,6 +94,47 @@ impl Updater {
         Ok((!failures.is_empty()).then(|| failures.join("; ")))
     }
 
+    /// A node that has gone back by itself may have been cut off by any service.
+    fn stays_connected(&self, service: &Service) -> bool {
+        service.stay_connected || !self.way_back.went_back().is_empty()
+    }
+
+    /// Repeats each `verify` that has passed in an accepted update. Returns why the first one fails that does, with its
+    /// report in `steps`.
+    pub(super) async fn verify_again(
+        &self,
+        accepted: &NodeReport,
+        target: &Target,
+        steps: &mut Vec<StepReport>,
+    ) -> Result<Option<String>, Interrupted> {
+        let has_passed = |service: &&Service| {
+            let is_its = |step: &StepReport| step.service == service.name && step.step == StepKind::Verify.name();
+            !service.verify.is_empty() && accepted.steps.iter().any(|step| is_its(step) && step.ok)
+        };
+        for service in self.services.0.iter().filter(has_passed) {
+            let step = self.verify_step(service, target);
+            if step.run(&self.stop).await.ok {
+                continue;
+            }
+            // The ring must not pass while the service has its time to recover.
+            self.report(target, ReportState::Applied, format!("verify of {} fails", service.name), Vec::new());
+            let report = verify::hold(&step, service.settle, Units::default(), &self.stop).await;
+            if let Some(why) = self.record_step(report, steps).await? {
+                return Ok(Some(why));
+            }
+        }
+        Ok(None)
+    }
+
+    fn verify_step(&self, service: &Service, target: &Target) -> Step {
+        let mut step = self.step(service, StepKind::Verify, &service.verify, target);
+        // So a `verify` can tell processes that have loaded the new files from older ones. After a restart of the agent,
+        // all count.
+        let reloaded = locked(&self.reloaded).get(&service.name).cloned().unwrap_or_else(|| "0".to_owned());
+        step.env.push(("EC_RELOADED".into(), reloaded.into()));
+        step
+    }
+
     async fn activate_service(
         &self,
         service: &Service,
@@ -92,7 +142,7 @@ impl Updater {
         reached: Option<&Reached>,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
-        let begun = since_boot();
+        locked(&self.reloaded).insert(service.name.clone(), since_boot());
         let mut units = Units::default();
         if !service.reload.is_empty() {
             let is_loaded = self.reload(service, target, steps).await?;
@@ -106,13 +156,11 @@ impl Updater {
         }
         let mut failure = None;
         if !service.verify.is_empty() {
-            let mut step = self.step(service, StepKind::Verify, &service.verify, target);
-            step.env.push(("EC_RELOADED".into(), begun.into()));
-            let report = verify::hold(&step, service.settle, units, &self.stop).await;
+            let report = verify::hold(&self.verify_step(service, target), service.settle, units, &self.stop).await;
             failure = self.record_step(report, steps).await?;
         }
-        if let Some(reached) = reached.filter(|_| service.stay_connected && failure.is_none())
-            && let Some(report) = reached.verify(service, &self.stop).await
+        if let Some(reached) = reached.filter(|_| self.stays_connected(service) && failure.is_none())
+            && let Some(report) = self.uplink.verify(reached, service, &self.stop).await
         {
             failure = self.record_step(report, steps).await?;
         }
@@ -161,6 +209,7 @@ impl Updater {
             ("EC_STEP".into(), kind.name().into()),
             ("EC_WC".into(), self.wc.root().into()),
             ("EC_SERIAL".into(), target.serial.to_string().into()),
+            ("EC_CHANGED".into(), self.changes_file(&service.name).into()),
         ];
         if let Some(outer) = self.wc.mounts().first()
             && let Some(head) = target.repos.get(&outer.name)
@@ -177,6 +226,7 @@ impl Updater {
             env,
             cwd: self.wc.root().to_owned(),
             timeout: service.timeout,
+            data: Some(self.data.clone()),
         }
     }
 
@@ -210,14 +260,6 @@ impl Updater {
         steps.push(report);
         Ok(why)
     }
-}
-
-/// The time in hundredths of a second since the machine has booted, which is also the unit of the start times
-/// of processes in `/proc/PID/stat`. So a `verify` can tell processes that have loaded the new files from
-/// older ones.
-fn since_boot() -> String {
-    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
-    uptime.split(' ').next().unwrap_or_default().replace('.', "")
 }
 
 /// The line of a failed command's output that says why. Many programs end with a summary such as "test failed".

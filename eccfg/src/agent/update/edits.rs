@@ -10,11 +10,15 @@
 use std::time::Duration;
 
 use cluster::api::{EDITS_STEP, INSTALLS_STEP, MANUAL_STEP, NodeReport, ReportState, StepReport, Target};
+use cluster::sync::blocking;
+use repos::RepoPath;
 use repos::worktree::{ChangeKind, Scan, Status, WorkingCopy};
 use tokio::time::Instant;
 
-use super::updater::{Updater, UpdaterError};
-use crate::agent::install::Installer;
+use super::error::UpdaterError;
+use super::updater::Updater;
+use crate::agent::install::{InstallError, Installer};
+use crate::agent::services::Service;
 use crate::update;
 
 /// Shown like a command that has failed.
@@ -34,6 +38,53 @@ impl Updater {
         let installed = self.with_installer(Installer::edited).await.unwrap_or_default();
         self.writes.scanned(begun, status.is_some(), &installed);
         status.is_some_and(|status| self.replace_step(EDITS_STEP, step_of(&status, installed)))
+    }
+
+    /// Saves the files of the working copy that were edited or added by hand at these paths. Returns the edited ones.
+    pub(super) async fn save_copy_edits(&self, selects: impl Fn(&str) -> bool) -> Result<Vec<RepoPath>, UpdaterError> {
+        let status = update::status(&self.wc).await.map_err(|error| self.failed(error))?;
+        let changes = status.mounts.iter().flat_map(|mount| &mount.changes);
+        let changes: Vec<_> = changes.filter(|change| change.path.as_str().is_some_and(&selects)).collect();
+        // The agent follows no link.
+        let root = self.wc.root().canonicalize().unwrap_or_else(|_| self.wc.root().to_owned());
+        let files: Vec<String> =
+            changes.iter().map(|change| root.join(change.path.as_path()).display().to_string()).collect();
+        self.with_installer(move |installer| installer.save(&files)).await?.map_err(InstallError::from)?;
+        Ok(changes
+            .into_iter()
+            .filter(|change| change.kind != ChangeKind::Untracked)
+            .map(|change| change.path.clone())
+            .collect())
+    }
+
+    /// Saves and drops the edits of one service, or all. Those of the working copy go now, and the next attempt replaces
+    /// those of installed files. Returns the paths of both.
+    pub(crate) async fn discard_edits(
+        &mut self,
+        service: Option<&Service>,
+    ) -> Result<(Vec<String>, Vec<String>), UpdaterError> {
+        let targets = service.map_or_else(|| self.services.install_targets(), |service| service.install.clone());
+        let is_installed = |path: &str| {
+            let name = path.split_once('/').map_or("", |(_, name)| name);
+            targets
+                .iter()
+                .any(|target| name.strip_prefix(&target.install.from).is_some_and(|rest| rest.starts_with('/')))
+        };
+        let is_its = |path: &str| service.is_none_or(|service| service.owns(path) || is_installed(path));
+        let status = update::status(&self.wc).await.map_err(|error| self.failed(error))?;
+        let tracked =
+            status.mounts.iter().flat_map(|mount| &mount.changes).filter(|change| change.kind != ChangeKind::Untracked);
+        let tracked: Vec<&str> = tracked.filter_map(|change| change.path.as_str()).collect();
+        let edited = self.save_copy_edits(|path| tracked.contains(&path) && is_its(path)).await?;
+        let in_copy = edited.iter().map(|path| self.wc.root().join(path.as_path()).display().to_string()).collect();
+        if !edited.is_empty() {
+            let wc = self.wc.clone();
+            blocking(move || wc.revert(&edited))
+                .await
+                .map_err(update::UpdateError::Died)?
+                .map_err(|error| self.failed(error))?;
+        }
+        Ok((in_copy, self.with_installer(move |installer| installer.discard_edits_of(&targets)).await?))
     }
 
     /// Waits until a file was written since the last [`report_edits`](Self::report_edits).
@@ -72,7 +123,7 @@ impl Updater {
     pub(crate) fn installs(&self) -> Option<StepReport> {
         let directories = |only_marked: bool| {
             let services = self.services.0.iter().filter(move |service| !only_marked || service.runs_commands);
-            services.flat_map(|service| &service.install).map(|entry| entry.from.as_str())
+            services.flat_map(|service| &service.install).map(|target| target.install.from.as_str())
         };
         Some(StepReport::installs(directories(false))?.with_commands(directories(true)))
     }

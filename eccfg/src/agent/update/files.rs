@@ -1,23 +1,34 @@
 //! What an update does with the installed files: when they are compared with the repository, and with which
 //! revisions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster::api::Target;
 use cluster::sync::{blocking, locked};
+use repos::Oid;
 
-use super::updater::{Outcome, Updater, UpdaterError, commit_of};
-use crate::agent::install::{Installer, Planned, Refusal};
+use super::error::UpdaterError;
+use super::forward::Update;
+use super::record::Heads;
+use super::updater::{Outcome, Updater, commit_of};
+use crate::agent::install::{Installer, Planned, Refusal, Request, Revisions};
+use crate::agent::services::Service;
 use crate::agent::services::debounce::Debounce;
 use crate::error::UpdateError;
 use crate::trees::CommittedFiles;
+
+/// In the data directory: for each service the list that `EC_CHANGED` names.
+const CHANGED: &str = "changed";
 
 impl Updater {
     /// Lets the next attempt compare the installed files with what the working copy gives.
     pub(crate) fn expect_installation(&mut self) {
         let installs = self.services.0.iter().any(|service| !service.install.is_empty());
-        self.is_install_due = installs || !locked(&self.installer).is_empty();
+        self.is_install_due = installs || !locked(&self.installer).is_empty() || !self.way_back.went_back().is_empty();
+        self.planned_at = None;
     }
 
     /// Compares the installed files with the revisions that are here, while the node's newer target is
@@ -26,7 +37,7 @@ impl Updater {
         let record = self.record.get();
         let (rejected, report) = (record.rejected.clone(), record.report.clone());
         let here = Target { serial: record.applied_serial, repos: self.base()?, frozen: Vec::new() };
-        let outcome = self.update_to(&here, &[], debounce).await?;
+        let outcome = self.update_to(&Update::plain(&here, BTreeSet::new()), debounce).await?;
         if matches!(outcome, Outcome::Healthy | Outcome::Rejected) {
             self.is_install_due = false;
             self.record.note(|record| {
@@ -47,18 +58,72 @@ impl Updater {
 
     /// Plans what is installed from the target's revisions. Local edits are none of it: a user who may write
     /// to the working copy must not write to other directories.
-    pub(crate) async fn plan_installation(&self, target: &Target) -> Result<Result<Planned, Refusal>, UpdaterError> {
+    pub(crate) async fn plan_installation(
+        &self,
+        update: &Update<'_>,
+    ) -> Result<Result<Planned, Refusal>, UpdaterError> {
         let (wc, node, subcluster) = (self.wc.clone(), self.node.clone(), self.subcluster.clone());
-        let targets = self.services.install_targets();
-        let mut commits = BTreeMap::new();
-        for (repo, head) in &target.repos {
-            commits.insert(repo.clone(), commit_of(head)?);
-        }
+        let (applied, targets) = (&self.record.get().applied, self.services.install_targets());
+        let (commits, accepted) = (commits_of(&update.target.repos)?, commits_of(applied)?);
+        let changed = (self.planned_at.as_ref() == Some(applied)).then(|| update.changed.clone());
+        let (revisions, reverted, keep_as) =
+            (revisions_of(&update.target.repos), update.reverted.clone(), update.way_back);
         let plan = move |installer: &mut Installer| -> Result<_, UpdaterError> {
-            let files = CommittedFiles::at(&wc, &commits)?;
-            Ok(installer.plan(&files, &node, &subcluster, &targets)?)
+            let files = &CommittedFiles::at(&wc, &commits)?;
+            // The objects of the accepted revisions may be missing, as after the store was made anew.
+            let (before, changed) = match CommittedFiles::at(&wc, &accepted) {
+                Ok(before) => (before, changed.as_ref()),
+                Err(_) => (CommittedFiles::at(&wc, &BTreeMap::new())?, None),
+            };
+            let (node, subcluster, targets, before, reverted) = (&*node, &*subcluster, &*targets, &before, &reverted);
+            Ok(installer.plan(&Request {
+                files,
+                revisions,
+                node,
+                subcluster,
+                targets,
+                before,
+                changed,
+                reverted,
+                keep_as,
+            })?)
         };
         self.with_installer(plan).await?
+    }
+
+    /// The file in which a service's commands find the paths that change.
+    pub(super) fn changes_file(&self, service: &str) -> PathBuf {
+        self.data.join(CHANGED).join(service)
+    }
+
+    /// Writes these files for the planned or begun installation, and for changed paths of the working copy. A full disk
+    /// must not keep a service from being rolled back, so it only leaves the list missing.
+    pub(crate) async fn list_changes(
+        &self,
+        services: &[Service],
+        changed: &BTreeSet<String>,
+    ) -> Result<(), UpdaterError> {
+        let mut installed = locked(&self.installer).changed_paths();
+        let mut lists = Vec::new();
+        for service in services.iter().filter(|service| service.is_active() || !service.check.is_empty()) {
+            let read = changed.iter().filter(|path| service.owns(path)).map(|path| self.wc.root().join(path));
+            let paths = installed.remove(&service.name).into_iter().flatten().map(PathBuf::from).chain(read);
+            let text: Vec<u8> = paths.flat_map(|path| [path.as_os_str().as_bytes(), b"\n"].concat()).collect();
+            lists.push((self.changes_file(&service.name), text));
+        }
+        if lists.is_empty() {
+            return Ok(());
+        }
+        let directory = self.data.join(CHANGED);
+        let write = move || {
+            for (path, text) in lists {
+                if let Err(error) = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(&path, text)) {
+                    tracing::warn!(path = %path.display(), %error, "cannot list the changed files");
+                    let _ = std::fs::remove_file(path);
+                }
+            }
+        };
+        Ok(blocking(write).await.map_err(UpdateError::Died)?)
     }
 
     /// Runs a step that reads or changes installed files.
@@ -70,4 +135,12 @@ impl Updater {
         let done = blocking(move || step(&mut locked(&installer))).await;
         Ok(done.map_err(UpdateError::Died)?)
     }
+}
+
+fn commits_of(heads: &Heads) -> Result<BTreeMap<String, Oid>, UpdaterError> {
+    heads.iter().map(|(repo, head)| Ok((repo.clone(), commit_of(head)?))).collect()
+}
+
+pub(super) fn revisions_of(heads: &Heads) -> Revisions {
+    heads.iter().map(|(repo, head)| (repo.clone(), head.revision)).collect()
 }

@@ -6,8 +6,9 @@ use cluster::api::{ReportState, StepReport, Target};
 use cluster::error::Chain;
 
 use super::activation::{Interrupted, OnFailure};
+use super::error::{UpdaterError, with_hint};
 use super::record::{Failure, Heads, PendingUpdate, RejectedTarget};
-use super::updater::{Outcome, Updater, UpdaterError, log_settled, with_hint};
+use super::updater::{Outcome, Updater, log_settled};
 use crate::agent::fault;
 use crate::agent::install::{InstallError, Installer};
 use crate::agent::services::Service;
@@ -41,6 +42,7 @@ impl Updater {
             return Ok(Ok(()));
         };
         let ended = |outcome| if outcome == Outcome::Interrupted { Err(Interrupted) } else { Ok(()) };
+        self.list_pending_changes(&pending).await?;
         if pending.failure.is_some() {
             return self.roll_back().await.map(ended);
         }
@@ -76,6 +78,12 @@ impl Updater {
     /// The services of an interrupted update, some of which may have reloaded already.
     pub(crate) fn interrupted_services(&self) -> Vec<Service> {
         self.record.get().pending.as_ref().map(|pending| self.services_of(pending)).unwrap_or_default()
+    }
+
+    /// Tells the services which files differ between the two sides of an update.
+    async fn list_pending_changes(&self, pending: &PendingUpdate) -> Result<(), UpdaterError> {
+        let changed = self.changed_paths(&pending.from, &pending.to).unwrap_or_default();
+        self.list_changes(&self.services_of(pending), &changed).await
     }
 
     fn services_of(&self, pending: &PendingUpdate) -> Vec<Service> {

@@ -1,43 +1,27 @@
-//! One update of this node: from a target to a working copy whose services have accepted it, or back.
-//!
-//! The order is fixed:
-//! 1. Stage the tree and the files that are installed from it, and run the `check` of every affected service
-//!    on them, in place of the real ones.
-//! 2. Exchange the trees, then the installed files.
-//! 3. `reload` and `verify`, service by service in declared order.
-//!
-//! A failed check leaves the node on the old revisions. A failed reload or verify rolls the update back: the
-//! old files are restored, and the services that may have seen the new one reload again. A target that failed
-//! is rejected: it is not tried again until it changes, until an operator moves the working copy to it by
-//! hand, or until the agent starts or reads its files anew.
-//!
-//! It makes no difference what moved the working copy. A revision that was pulled or committed on this node
-//! goes through the same services, because the agent compares with the last revisions that it brought to an
-//! end.
+//! The state that the updates of this node share, and what all their steps need: the working copy, the record and
+//! reports.
 
-use std::collections::BTreeSet;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster::api::{Head, NodeReport, ReportState, StepReport, Target};
 use cluster::error::Chain;
-use repos::worktree::{Scan, Settled, StageOptions, Staged, Targets, WorkingCopy, WorktreeError};
-use repos::{Oid, RepoPath};
+use repos::Oid;
+use repos::worktree::{OnOverlap, Scan, Settled, StageOptions, Staged, Targets, WorkingCopy, WorktreeError};
 use tokio::task::JoinHandle;
 
-use super::activation::{self, Interrupted, OnFailure};
+use super::activation;
 use super::edits::{self, Writes};
-use super::record::{Failure, Heads, PendingUpdate, RecordError, RecordFile, RejectedTarget};
-use super::rollback::Rejection;
+use super::error::UpdaterError;
+use super::record::{Failure, Heads, PendingUpdate, RecordFile, RejectedTarget};
 use super::uplink::Uplink;
+use super::way_back::WayBack;
 use crate::agent::fault;
-use crate::agent::install::{InstallError, Installer, Planned};
+use crate::agent::install::Installer;
 use crate::agent::report::Reporter;
 use crate::agent::services::activated::ActivatedServices;
-use crate::agent::services::debounce::Debounce;
-use crate::agent::services::isolate::View;
 use crate::agent::services::{Service, Services};
 use crate::agent::stop::Stop;
 use crate::update;
@@ -60,26 +44,21 @@ pub(crate) enum Outcome {
     Early(Duration),
 }
 
-/// The agent itself cannot go on with this update; it is tried again with a backoff.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UpdaterError {
-    #[error("the working copy {path}", path = .0.display())]
-    Worktree(PathBuf, #[source] WorktreeError),
-    #[error("the objects of the working copy")]
-    Objects(#[from] repos::Error),
-    #[error("the target names {0:?}, which is no commit id")]
-    BadCommit(String),
-    #[error(transparent)]
-    Record(#[from] RecordError),
-    #[error(transparent)]
-    Update(#[from] update::UpdateError),
-    #[error("the installed files")]
-    Install(#[from] InstallError),
+/// What an agent keeps in its data directory.
+pub(crate) struct Stored {
+    pub(crate) data: PathBuf,
+    pub(crate) record: RecordFile,
+    pub(crate) activated: ActivatedServices,
+    pub(crate) installer: Arc<Mutex<Installer>>,
+    pub(crate) way_back: WayBack,
+    pub(crate) uplink: Uplink,
 }
 
 /// Moves the working copy from target to target, and its services with it.
 pub(crate) struct Updater {
     pub(crate) wc: WorkingCopy,
+    /// The agent's data directory.
+    pub(crate) data: PathBuf,
     pub(crate) node: String,
     /// That of the certificate.
     pub(crate) subcluster: String,
@@ -99,9 +78,17 @@ pub(crate) struct Updater {
     pub(crate) installer: Arc<Mutex<Installer>>,
     /// The services that the last update affected.
     pub(crate) affected: Vec<Service>,
+    /// True if the last update has taken earlier revisions back.
+    pub(crate) is_revert: bool,
     /// True when the installed files may differ from what the working copy gives, although that is at its
     /// target: after a start, a change of `agent.toml`, or when an operator discards an edit.
     pub(crate) is_install_due: bool,
+    /// The revisions whose plan the installed files are known to be, with the present `agent.toml`. An update from
+    /// there plans only what changes.
+    pub(crate) planned_at: Option<Heads>,
+    /// When each service's last reload began: see `EC_RELOADED`.
+    pub(crate) reloaded: Mutex<BTreeMap<String, String>>,
+    pub(crate) way_back: WayBack,
     pub(crate) uplink: Uplink,
     pub(crate) writes: Writes,
     /// True while the newest report says what keeps the node from its target. The progress of further
@@ -110,38 +97,54 @@ pub(crate) struct Updater {
     pub(crate) stop: Stop,
 }
 
-impl UpdaterError {
-    /// True if no server answers. The report of that could not be delivered either.
-    pub(crate) fn is_outage(&self) -> bool {
-        matches!(self, UpdaterError::Update(update::UpdateError::Server(error)) if error.is_temporary())
-    }
-
-    /// The error with its causes, and with what the operator can do about it. Attempts that fail for the same
-    /// reason have the same text.
-    pub(crate) fn explain(&self) -> String {
-        if is_disk_full(self) {
-            // Which file it was that did not fit differs from attempt to attempt.
-            let place = match self {
-                UpdaterError::Record(RecordError::Write(path, _)) | UpdaterError::Worktree(path, _) => {
-                    path.display().to_string()
-                }
-                UpdaterError::Install(_) => "the installed files".to_owned(),
-                _ => "the working copy".to_owned(),
-            };
-            return format!("no space is left on the disk of {place}");
-        }
-        let hint = match self {
-            UpdaterError::Worktree(_, error) | UpdaterError::Update(update::UpdateError::Worktree(error)) => {
-                error.hint()
-            }
-            _ => None,
-        };
-        let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-        format!("{}{hint}", Chain(self))
-    }
-}
-
 impl Updater {
+    /// An updater without services, as at an agent's start: a rejected target gets another try.
+    pub(crate) fn new(
+        wc: WorkingCopy,
+        node: &str,
+        subcluster: &str,
+        stored: Stored,
+        reporter: Reporter,
+        stop: Stop,
+    ) -> Self {
+        let Stored { data, record, activated, installer, way_back, uplink } = stored;
+        let mut updater = Updater {
+            wc,
+            data,
+            node: node.to_owned(),
+            subcluster: subcluster.to_owned(),
+            services: Services::default(),
+            record,
+            reporter,
+            only_unchanged: false,
+            is_manual: false,
+            config_error: None,
+            reload: true,
+            activated,
+            installer,
+            affected: Vec::new(),
+            is_revert: false,
+            is_install_due: false,
+            planned_at: None,
+            reloaded: Mutex::default(),
+            way_back,
+            uplink,
+            writes: Writes::new(),
+            is_stuck: false,
+            stop,
+        };
+        updater.forget_rejected();
+        updater
+    }
+
+    /// Uses these services from now on.
+    pub(crate) fn set_services(&mut self, services: Services) {
+        self.services = services;
+        self.reporter.declare(&self.services.declarations());
+        self.expect_installation();
+        self.report_installs();
+    }
+
     /// The revisions that the working copy is at.
     pub(crate) fn base(&self) -> Result<Heads, UpdaterError> {
         update::bases(&self.wc).map_err(|error| self.failed(error))
@@ -216,146 +219,8 @@ impl Updater {
 
     /// The paths that differ between the revisions that were last brought to an end and the target, whose
     /// objects must be in the working copy's stores.
-    pub(crate) fn changed_since_applied(&self, target: &Target) -> Result<Vec<RepoPath>, UpdaterError> {
+    pub(crate) fn changed_since_applied(&self, target: &Target) -> Result<BTreeSet<String>, UpdaterError> {
         self.changed_paths(&self.record.get().applied, &target.repos)
-    }
-
-    /// Brings the node to a target that [needs an update](Self::needs_update), and whose objects are in the
-    /// working copy's stores; `changed` are the target's
-    /// [changed paths](Self::changed_since_applied).
-    ///
-    /// Afterwards no update is pending, and the target is either applied or rejected. After an error or an
-    /// interruption the update is pending or has not begun, and the next [`resume`](Self::resume) brings it
-    /// to an end.
-    pub(crate) async fn update_to(
-        &mut self,
-        target: &Target,
-        changed: &[RepoPath],
-        debounce: &Debounce,
-    ) -> Result<Outcome, UpdaterError> {
-        assert!(self.record.get().pending.is_none(), "an interrupted update is resumed before the next one begins");
-        self.affected = self.services.affected(changed, &BTreeSet::new());
-        let base = self.base()?;
-        if self.only_unchanged && base != target.repos && !self.is_clean().await? {
-            let why = "there are local edits, and autoupdate is \"ifunchanged\"".to_owned();
-            return Ok(self.reject(target, ReportState::Refused, Rejection::blocked(base), why, Vec::new()));
-        }
-        let staged = match self.stage(&target.repos, "update").await {
-            Ok(staged) => staged,
-            Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => {
-                let why = with_hint(&error);
-                return Ok(self.reject(target, ReportState::Refused, Rejection::blocked(base), why, Vec::new()));
-            }
-            Err(error) => return Err(error),
-        };
-        // The staged tree holds the working copy's lock, so from here on no other process moves it. One may
-        // have done so before the lock was taken.
-        let base = self.base()?;
-        let moved_by_hand = base == target.repos;
-        tracing::debug!(serial = target.serial, "staged");
-        fault::point("agent.staged");
-        let (planned, refused) = match self.plan_installation(target).await? {
-            Ok(planned) => (planned, None),
-            Err(refusal) if refusal.is_edit() => {
-                update::discard(staged).await.map_err(|error| self.failed(error))?;
-                let why = Chain(&refusal).to_string();
-                return Ok(self.reject(target, ReportState::Refused, Rejection::blocked(base), why, Vec::new()));
-            }
-            Err(refusal) => (Planned::default(), Some(Chain(&refusal).to_string())),
-        };
-        self.affected = self.services.affected(changed, &planned.services);
-        let affected = &self.affected.clone();
-        if let Some(remaining) = debounce.remaining(affected) {
-            self.with_installer(Installer::postpone).await?;
-            update::discard(staged).await.map_err(|error| self.failed(error))?;
-            return Ok(Outcome::Early(remaining));
-        }
-        let is_applied = moved_by_hand && self.record.get().applied == target.repos;
-        if is_applied && refused.is_none() && affected.is_empty() && planned.preview.is_none() {
-            update::discard(staged).await.map_err(|error| self.failed(error))?;
-            self.with_installer(Installer::finish).await??;
-            self.is_install_due = false;
-            self.acknowledge(target);
-            return Ok(Outcome::Healthy);
-        }
-        if affected.iter().any(|service| !service.check.is_empty()) {
-            // Checks may take long; until they end, this report says what the node is doing.
-            self.report(target, ReportState::Fetched, String::new(), Vec::new());
-        }
-        let mut steps = Vec::new();
-        let failure = match refused {
-            Some(why) => Ok(Some(why)),
-            None => {
-                let preview = planned.preview.as_ref();
-                let view = View { staged: staged.path(), over: self.wc.root(), preview, sealed: None };
-                self.check(affected, view, target, &self.stop, &mut steps).await
-            }
-        };
-        if failure != Ok(None) {
-            self.with_installer(|installer| installer.abandon()).await?;
-        }
-        if let Err(Interrupted) = failure {
-            update::discard(staged).await.map_err(|error| self.failed(error))?;
-            return Ok(Outcome::Interrupted);
-        }
-        if let Ok(Some(why)) = failure {
-            update::discard(staged).await.map_err(|error| self.failed(error))?;
-            if !moved_by_hand || is_applied {
-                return Ok(self.reject(target, ReportState::Refused, Rejection::failed(base), why, steps));
-            }
-            // The files are in place already, but no service has loaded them: only the tree has to be rolled
-            // back.
-            self.begin(target, Vec::new(), Some(Failure { message: why, steps }))?;
-            return self.roll_back().await;
-        }
-        fault::point("agent.checked");
-        self.report(target, ReportState::Checked, String::new(), steps.clone());
-        let active = affected.iter().filter(|service| service.is_active());
-        let active: Vec<String> = active.map(|service| service.name.clone()).collect();
-        // Durable before the exchange: an agent that is killed right after it must still reload these
-        // services.
-        if !active.is_empty() || planned.preview.is_some() {
-            self.begin(target, active, None)?;
-        }
-        fault::point("agent.begun");
-        if let Err(error) = self.with_installer(Installer::begin).await? {
-            self.record.note(|record| record.pending = None);
-            update::discard(staged).await.map_err(|error| self.failed(error))?;
-            return Err(error.into());
-        }
-        fault::point("agent.install-begun");
-        let exchanged = match update::exchange(staged).await {
-            Ok(exchanged) => exchanged,
-            Err(error) => {
-                // Either the trees were not exchanged and the services have nothing new to load, or the next
-                // attempt finds the tree at the target and activates them.
-                self.with_installer(Installer::forget).await??;
-                self.record.note(|record| record.pending = None);
-                return Err(self.failed(error));
-            }
-        };
-        // Settling scans the displaced tree, which the services need not wait for.
-        let settling = update::settle(exchanged);
-        tracing::debug!(serial = target.serial, "exchanged");
-        fault::point("agent.exchanged");
-        let installed = self.with_installer(|installer| installer.install()).await?;
-        fault::point("agent.installed");
-        self.report(target, ReportState::Applied, String::new(), steps.clone());
-        let failure = match installed {
-            Ok(()) => self.activate(affected, target, OnFailure::Stop, &mut steps).await,
-            Err(error) => Ok(Some(Chain(&error).to_string())),
-        };
-        // Before a rollback stages again: settling still holds the working copy's lock.
-        log_settled(&settling.await.map_err(|error| self.failed(error))?);
-        fault::point("agent.activated");
-        match failure {
-            Ok(None) => {
-                self.is_install_due = false;
-                self.complete(target, steps).await
-            }
-            Ok(Some(why)) => self.fail(target, why, steps).await,
-            Err(Interrupted) => Ok(Outcome::Interrupted),
-        }
     }
 
     pub(crate) async fn is_clean(&self) -> Result<bool, UpdaterError> {
@@ -363,8 +228,8 @@ impl Updater {
     }
 
     /// Every path that differs between two sets of revisions, relative to the working copy's root.
-    fn changed_paths(&self, from: &Heads, to: &Heads) -> Result<Vec<RepoPath>, UpdaterError> {
-        let mut changed = Vec::new();
+    pub(super) fn changed_paths(&self, from: &Heads, to: &Heads) -> Result<BTreeSet<String>, UpdaterError> {
+        let mut changed = BTreeSet::new();
         for mount in self.wc.mounts() {
             let Some(new) = to.get(&mount.name) else { continue };
             let reader = self.wc.objects(&mount.name).map_err(|error| self.failed(error))?.reader()?;
@@ -375,20 +240,39 @@ impl Updater {
                 Some(head) if reader.contains(commit_of(head)?) => Some(tree(head)?),
                 _ => None,
             };
-            for change in reader.changes(old, tree(new)?)? {
-                changed.push(below(&mount.at, change.path));
-            }
+            let at = if mount.at.is_empty() { String::new() } else { format!("{}/", mount.at) };
+            let changes = reader.changes(old, tree(new)?)?;
+            changed.extend(
+                changes.iter().map(|change| format!("{at}{}", String::from_utf8_lossy(change.path.as_bytes()))),
+            );
         }
         Ok(changed)
     }
 
     pub(crate) async fn stage(&self, heads: &Heads, reason: &str) -> Result<Staged, UpdaterError> {
+        self.stage_with(heads, reason, OnOverlap::Refuse).await
+    }
+
+    /// Stages revisions that take others back. Local edits that overlap with them are saved and dropped.
+    pub(super) async fn stage_over_edits(&self, heads: &Heads, reason: &str) -> Result<Staged, UpdaterError> {
+        match self.stage(heads, reason).await {
+            Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => {
+                let changed = self.changed_paths(&self.base()?, heads)?;
+                self.save_copy_edits(|path| changed.contains(path)).await?;
+                self.stage_with(heads, reason, OnOverlap::Theirs).await
+            }
+            staged => staged,
+        }
+    }
+
+    async fn stage_with(&self, heads: &Heads, reason: &str, on_overlap: OnOverlap) -> Result<Staged, UpdaterError> {
         let mut targets = Targets::new();
         for (repo, head) in heads {
             let target = repos::worktree::Target { revision: head.revision, commit: commit_of(head)? };
             targets.insert(repo.clone(), target);
         }
         let options = StageOptions {
+            on_overlap,
             reason: reason.to_owned(),
             scan: Scan::Watched,
             git_lock_wait: GIT_LOCK_TIMEOUT,
@@ -438,7 +322,7 @@ impl Updater {
     }
 
     pub(crate) async fn complete(&mut self, target: &Target, steps: Vec<StepReport>) -> Result<Outcome, UpdaterError> {
-        let replaced = self.with_installer(|installer| installer.replaced()).await?;
+        let replaced = self.with_installer(|installer| installer.remarks()).await?;
         if let Err(error) = self.with_installer(Installer::finish).await? {
             // The files are in place and accepted. Before the next update it is tried again.
             tracing::warn!(error = %Chain(&error), "what was installed is not recorded yet");
@@ -446,6 +330,7 @@ impl Updater {
         fault::point("agent.install-recorded");
         let activated: Vec<String> = activation::activated(&steps).collect();
         let remarks = activation::remarks(&steps).into_iter().chain(replaced).collect::<Vec<_>>().join("; ");
+        self.way_back.end_going_back();
         let report = self.new_report(target, ReportState::Healthy, remarks, steps);
         self.record.note(|record| {
             record.applied = target.repos.clone();
@@ -462,7 +347,7 @@ impl Updater {
     }
 
     /// Reports the progress of an update that has not ended. Such a report is not recorded.
-    fn report(&self, target: &Target, state: ReportState, detail: String, steps: Vec<StepReport>) {
+    pub(super) fn report(&self, target: &Target, state: ReportState, detail: String, steps: Vec<StepReport>) {
         if !self.is_stuck {
             self.reporter.send(self.new_report(target, state, detail, steps));
         }
@@ -479,6 +364,7 @@ impl Updater {
             .into_iter()
             .chain(edits::mode(self.is_manual))
             .chain(self.installs())
+            .chain(StepReport::went_back(self.way_back.went_back()))
             .chain(self.config_error.clone());
         NodeReport {
             program: "agent".into(),
@@ -516,30 +402,6 @@ pub(crate) fn log_settled(settled: &Settled) {
     }
 }
 
-fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut causes = std::iter::successors(Some(error), |error| error.source());
-    let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
-    causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|error| full.contains(&error.kind())))
-}
-
-pub(crate) fn with_hint(error: &WorktreeError) -> String {
-    let mut text = error.to_string();
-    if let Some(hint) = error.hint() {
-        text.push_str("; ");
-        text.push_str(&hint);
-    }
-    text
-}
-
 pub(crate) fn commit_of(head: &Head) -> Result<Oid, UpdaterError> {
     head.commit.parse().map_err(|_| UpdaterError::BadCommit(head.commit.clone()))
-}
-
-/// A path of a mount's repository, relative to the working copy's root.
-fn below(at: &str, path: RepoPath) -> RepoPath {
-    match RepoPath::new(at) {
-        Ok(at) => at.join(&path),
-        // The outer repository is mounted at "", which is no path.
-        Err(_) => path,
-    }
 }

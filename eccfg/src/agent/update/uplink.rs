@@ -5,15 +5,21 @@
 //! agent finds out which servers accept one, and afterwards one of these has to. A node that reached none
 //! before loses nothing, so an outage of the servers fails no update.
 //!
+//! On a server its own `ecconfigd` proves nothing. The node has to reach as many other voters as a majority needs, and
+//! they have to reach it, as far as that was so before.
+//!
 //! What was reached before is on disk until the update ends. An operator may restart a machine because it was
 //! cut off, and the agent must not take that state for the normal one then.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::api::{ServerUrl, StepReport};
-use cluster::client::ApiClient;
+use cluster::api::{ClientError, ClusterInfo, NodeRole, Reach, ServerUrl, StepReport, Target};
+use cluster::client::{ApiClient, escape};
 use cluster::error::Chain;
+use cluster::identity::ReloadingIdentity;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -27,34 +33,57 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between attempts that are refused at once.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// For a request on a new connection, in which a server may connect to this node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// How much longer than a service's timeout another server needs to take a bad change of it back.
+const ROLLBACK_TIME: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
 pub(crate) struct Uplink {
     client: ApiClient,
+    /// For requests on new connections. Without it, only connections are tested.
+    identity: Option<Arc<ReloadingIdentity>>,
     path: PathBuf,
 }
 
 /// The servers that were reached before an update.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reached {
     /// That of the update's target.
     serial: u64,
     servers: Vec<ServerUrl>,
+    /// On a server: the other voters.
+    #[serde(default)]
+    peers: Vec<ServerUrl>,
+    /// With how many of them it has to stay connected in both directions.
+    #[serde(default)]
+    needed: usize,
 }
 
 impl Uplink {
     /// `client` knows the servers, `data` is the agent's data directory.
-    pub(crate) fn new(client: ApiClient, data: &Path) -> Uplink {
-        Uplink { client, path: data.join("reached.json") }
+    pub(crate) fn new(client: ApiClient, identity: Option<Arc<ReloadingIdentity>>, data: &Path) -> Uplink {
+        Uplink { client, identity, path: data.join("reached.json") }
     }
 
     /// The servers that this node reaches before the reloads of an update, or has reached before the first
     /// attempt at it.
-    pub(crate) async fn before(&self, serial: u64) -> Reached {
+    ///
+    /// A server that has just got a commit had a majority a moment ago. If it has none now, the others have probably
+    /// loaded the same change first. So it waits until they have taken it back, within the `timeout` of the services.
+    pub(crate) async fn before(&self, serial: u64, timeout: Duration) -> Reached {
         let stored = std::fs::read(&self.path).ok().and_then(|text| serde_json::from_slice::<Reached>(&text).ok());
         if let Some(reached) = stored.filter(|reached| reached.serial == serial) {
             return reached;
         }
-        let servers = reachable(&self.client.servers()).await;
-        let reached = Reached { serial, servers };
+        let (begun, servers) = (Instant::now(), reachable(&self.client.servers()).await);
+        let (peers, majority) = self.peers().await;
+        let mut connected = self.connected(&peers, majority).await;
+        while connected < majority && !timeout.is_zero() && begun.elapsed() < timeout + ROLLBACK_TIME {
+            tokio::time::sleep(PAUSE).await;
+            connected = self.connected(&peers, majority).await;
+        }
+        let reached = Reached { serial, servers, peers, needed: connected };
         let text = serde_json::to_vec(&reached).expect("URLs are valid JSON");
         if let Err(error) = cluster::os::files::write_atomic(&self.path, &text, 0o600) {
             tracing::warn!(error = %Chain(&error), "after a restart the agent cannot tell that the update cut it off");
@@ -62,38 +91,96 @@ impl Uplink {
         reached
     }
 
+    /// On a server: the other voters, and how many of them a majority needs.
+    async fn peers(&self) -> (Vec<ServerUrl>, usize) {
+        let Some(node) = self.node() else { return Default::default() };
+        let info = tokio::time::timeout(REQUEST_TIMEOUT, self.client.get_json::<ClusterInfo>("/api/v1/cluster")).await;
+        let members = info.ok().and_then(Result::ok).map(|info| info.members).unwrap_or_default();
+        let Some(own) = members.iter().find(|member| member.node == node) else { return Default::default() };
+        let voters = || members.iter().filter(|member| member.role == NodeRole::Voter);
+        let peers = voters().filter(|member| member.node != node).filter_map(|member| member.address.parse().ok());
+        (peers.collect(), voters().count() / 2 + usize::from(own.role != NodeRole::Voter))
+    }
+
+    /// How many of these servers accept a new connection, and can open one to this node; at most `enough`.
+    async fn connected(&self, peers: &[ServerUrl], enough: usize) -> usize {
+        let path = format!("/api/v1/nodes/{}/reach", escape(&self.node().unwrap_or_default()));
+        // A server of a former release cannot tell, but it has answered.
+        let is_connected = |answer: Result<Reach, ClientError>| {
+            answer.map_or_else(|error| error.status().is_some(), |reach| reach.reached)
+        };
+        self.count(peers, &path, is_connected, enough).await
+    }
+
+    /// Whether a server that has a leader answers on a new connection.
+    pub(crate) async fn hears_leader(&self) -> bool {
+        let path = format!("/api/v1/nodes/{}/target?fresh=true", escape(&self.node().unwrap_or_default()));
+        self.count(&self.client.servers(), &path, |answer: Result<Target, _>| answer.is_ok(), 1).await > 0
+    }
+
+    /// Asks servers concurrently, each on a new connection, and counts the good answers up to `enough`.
+    async fn count<T: DeserializeOwned + Send + 'static>(
+        &self,
+        servers: &[ServerUrl],
+        path: &str,
+        is_good: impl Fn(Result<T, ClientError>) -> bool,
+        enough: usize,
+    ) -> usize {
+        let mut requests = JoinSet::new();
+        for (server, identity) in servers.iter().filter_map(|server| Some((server.clone(), self.identity.clone()?))) {
+            let path = path.to_owned();
+            let request = async move { ApiClient::as_node(vec![server], identity)?.get_json::<T>(&path).await };
+            requests.spawn(tokio::time::timeout(REQUEST_TIMEOUT, request));
+        }
+        let mut count = 0;
+        while count < enough
+            && let Some(answer) = requests.join_next().await
+        {
+            count += usize::from(answer.ok().and_then(Result::ok).is_some_and(&is_good));
+        }
+        count
+    }
+
+    fn node(&self) -> Option<String> {
+        self.identity.as_ref().map(|identity| identity.current().node().to_owned())
+    }
+
     /// The update has ended.
     pub(crate) fn forget(&self) {
         // An update with another serial does not read it.
         let _ = std::fs::remove_file(&self.path);
     }
-}
 
-impl Reached {
-    /// Waits until one of the servers accepts a connection, within the service's timeout. `None` if none was
-    /// reached before.
-    pub(crate) async fn verify(&self, service: &Service, stop: &Stop) -> Option<StepReport> {
-        if self.servers.is_empty() {
+    /// Waits until the node is connected as before, within the service's timeout. `None` if it reached nothing before.
+    pub(crate) async fn verify(&self, reached: &Reached, service: &Service, stop: &Stop) -> Option<StepReport> {
+        if reached.servers.is_empty() && reached.needed == 0 {
             return None;
         }
         let begun = Instant::now();
-        let mut ok = false;
-        while !ok && begun.elapsed() < service.timeout && !stop.has_expired() {
-            ok = !reachable(&self.servers).await.is_empty();
-            if !ok {
-                tokio::time::sleep(PAUSE).await;
-            }
+        let mut loss = self.loss(reached).await;
+        while loss.is_some() && begun.elapsed() < service.timeout && !stop.has_expired() {
+            tokio::time::sleep(PAUSE).await;
+            loss = self.loss(reached).await;
         }
-        let servers: Vec<&str> = self.servers.iter().map(ServerUrl::as_str).collect();
-        let output = if ok { String::new() } else { format!("this node no longer reaches {}", servers.join(", ")) };
         Some(StepReport {
             service: service.name.clone(),
             step: StepKind::Verify.name().to_owned(),
-            ok,
+            ok: loss.is_none(),
             exit: None,
             duration_ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
-            output,
+            output: loss.unwrap_or_default(),
         })
+    }
+
+    /// Which connections the node has lost, if any.
+    async fn loss(&self, reached: &Reached) -> Option<String> {
+        let names = |servers: &[ServerUrl]| servers.iter().map(ServerUrl::as_str).collect::<Vec<_>>().join(", ");
+        if !reached.servers.is_empty() && reachable(&reached.servers).await.is_empty() {
+            return Some(format!("this node no longer reaches {}", names(&reached.servers)));
+        }
+        let (needed, peers) = (reached.needed, names(&reached.peers));
+        (self.connected(&reached.peers, needed).await < needed)
+            .then(|| format!("this server no longer reaches, and is reached by, {needed} of {peers}"))
     }
 }
 
@@ -123,21 +210,27 @@ mod tests {
         listener.local_addr().unwrap().to_string().parse().unwrap()
     }
 
+    fn uplink(server: &TcpListener, data: &Path) -> Uplink {
+        let ca = Ca::create("test").unwrap();
+        Uplink::new(ApiClient::new(vec![url(server)], ca.certificate_pem(), Credentials::None).unwrap(), None, data)
+    }
+
     #[tokio::test]
     async fn only_servers_reached_before_count() {
         let service = Service { timeout: Duration::from_millis(300), ..Service::default() };
         let [up, down] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let both = [url(&up), url(&down)];
         drop(down);
-        let reached = Reached { serial: 1, servers: reachable(&both).await };
+        let reached = Reached { serial: 1, servers: reachable(&both).await, ..Reached::default() };
+        let uplink = uplink(&up, Path::new("/nonexistent"));
         assert_eq!(reached.servers, both[..1]);
-        assert!(reached.verify(&service, &Stop::never()).await.unwrap().ok);
+        assert!(uplink.verify(&reached, &service, &Stop::never()).await.unwrap().ok);
         drop(up);
-        let report = reached.verify(&service, &Stop::never()).await.unwrap();
+        let report = uplink.verify(&reached, &service, &Stop::never()).await.unwrap();
         assert!(!report.ok);
         assert_eq!(report.output, format!("this node no longer reaches {}", both[0]));
-        let none = Reached { serial: 2, servers: reachable(&both).await };
-        assert!(none.verify(&service, &Stop::never()).await.is_none());
+        let none = Reached { serial: 2, servers: reachable(&both).await, ..Reached::default() };
+        assert!(uplink.verify(&none, &service, &Stop::never()).await.is_none());
     }
 
     /// An operator may restart the machine because it was cut off.
@@ -145,15 +238,14 @@ mod tests {
     async fn restart_does_not_forget_what_was_reached() {
         let dir = tempfile::tempdir().unwrap();
         let up = TcpListener::bind("127.0.0.1:0").unwrap();
-        let ca = Ca::create("test").unwrap();
-        let client = ApiClient::new(vec![url(&up)], ca.certificate_pem(), Credentials::None).unwrap();
-        let reached = Uplink::new(client.clone(), dir.path()).before(7).await;
+        let (uplink, restarted) = (uplink(&up, dir.path()), uplink(&up, dir.path()));
+        let reached = uplink.before(7, Duration::ZERO).await;
         assert_eq!(reached.servers, [url(&up)]);
         drop(up);
-        let uplink = Uplink::new(client, dir.path());
-        assert_eq!(uplink.before(7).await, reached);
-        assert!(uplink.before(8).await.servers.is_empty());
+        let uplink = restarted;
+        assert_eq!(uplink.before(7, Duration::ZERO).await, reached);
+        assert!(uplink.before(8, Duration::ZERO).await.servers.is_empty());
         uplink.forget();
-        assert!(uplink.before(7).await.servers.is_empty());
+        assert!(uplink.before(7, Duration::ZERO).await.servers.is_empty());
     }
 }

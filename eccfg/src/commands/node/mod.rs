@@ -1,6 +1,7 @@
 //! `eccfg node …`: the machines of the cluster.
 
 pub mod demote;
+pub mod discard;
 pub mod enroll;
 pub mod list;
 pub mod promote;
@@ -77,6 +78,7 @@ enum NodeCommand {
     Remove(remove::Args),
     Replace(replace::Args),
     Retry(retry::Args),
+    Discard(discard::Args),
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -89,5 +91,6 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         NodeCommand::Remove(args) => remove::run(args, cx).await,
         NodeCommand::Replace(args) => replace::run(args, cx).await,
         NodeCommand::Retry(args) => retry::run(args, cx).await,
+        NodeCommand::Discard(args) => discard::run(args, cx).await,
     }
 }

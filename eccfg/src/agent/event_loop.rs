@@ -1,0 +1,448 @@
+//! The agent's loop: waits for an event, and makes an attempt to reach the target after each.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use cluster::api::{ReportState, Target};
+use cluster::backoff::Backoff;
+use cluster::documents::schema::boot::Autoupdate;
+use cluster::error::{Chain, Failure};
+use cluster::identity::ReloadingIdentity;
+use cluster::os::service_manager;
+use cluster::os::watch_dir::DirWatch;
+use cluster::sync::locked;
+use repos::worktree::{CreateOptions, Scan, WorkingCopy, WorktreeError};
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::local_agent::AgentStatus;
+use crate::working_copy::CopyMetadata;
+
+use super::config::{Config, ConfigError};
+use super::control::revert::{Discard, Reverted, Reverts};
+use super::control::trial::{Trial, Trials};
+use super::report::Reporter;
+use super::servers::Cluster;
+use super::services::debounce::Debounce;
+use super::stop::Stop;
+use super::update::attempt::Situation;
+use super::update::error::UpdaterError;
+use super::update::persistent_error::PersistentError;
+use super::update::updater::{Stored, Updater};
+
+use super::{AgentError, Options, fault, follow, verify_node};
+
+/// The bounds of the pause between two runs of `verify` during a hold; it is a tenth of the hold.
+const HOLD_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+
+/// The state of the agent's loop.
+pub(super) struct Agent {
+    pub(super) options: Options,
+    pub(super) node: String,
+    pub(super) config: Config,
+    pub(super) identity: Arc<ReloadingIdentity>,
+    pub(super) cluster: Cluster,
+    /// The earliest time at which the cluster reverts a commit that this node has.
+    pub(super) deadline: watch::Sender<Option<Instant>>,
+    /// When the services were last verified.
+    pub(super) verified: Instant,
+    pub(super) targets: follow::Targets,
+    /// Notified when an operator wants a failed target to be tried again.
+    pub(super) retries: Arc<Notify>,
+    /// The interval at which the target is polled while it cannot be watched. Sending also makes the follower
+    /// check whether the servers have changed.
+    pub(super) poll: watch::Sender<Duration>,
+    pub(super) reporter: Reporter,
+    /// Changes with every SIGHUP.
+    pub(super) reloads: watch::Receiver<u64>,
+    /// Notified by the control command `update`.
+    pub(super) updates: Arc<Notify>,
+    /// Edits of installed files that an operator discards.
+    pub(super) reverts: Reverts,
+    /// Revisions that users want to be checked.
+    pub(super) trials: Trials,
+    /// Watches `boot.toml` and `agent.toml`.
+    pub(super) files: Option<DirWatch>,
+    pub(super) stop: CancellationToken,
+    /// What the control socket answers.
+    pub(super) status: Arc<Mutex<AgentStatus>>,
+    /// False until the agent has tried to reach its target for the first time.
+    pub(super) has_attempted: bool,
+}
+
+/// An event that the loop waits for.
+enum Wake {
+    /// There may be a new target.
+    Target,
+    /// The wait is over. Since the last attempt local edits may have been reverted, or the working copy moved
+    /// by hand.
+    Timer,
+    /// SIGHUP.
+    Reload,
+    /// The control command `update`, which `eccfg` sends after it has moved the working copy. It is no
+    /// request to try a failed target again: a bad commit on this node would run twice.
+    Update,
+    /// `boot.toml` or `agent.toml` has changed.
+    FilesChanged,
+    /// `eccfg node retry`.
+    Retry,
+    /// The node has heard no leader since a deadline, or does again.
+    CutOff,
+    /// It is time to repeat `verify` during a hold.
+    Verify,
+    /// `eccfg revert` of installed files, or `eccfg node discard`.
+    Revert(Reverted),
+    /// `eccfg try`.
+    Try(Trial),
+    Stop,
+}
+
+impl Agent {
+    pub(super) async fn run(mut self, stored: Stored, stop: Stop) -> Result<(), AgentError> {
+        let Some(wc) = self.open_or_create().await? else { return Ok(()) };
+        let subcluster = self.identity.current().peer().subcluster.clone();
+        let mut updater = Updater::new(wc, &self.node, &subcluster, stored, self.reporter.clone(), stop);
+        updater.watch();
+        self.configure(&mut updater);
+        // The last run may have had invalid files.
+        updater.report_config_error(None);
+        let mut reverted: Option<Reverted> = None;
+        let mut backoff = Backoff::default();
+        let mut persistent_error = PersistentError::default();
+        let mut debounce = Debounce::default();
+        let mut scan = Scan::Full;
+        let mut is_starting = true;
+        loop {
+            let mut wait = self.config.boot.poll.get();
+            let attempted = self.attempt(&mut updater, &mut debounce).await;
+            self.has_attempted = true;
+            if is_starting && matches!(attempted, Ok(None)) && self.has_tried_newest() {
+                is_starting = false;
+                service_manager::notify_ready();
+            }
+            if !matches!(attempted, Ok(Some(_))) {
+                // The command that waits for it finds out what has become of the files.
+                drop(reverted.take());
+            }
+            match attempted {
+                Ok(None) => {
+                    backoff.reset();
+                    if persistent_error.end() {
+                        updater.report_last();
+                    }
+                    self.set_status(&updater, None);
+                }
+                Ok(Some(remaining)) => wait = remaining,
+                Err(error) => {
+                    wait = backoff.next_delay();
+                    let why = error.explain();
+                    if persistent_error.has_to_log(&why) {
+                        tracing::warn!(error = why, "the update is tried again");
+                    }
+                    let target = self.target().filter(|_| !error.is_outage());
+                    if let Some(target) = target.filter(|_| backoff.failures() > 1)
+                        && persistent_error.has_to_report(&why)
+                    {
+                        updater.report_stuck(&target, why.clone());
+                    }
+                    self.set_status(&updater, Some(why));
+                }
+            }
+            // Concurrently with the wait: work that is done now does not delay the next update.
+            let maintenance = updater.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
+            let event = self.wait(wait, &mut updater).await;
+            updater.finish_maintenance(maintenance).await;
+            match event {
+                Wake::Target | Wake::CutOff => {}
+                Wake::Verify => self.verify_in_hold(&mut updater).await,
+                Wake::Timer => {
+                    updater.retry_blocked();
+                    updater.report_edits(Scan::Full).await;
+                    scan = Scan::Full;
+                }
+                Wake::Reload | Wake::FilesChanged => {
+                    let _reload = matches!(event, Wake::Reload).then(service_manager::Reload::begin);
+                    updater.report_edits(Scan::Full).await;
+                    if self.follow_config(&event, &mut updater) {
+                        updater.forget_rejected();
+                    }
+                }
+                Wake::Retry => updater.forget_rejected(),
+                Wake::Revert(mut request) => {
+                    if let Some(request) = request.discard.take() {
+                        discard(request, &mut updater).await;
+                    }
+                    updater.expect_installation();
+                    updater.retry_blocked();
+                    reverted = Some(request);
+                }
+                Wake::Try(trial) => self.try_revisions(&mut updater, trial).await,
+                Wake::Update => {
+                    self.follow_config(&event, &mut updater);
+                    updater.retry_blocked();
+                }
+                Wake::Stop => return Ok(()),
+            }
+        }
+    }
+
+    /// Waits for an event, and reports meanwhile which files are edited by hand. A target that such edits
+    /// blocked is tried again when they change.
+    async fn wait(&mut self, wait: Duration, updater: &mut Updater) -> Wake {
+        let mut event = std::pin::pin!(self.wake(wait));
+        loop {
+            tokio::select! {
+                biased;
+                event = &mut event => return event,
+                () = updater.written() => {
+                    if updater.report_edits(Scan::Watched).await && updater.retry_blocked() {
+                        return Wake::Target;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn wake(&mut self, wait: Duration) -> Wake {
+        let verification = self.next_verification();
+        tokio::select! {
+            // In this order: a stopping agent begins nothing new, and changed files count before the next
+            // target does.
+            biased;
+            () = self.stop.cancelled() => Wake::Stop,
+            reload = self.reloads.changed() => if reload.is_ok() { Wake::Reload } else { Wake::Stop },
+            () = changed(&mut self.files) => Wake::FilesChanged,
+            () = self.retries.notified() => Wake::Retry,
+            Some(request) = self.reverts.recv() => Wake::Revert(request),
+            () = self.updates.notified() => Wake::Update,
+            changed = self.targets.changed() => if changed.is_ok() { Wake::Target } else { Wake::Stop },
+            Some(trial) = self.trials.recv() => Wake::Try(trial),
+            Ok(()) = self.cluster.cut_off.changed() => Wake::CutOff,
+            () = tokio::time::sleep(verification.unwrap_or_default()), if verification.is_some() => Wake::Verify,
+            () = tokio::time::sleep(wait) => Wake::Timer,
+        }
+    }
+
+    /// See [`Updater::attempt`].
+    async fn attempt(
+        &mut self,
+        updater: &mut Updater,
+        debounce: &mut Debounce,
+    ) -> Result<Option<Duration>, UpdaterError> {
+        // Also before the attempt, which may wait for a server that never answers.
+        self.publish_deadline(updater);
+        let situation = Situation {
+            newest: self.targets.borrow_and_update().clone(),
+            has_waited: self.has_attempted,
+            cut_off: self.cluster.cut_off.borrow_and_update().then(Instant::now),
+        };
+        let attempted = updater.attempt(&situation, &self.cluster, debounce).await;
+        self.publish_deadline(updater);
+        attempted
+    }
+
+    fn publish_deadline(&self, updater: &Updater) {
+        let deadline = updater.way_back.deadline();
+        self.deadline.send_if_modified(|known| std::mem::replace(known, deadline) != deadline);
+    }
+
+    /// How long until `verify` is repeated; `None` outside of a hold.
+    fn next_verification(&self) -> Option<Duration> {
+        let (hold_ms, received) =
+            self.targets.borrow().as_ref().and_then(|newest| Some((newest.timers.hold_ms?, newest.received)))?;
+        let hold = Duration::from_millis(hold_ms);
+        let next = self.verified.max(received) + (hold / 10).clamp(HOLD_INTERVAL.0, HOLD_INTERVAL.1);
+        (next.duration_since(received) < hold && received.elapsed() < hold)
+            .then(|| next.saturating_duration_since(Instant::now()))
+    }
+
+    async fn verify_in_hold(&mut self, updater: &mut Updater) {
+        if let Some(target) = self.target()
+            && let Err(error) = updater.verify_in_hold(&target).await
+        {
+            // The next attempt goes on with it.
+            tracing::warn!(error = error.explain(), "cannot go back yet");
+        }
+        self.verified = Instant::now();
+    }
+
+    /// The newest known target.
+    fn target(&self) -> Option<Target> {
+        self.targets.borrow().as_ref().map(|newest| newest.target.clone())
+    }
+
+    /// True if the last attempt had a target, and none has arrived since then.
+    fn has_tried_newest(&self) -> bool {
+        // In this order: a target that arrives in between has changed.
+        self.targets.borrow().is_some() && !self.targets.has_changed().unwrap_or(false)
+    }
+
+    /// Reads the node-local files again, and applies them. Returns false when they cannot be used.
+    fn follow_config(&mut self, event: &Wake, updater: &mut Updater) -> bool {
+        let error = self.reload_config(event).err();
+        let is_valid = error.is_none();
+        if is_valid {
+            self.configure(updater);
+            self.refresh_metadata(&updater.wc);
+        }
+        updater.report_config_error(error.map(|error| Chain(&error).to_string()));
+        is_valid
+    }
+
+    /// Reads the node-local files again. If they cannot be used, returns why, and the old configuration stays in
+    /// force.
+    fn reload_config(&mut self, event: &Wake) -> Result<(), AgentError> {
+        match self.load_config(event) {
+            Ok(config) => {
+                config.template_limits().apply();
+                self.config = config;
+                self.poll.send_replace(self.config.boot.poll.get());
+                tracing::info!("read boot.toml and agent.toml again");
+                Ok(())
+            }
+            Err(error) => {
+                tracing::error!(error = %Chain(&error), "boot.toml and agent.toml stay as they were");
+                Err(error)
+            }
+        }
+    }
+
+    /// Reads and validates the node-local files. The servers are set last, so that invalid files change
+    /// nothing.
+    fn load_config(&self, event: &Wake) -> Result<Config, AgentError> {
+        let config = Config::load(&self.options.config)?;
+        if let (Wake::FilesChanged, Some(missing)) = (event, config.missing_since(&self.config)) {
+            return Err(ConfigError::Removed(missing).into());
+        }
+        // A running agent cannot become another node.
+        verify_node(&self.options, &config, &self.identity)?;
+        let servers = config.servers(&self.options.servers, &self.options.config)?;
+        self.cluster.client.api().set_servers(servers).map_err(AgentError::Client)?;
+        Ok(config)
+    }
+
+    fn configure(&self, updater: &mut Updater) {
+        updater.reload = self.config.boot.reload_config_on_update;
+        updater.only_unchanged = self.config.boot.autoupdate == Autoupdate::IfUnchanged;
+        updater.is_manual = self.config.boot.autoupdate == Autoupdate::Never;
+        updater.set_services(self.config.services.clone());
+    }
+
+    fn set_status(&self, updater: &Updater, last_error: Option<String>) {
+        let mut status = locked(&self.status);
+        status.target = self.target();
+        let record = updater.record.get();
+        status.report.clone_from(&record.report);
+        let report = record.report.as_ref();
+        let failed = report.filter(|report| matches!(report.state, ReportState::Refused | ReportState::Failed));
+        service_manager::set_status(&match (&last_error, failed) {
+            (Some(error), _) => format!("tries again: {error}"),
+            (None, Some(report)) => format!("does not use its target #{}, which has failed here", report.serial),
+            (None, None) => format!("has its target #{}", record.applied_serial),
+        });
+        status.last_error = last_error;
+    }
+
+    /// Opens the working copy. At a node's first start it is created, as soon as a server has sent the target
+    /// that names its repositories. `None` if the agent is stopped before that.
+    async fn open_or_create(&mut self) -> Result<Option<WorkingCopy>, AgentError> {
+        if let Some(above) = self.options.wc.parent() {
+            cluster::os::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
+        }
+        match WorkingCopy::open(&self.options.wc) {
+            Err(WorktreeError::NotAWorkingCopy(_)) => {}
+            opened => {
+                let wc = opened?;
+                // No servers: a crash came before the metadata was written, or another program made the
+                // working copy.
+                if CopyMetadata::load(&wc).is_ok_and(|metadata| metadata.servers.is_empty()) {
+                    self.write_metadata(&wc);
+                }
+                return Ok(Some(wc));
+            }
+        }
+        loop {
+            self.targets.mark_unchanged();
+            if let Some(target) = self.target() {
+                // The main loop has yet to act on this target.
+                self.targets.mark_changed();
+                return Ok(Some(self.create(&target)?));
+            }
+            match self.wake(Duration::MAX).await {
+                Wake::Target | Wake::Timer | Wake::Retry | Wake::CutOff | Wake::Verify => {}
+                // Nothing is installed yet.
+                Wake::Revert(request) => drop(request),
+                Wake::Try(trial) => drop(trial),
+                // No target may mean that the configured servers are wrong.
+                event @ (Wake::Reload | Wake::FilesChanged | Wake::Update) => drop(self.reload_config(&event)),
+                Wake::Stop => return Ok(None),
+            }
+        }
+    }
+
+    fn create(&self, target: &Target) -> Result<WorkingCopy, AgentError> {
+        let repos = target.repos.keys().map(String::as_str);
+        let mounts = crate::update::mounts(repos, &self.cluster.client.preferred_server());
+        let wc = WorkingCopy::create(&self.options.wc, CreateOptions { mounts, ownership: self.config.ownership })?;
+        fault::point("agent.created");
+        self.write_metadata(&wc);
+        tracing::info!(path = %self.options.wc.display(), "created the working copy");
+        Ok(wc)
+    }
+
+    /// Updates the servers in the metadata of a working copy that the agent made, so that `eccfg` in it uses
+    /// them, too. One that an operator made with `bootstrap` keeps the servers that were chosen then.
+    fn refresh_metadata(&self, wc: &WorkingCopy) {
+        if let Ok(mut metadata) = CopyMetadata::load(wc)
+            && metadata.node.is_some()
+            && metadata.username.is_none()
+            && metadata.servers != self.servers()
+        {
+            metadata.servers = self.servers();
+            if let Err(error) = metadata.store(wc, self.cluster.client.ca_pem().as_bytes()) {
+                tracing::warn!(error = %Chain(&error), "eccfg in the working copy does not know the new servers");
+            }
+        }
+    }
+
+    fn servers(&self) -> Vec<String> {
+        self.cluster.client.api().servers().iter().map(ToString::to_string).collect()
+    }
+
+    /// Lets `eccfg` and plain git in the working copy find and trust the servers. A failure is only logged:
+    /// the agent does not need the metadata.
+    fn write_metadata(&self, wc: &WorkingCopy) {
+        let servers = self.servers();
+        let subcluster = wc.mounts().first().map(|mount| mount.name.clone()).unwrap_or_default();
+        let metadata = CopyMetadata { servers, subcluster, node: Some(self.node.clone()), username: None };
+        if let Err(error) = metadata.store(wc, self.cluster.client.ca_pem().as_bytes()) {
+            tracing::warn!(error = %Chain(&error), "eccfg in the working copy does not know the servers; name them with --server");
+        }
+        // One by one: a repository that fails must not keep the others from it.
+        for mount in wc.mounts() {
+            if let Err(error) = crate::update::connect_git(wc, std::slice::from_ref(mount)) {
+                tracing::warn!(error = %Chain(&error), "plain git in the working copy does not trust the servers");
+            }
+        }
+    }
+}
+
+/// Drops the edits that an operator has asked for, and answers.
+async fn discard(Discard { service, answer }: Discard, updater: &mut Updater) {
+    let found =
+        service.as_ref().map(|name| updater.services.named(std::slice::from_ref(name)).pop().cloned().ok_or(name));
+    let result = match found.transpose() {
+        Ok(service) => updater.discard_edits(service.as_ref()).await.map_err(|error| Failure::new(error.explain())),
+        Err(name) => Err(Failure::new(format!("agent.toml has no service {name}"))),
+    };
+    // The operator may have left.
+    let _ = answer.send(result);
+}
+
+/// Resolves when a watched file has changed; never, if none is watched.
+async fn changed(files: &mut Option<DirWatch>) {
+    match files {
+        Some(files) => files.changed().await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,357 @@
+//! Decides what an update does to the files of the machine. It reads them and changes nothing.
+//!
+//! For every path there are up to three states: desired (what the layers want), accepted (what was installed), and
+//! actual (what is there). A service has changed wherever the first two differ, also if nothing has to be written.
+//!
+//! | desired | actual | |
+//! |---|---|---|
+//! | as actual | | nothing is written |
+//! | as accepted | edited | the edit stays |
+//! | otherwise | as accepted | replaced |
+//! | otherwise | edited | the update is refused; a revert saves the edit and replaces it |
+//! | otherwise, nothing was accepted | anything | saved, then replaced |
+//! | nothing | as accepted | removed; a revert restores the [former](super::former) file |
+//! | nothing, `agent.toml` no longer has the entry | anything | it stays, and is forgotten |
+
+mod obstacles;
+
+use std::collections::BTreeSet;
+
+use super::access::{self, AccessError, FileState, Kind};
+use super::change::is_within;
+use super::former::{Former, Revisions, Undone, narrowed};
+use super::inventory::{InstalledFile, Inventory, above, below};
+use super::mounts;
+use super::plan::{Change, Plan, Refusal};
+use super::saved::Saved;
+use super::wanted::{Target, Wanted, WantedFile};
+
+/// What a decision depends on, beside the files of the machine.
+#[derive(Clone, Copy)]
+pub(super) struct Facts<'a> {
+    pub(super) wanted: &'a Wanted,
+    pub(super) inventory: &'a Inventory,
+    pub(super) targets: &'a [Target],
+    /// The agent's directories.
+    pub(super) own: &'a [String],
+    /// Paths whose edits an operator has discarded.
+    pub(super) discarded: &'a BTreeSet<String>,
+    pub(super) undone: &'a Undone,
+    /// Those of the update.
+    pub(super) revisions: &'a Revisions,
+    pub(super) saved: &'a Saved,
+}
+
+/// A plan while it is made.
+struct Decision<'a> {
+    facts: Facts<'a>,
+    plan: Plan,
+    /// The edits that block the update.
+    edited: BTreeSet<String>,
+    removed: BTreeSet<String>,
+    /// The paths that are written, each with its entry of `agent.toml`.
+    written: Vec<(String, &'a Target)>,
+    /// The contents of former files that come back.
+    restored: Vec<Vec<u8>>,
+}
+
+/// Returns the plan, and the contents that it needs beside those of the wanted files.
+pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> {
+    // Also a link above one of the directories, which a file could replace.
+    let is_own = |path: &&String| facts.own.iter().any(|own| is_within(path, own) || is_within(own, path));
+    if let Some(path) = facts.wanted.files.keys().find(is_own) {
+        return Err(Refusal::Own(path.clone()));
+    }
+    let (plan, edited, removed, written, restored) = Default::default();
+    let mut decision = Decision { facts, plan, edited, removed, written, restored };
+    // Removals first: a directory may take the place of a file, and a file that of a directory.
+    let leaving = facts.leaving();
+    for (path, installed) in &leaving {
+        decision.remove(path, installed)?;
+    }
+    decision.check_emptied()?;
+    for (path, installed) in leaving.iter().filter(|(path, _)| facts.undone.covers(path)) {
+        decision.restore_above(path, installed)?;
+    }
+    for (path, file) in &facts.wanted.files {
+        decision.install(path, file)?;
+    }
+    decision.finish()
+}
+
+impl<'a> Facts<'a> {
+    /// The accepted files that the desired plan does not have.
+    fn leaving(self) -> Vec<(&'a String, &'a InstalledFile)> {
+        let is_leaving = |(path, _): &(&String, &InstalledFile)| !self.wanted.files.contains_key(*path);
+        match &self.wanted.scope {
+            Some(scope) => {
+                scope.iter().filter_map(|path| self.inventory.files.get_key_value(path)).filter(is_leaving).collect()
+            }
+            None => self.inventory.files.iter().filter(is_leaving).collect(),
+        }
+    }
+
+    fn target_of(self, installed: &InstalledFile) -> Option<&'a Target> {
+        self.targets.iter().find(|target| installed.belongs_to(target))
+    }
+
+    /// Whether the desired plan has a file above or below a path.
+    fn is_needed_otherwise(self, path: &str) -> bool {
+        let stays = |other: &str| self.inventory.files.contains_key(other) && !self.wanted.covers(other);
+        above(path).any(|other| self.wanted.files.contains_key(other) || stays(other))
+            || below(&self.wanted.files, path).next().is_some()
+            || below(&self.inventory.files, path).any(|(other, _)| stays(other))
+    }
+
+    /// Whether an edit gives way to a change of the plan.
+    fn may_replace(self, path: &str, there: Option<&FileState>) -> bool {
+        let is_adopted = there.is_some() && self.inventory.adopted.get(path) == there;
+        self.discarded.contains(path) || self.undone.covers(path) || is_adopted
+    }
+}
+
+impl<'a> Decision<'a> {
+    fn remove(&mut self, path: &str, installed: &InstalledFile) -> Result<(), Refusal> {
+        self.plan.earlier.files.insert(path.to_owned(), installed.clone());
+        let Some(target) = self.facts.target_of(installed) else {
+            self.set_former(path, None);
+            return Ok(());
+        };
+        self.note(target, path);
+        // What an operator has put in the file's place stays.
+        let there = match access::state(path) {
+            Err(error) if error.is_obstacle() => return Ok(()),
+            there => there?,
+        };
+        let is_edited = there.is_some() && !is_same(path, there.as_ref(), Some(&installed.state));
+        if is_edited && !self.facts.may_replace(path, there.as_ref()) {
+            self.edited.insert(path.to_owned());
+            return Ok(());
+        }
+        match self.returning(path).filter(|_| self.facts.undone.covers(path)) {
+            Some(former) => self.restore(target, path, there, former, is_edited),
+            None => self.change(target, path, there, None, is_edited),
+        }
+        if !self.facts.undone.covers(path) {
+            above(path).chain([path]).for_each(|path| self.note_deletion(path));
+        }
+        Ok(())
+    }
+
+    /// Records that a plain commit leaves nothing in the place of a former file.
+    fn note_deletion(&mut self, path: &str) {
+        let former = self.facts.inventory.former.get(path).filter(|_| !self.facts.is_needed_otherwise(path));
+        if let Some(former) = former {
+            self.plan.earlier.former.insert(path.to_owned(), former.clone());
+            self.plan.inventory.former.insert(path.to_owned(), Former { is_deleted: true, ..former.clone() });
+        }
+    }
+
+    /// The former file of a path, if the update brings it back.
+    fn returning(&self, path: &str) -> Option<&'a Former> {
+        let former = self.facts.inventory.former.get(path)?;
+        (self.facts.undone.brings_back(former) && !self.facts.is_needed_otherwise(path)).then_some(former)
+    }
+
+    fn restore(&mut self, target: &'a Target, path: &str, there: Option<FileState>, former: &Former, is_edited: bool) {
+        self.set_former(path, None);
+        if there.as_ref() == Some(&former.state) {
+            return;
+        }
+        // The machine needed some file here, so without the saved one the present one stays.
+        let Some(data) = self.facts.saved.find(path, &former.state) else {
+            return tracing::warn!(
+                path,
+                "the file from before the first installation is no longer among the saved ones"
+            );
+        };
+        self.restored.push(data);
+        self.change(target, path, there, Some(former.state.clone()), is_edited);
+    }
+
+    /// Restores a former file whose place a directory of this path has taken.
+    fn restore_above(&mut self, path: &str, installed: &InstalledFile) -> Result<(), Refusal> {
+        let Some(target) = self.facts.target_of(installed) else { return Ok(()) };
+        let is_open = |directory: &&str| {
+            !self.plan.earlier.former.contains_key(*directory) && !self.facts.wanted.files.contains_key(*directory)
+        };
+        let found = above(path).filter(is_open).find_map(|directory| Some((directory, self.returning(directory)?)));
+        let Some((directory, former)) = found else { return Ok(()) };
+        let there = self.make_way(target, directory, true)?;
+        self.restore(target, directory, there, former, true);
+        Ok(())
+    }
+
+    /// A service whose last file a commit removes would fail, or run with defaults. One that never had a file is not
+    /// configured here, and after the revert of its first file it is so again.
+    fn check_emptied(&mut self) -> Result<(), Refusal> {
+        let Facts { wanted, inventory, undone, .. } = self.facts;
+        for (service, removed) in &self.plan.services {
+            let is_its = |installed| self.facts.target_of(installed).is_some_and(|target| target.service == *service);
+            let has_files = wanted.files.values().any(|file| file.service == *service)
+                || inventory.files.iter().any(|(path, installed)| !wanted.covers(path) && is_its(installed));
+            if has_files {
+                continue;
+            }
+            if !removed.iter().all(|path| undone.covers(path)) {
+                return Err(Refusal::NothingLeft { service: service.clone() });
+            }
+            self.plan.emptied.insert(service.clone());
+        }
+        Ok(())
+    }
+
+    fn install(&mut self, path: &str, file: &WantedFile) -> Result<(), Refusal> {
+        let facts = self.facts;
+        let is_its = |target: &&Target| (&target.install.from, &target.install.to) == (&file.from, &file.to);
+        let target = facts.targets.iter().find(is_its).expect("each file belongs to a target");
+        let Some(installed) = facts.inventory.files.get(path) else { return self.install_first(target, path, file) };
+        let desired = self.desired(target, path, file);
+        let is_accepted = installed.state.is_same(&desired, path);
+        let entry = file.installed(desired.clone());
+        if entry != *installed {
+            self.plan.earlier.files.insert(path.to_owned(), installed.clone());
+            self.plan.inventory.files.insert(path.to_owned(), entry);
+        }
+        if !is_accepted {
+            self.note(target, path);
+        }
+        // `None` is an obstacle, which is an edit, too.
+        let there = match access::state(path) {
+            Err(error) if error.is_obstacle() => None,
+            there => Some(there?),
+        };
+        let is = |state: &FileState| there.as_ref().is_some_and(|there| is_same(path, there.as_ref(), Some(state)));
+        let is_edited = !is(&installed.state);
+        if is(&desired) || (is_edited && is_accepted && !facts.discarded.contains(path)) {
+            return Ok(());
+        }
+        if is_edited && !facts.may_replace(path, there.as_ref().and_then(Option::as_ref)) {
+            self.edited.insert(path.to_owned());
+            return Ok(());
+        }
+        let there = there.map_or_else(|| self.make_way(target, path, true), Ok)?;
+        self.change(target, path, there, Some(desired), is_edited);
+        Ok(())
+    }
+
+    /// Installs a file at a path that the accepted plan does not have.
+    fn install_first(&mut self, target: &'a Target, path: &str, file: &WantedFile) -> Result<(), Refusal> {
+        let there = self.make_way(target, path, self.facts.undone.covers(path))?;
+        if let Some(state) = &there {
+            self.set_former(path, Some(state));
+        }
+        let desired = self.desired(target, path, file);
+        if let Kind::File { mode, .. } = desired.kind
+            && desired != file.state
+        {
+            self.plan.narrowed.insert(path.to_owned(), mode);
+        }
+        self.plan.inventory.files.insert(path.to_owned(), file.installed(desired.clone()));
+        self.note(target, path);
+        if !is_same(path, there.as_ref(), Some(&desired)) {
+            self.change(target, path, there, Some(desired), true);
+        }
+        Ok(())
+    }
+
+    fn desired(&self, target: &Target, path: &str, file: &WantedFile) -> FileState {
+        let former = self.plan.inventory.former.get(path).or(self.facts.inventory.former.get(path));
+        former.map_or_else(|| file.state.clone(), |former| narrowed(&file.state, &former.state, target.own))
+    }
+
+    fn set_former(&mut self, path: &str, state: Option<&FileState>) {
+        if let Some(earlier) = self.facts.inventory.former.get(path) {
+            self.plan.earlier.former.insert(path.to_owned(), earlier.clone());
+        }
+        if let Some(state) = state {
+            let former = Former { state: state.clone(), since: self.facts.revisions.clone(), is_deleted: false };
+            self.plan.inventory.former.insert(path.to_owned(), former);
+        }
+    }
+
+    /// `is_foreign`: the agent has not installed what is there.
+    fn change(
+        &mut self,
+        target: &'a Target,
+        path: &str,
+        before: Option<FileState>,
+        after: Option<FileState>,
+        is_foreign: bool,
+    ) {
+        if before.is_none() && after.is_none() {
+            return;
+        }
+        match after {
+            Some(_) => self.written.push((path.to_owned(), target)),
+            None => drop(self.removed.insert(path.to_owned())),
+        }
+        self.note(target, path);
+        self.plan.roots.insert(target.install.to.clone());
+        // A former file that was equal to the first installed one has not been saved yet.
+        let is_former = self.facts.inventory.former.get(path).map(|former| &former.state) == before.as_ref();
+        let is_foreign = before.is_some() && (is_foreign || is_former);
+        self.plan.changes.push(Change { path: path.to_owned(), before, after, is_foreign });
+    }
+
+    fn note(&mut self, target: &Target, path: &str) {
+        self.plan.services.entry(target.service.clone()).or_default().insert(path.to_owned());
+    }
+
+    fn finish(mut self) -> Result<(Plan, Vec<Vec<u8>>), Refusal> {
+        if !self.edited.is_empty() {
+            return Err(Refusal::Edited(self.edited.into_iter().collect()));
+        }
+        self.plan.directories = self.missing_directories()?;
+        let (Facts { inventory, targets, own, .. }, mut plan) = (self.facts, self.plan);
+        for root in &plan.roots {
+            let mounts = mounts::at_or_below(root).map_err(AccessError::io("read", mounts::TABLE))?;
+            if let Some(change) = plan.changes.iter().find(|change| mounts.contains(&change.path)) {
+                return Err(Refusal::MountedFile(change.path.clone()));
+            }
+        }
+        plan.earlier.directories.clone_from(&inventory.directories);
+        let replaced: BTreeSet<&String> = plan.replaced_directories.iter().map(|old| &old.path).collect();
+        let kept = inventory.directories.iter().filter(|directory| !replaced.contains(directory));
+        plan.inventory.directories = kept.chain(plan.directories.iter().map(|new| &new.path)).cloned().collect();
+        plan.whole = whole_directories(&plan.roots, targets)?;
+        if let Some(directory) = own.iter().find(|own| plan.whole.iter().any(|root| is_within(own, root))) {
+            return Err(Refusal::Own(directory.clone()));
+        }
+        Ok((plan, self.restored))
+    }
+}
+
+fn is_same(path: &str, one: Option<&FileState>, other: Option<&FileState>) -> bool {
+    match (one, other) {
+        (Some(one), Some(other)) => one.is_same(other, path),
+        (one, other) => one.is_none() && other.is_none(),
+    }
+}
+
+/// The directories that are exchanged as a whole. One that does not exist yet has nothing to be exchanged
+/// with.
+fn whole_directories(roots: &BTreeSet<String>, targets: &[Target]) -> Result<BTreeSet<String>, Refusal> {
+    let mut whole = BTreeSet::new();
+    for target in targets.iter().filter(|target| target.install.whole && roots.contains(&target.install.to)) {
+        let to = &target.install.to;
+        if access::directory(to)?.is_none() {
+            continue;
+        }
+        if let Some(mount) = mounts::at_or_below(to).map_err(AccessError::io("read", mounts::TABLE))?.into_iter().next()
+        {
+            return Err(Refusal::MountPoint { to: to.clone(), mount });
+        }
+        whole.insert(to.clone());
+    }
+    Ok(whole)
+}
+
+/// What was edited by hand since it was installed.
+pub(crate) fn is_edited(path: &str, installed: &InstalledFile) -> bool {
+    // What cannot be read is reported by the next update.
+    match access::state(path) {
+        Ok(there) => !is_same(path, there.as_ref(), Some(&installed.state)),
+        Err(error) => error.is_obstacle(),
+    }
+}

@@ -1,0 +1,71 @@
+//! Installed files that were edited by hand: where the actual state differs from the accepted plan.
+
+use super::adopt::Known;
+use super::inventory::below;
+use super::{InstallError, Installer, Target, access, change, decide};
+
+impl Installer {
+    /// The installed files that were edited by hand. Those that were not touched since the last call are not
+    /// read.
+    pub(crate) fn edited(&mut self) -> Vec<String> {
+        let mut edited = Vec::new();
+        for (path, installed) in &self.inventory.files {
+            let stamp = access::stamp(path).ok().flatten();
+            let known = self.seen.get(path).filter(|(seen, _)| *seen == stamp).map(|(_, is_edited)| *is_edited);
+            let is_edited = known.unwrap_or_else(|| decide::is_edited(path, installed));
+            if known.is_none() {
+                self.seen.insert(path.clone(), (stamp, is_edited));
+            }
+            if is_edited {
+                edited.push(path.clone());
+            }
+        }
+        edited
+    }
+
+    /// What `eccfg adopt` has to know about the files below these directories.
+    pub(crate) fn known(&mut self, directories: &[String]) -> Known {
+        let edited =
+            self.edited().into_iter().filter(|path| directories.iter().any(|outer| change::is_within(path, outer)));
+        let accepted = |path: String| {
+            let state = self.inventory.files[&path].state.clone();
+            (path, state)
+        };
+        let installed = directories.iter().flat_map(|directory| below(&self.inventory.files, directory));
+        Known { edited: edited.map(accepted).collect(), installed: installed.map(|(path, _)| path.clone()).collect() }
+    }
+
+    /// Records that the present edits of these files are committed, or forgets that.
+    pub(crate) fn mark_adopted(&mut self, paths: &[String], is_adopted: bool) -> Result<(), InstallError> {
+        for path in paths.iter().filter(|path| self.inventory.files.contains_key(*path)) {
+            match access::state(path).ok().flatten().filter(|_| is_adopted) {
+                Some(state) => self.inventory.adopted.insert(path.clone(), state),
+                None => self.inventory.adopted.remove(path),
+            };
+            self.is_stored = false;
+        }
+        self.store()
+    }
+
+    /// Lets the next plan replace the edits of the files that these entries install. Returns the edited files.
+    pub(crate) fn discard_edits_of(&mut self, targets: &[Target]) -> Vec<String> {
+        let mut edited = self.edited();
+        edited.retain(|path| targets.iter().any(|target| self.inventory.files[path].belongs_to(target)));
+        self.discarded.extend(edited.iter().cloned());
+        edited
+    }
+
+    /// Whether this is an installed file, or a directory with one.
+    pub(crate) fn has_installed(&self, path: &str) -> bool {
+        self.inventory.files.keys().any(|installed| change::is_within(installed, path))
+    }
+
+    /// Lets the next plan replace edits of these files, or of all below these directories. Returns the edited
+    /// files.
+    pub(crate) fn discard_edits(&mut self, paths: &[String]) -> Vec<String> {
+        let mut edited = self.edited();
+        edited.retain(|path| paths.iter().any(|directory| change::is_within(path, directory)));
+        self.discarded.extend(edited.iter().cloned());
+        edited
+    }
+}

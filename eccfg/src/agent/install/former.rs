@@ -1,0 +1,97 @@
+//! The files that a machine had before the agent installed its own at their paths.
+//!
+//! Invariants: a revert of the commit that displaced such a file brings it back, with its owner and mode. Its
+//! successors are readable for no more users than it was, unless the service's own entry sets `mode`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nix::unistd::{Gid, getegid, geteuid, getgroups};
+use serde::{Deserialize, Serialize};
+
+use super::access::{FileState, Kind};
+use super::wanted::OwnKeys;
+
+/// Revision numbers by repository.
+pub(crate) type Revisions = BTreeMap<String, u64>;
+
+/// A file or link of the machine. Its content is among the [saved](super::saved) files once it was replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Former {
+    #[serde(flatten)]
+    pub(crate) state: FileState,
+    /// The revisions whose installation has displaced it.
+    pub(crate) since: Revisions,
+    /// A plain commit has deleted its successor since then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_deleted: bool,
+}
+
+/// The part of an update that takes earlier commits back.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Undone {
+    /// The paths of the machine whose files the reverts may change.
+    pub(crate) paths: BTreeSet<String>,
+    /// They may change any: they change the node's layers.
+    pub(crate) is_everything: bool,
+    /// They take back changes after these revisions.
+    pub(crate) after: Revisions,
+}
+
+impl Undone {
+    pub(super) fn covers(&self, path: &str) -> bool {
+        self.is_everything || self.paths.contains(path)
+    }
+
+    /// Whether a file comes back when the reverts remove its successor. After a deletion it does only if they reach back
+    /// to the commit that has displaced it.
+    pub(super) fn brings_back(&self, former: &Former) -> bool {
+        !former.is_deleted
+            || self.after.iter().any(|(repo, after)| former.since.get(repo).is_some_and(|since| after < since))
+    }
+}
+
+/// The state of a file that takes the place of one which not every user could read.
+pub(super) fn narrowed(wanted: &FileState, former: &FileState, own: OwnKeys) -> FileState {
+    let (Kind::File { sha256, mode }, Kind::File { mode: former_mode, .. }) = (&wanted.kind, &former.kind) else {
+        return wanted.clone();
+    };
+    if own.mode || former_mode & 0o004 != 0 {
+        return wanted.clone();
+    }
+    // A service may read the file as its owner, or through its group.
+    let (uid, gid) = if own.owner || !can_give(former) { (wanted.uid, wanted.gid) } else { (former.uid, former.gid) };
+    let users = if gid == former.gid { 0o770 } else { 0o700 };
+    let allowed = former_mode | 0o400;
+    let allowed = allowed | (allowed & 0o444) >> 2;
+    FileState { uid, gid, kind: Kind::File { sha256: sha256.clone(), mode: mode & allowed & users } }
+}
+
+/// Whether this agent can make files with the owner of another one.
+fn can_give(state: &FileState) -> bool {
+    let gid = Gid::from_raw(state.gid);
+    let is_in_group = || gid == getegid() || getgroups().is_ok_and(|groups| groups.contains(&gid));
+    geteuid().is_root() || (geteuid().as_raw() == state.uid && is_in_group())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn successors_are_readable_for_no_more_users() {
+        let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
+        let file = |gid, mode| FileState { uid, gid, kind: Kind::File { sha256: String::new(), mode } };
+        let (none, mode, owner) =
+            (OwnKeys::default(), OwnKeys { mode: true, owner: false }, OwnKeys { mode: false, owner: true });
+        for (wanted, former, own, expected) in [
+            (file(gid + 1, 0o644), file(gid, 0o640), none, file(gid, 0o640)),
+            (file(gid, 0o755), file(gid, 0o600), none, file(gid, 0o700)),
+            (file(gid, 0o640), file(gid, 0o660), none, file(gid, 0o640)),
+            (file(gid + 1, 0o644), file(gid, 0o640), owner, file(gid + 1, 0o600)),
+            (file(gid, 0o644), file(gid, 0o600), mode, file(gid, 0o644)),
+            (file(gid + 1, 0o644), file(gid, 0o444), none, file(gid + 1, 0o644)),
+        ] {
+            assert_eq!(narrowed(&wanted, &former, own), expected, "{wanted:?} after {former:?}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Journals that outlive their update, in `way-back/` of the agent's data directory. They have the earlier files as
+//! finished bytes, so going back renders nothing and fetches nothing.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use cluster::os::files::{self, FileError};
+
+use super::former::{Revisions, Undone};
+use super::journal::Journal;
+use super::wanted::{Target, Wanted, WantedFile};
+use super::{BEGUN, InstallError, Installer, Planned, Refusal};
+
+const DIRECTORY: &str = "way-back";
+
+impl Installer {
+    fn kept_journal(&self, number: u64) -> PathBuf {
+        self.data.join(DIRECTORY).join(number.to_string())
+    }
+
+    /// Keeps the journal of the installation that has ended, or removes it.
+    pub(super) fn retire_journal(&self, kept_as: Option<u64>) -> Result<(), FileError> {
+        let Some(number) = kept_as else { return files::remove(&self.data.join(BEGUN)) };
+        files::create_dirs(&self.data.join(DIRECTORY), 0o700)?;
+        files::rename(&self.data.join(BEGUN), &self.kept_journal(number))
+    }
+
+    /// Removes the kept journals that have none of these numbers.
+    pub(crate) fn keep_only(&self, numbers: &BTreeSet<u64>) {
+        let kept = self.data.join(DIRECTORY).read_dir().into_iter().flatten().filter_map(Result::ok);
+        for entry in kept {
+            let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
+            if !number.is_some_and(|number| numbers.contains(&number)) {
+                // One that stays is removed the next time.
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    /// Plans the return of the files that a kept installation has changed. `from` are the revisions before it. Other
+    /// files stay as later installations have left them.
+    pub(crate) fn plan_return(
+        &mut self,
+        number: u64,
+        from: &Revisions,
+        targets: &[Target],
+    ) -> Result<Result<Planned, Refusal>, InstallError> {
+        self.abandon();
+        let Some(journal) = Journal::load(&self.kept_journal(number))? else { return Ok(Ok(Planned::default())) };
+        let (earlier, later) = (&journal.plan.earlier.files, &journal.plan.inventory.files);
+        let mut scope: BTreeSet<String> = later.keys().filter(|path| !earlier.contains_key(*path)).cloned().collect();
+        let mut wanted = Wanted::default();
+        // Without its content a file had been edited into its new state before the update.
+        for (path, installed) in earlier.iter().filter(|(_, installed)| journal.has(&installed.state)) {
+            let Some(target) = targets.iter().find(|target| installed.belongs_to(target)) else { continue };
+            let file = WantedFile {
+                service: target.service.clone(),
+                from: installed.from.clone(),
+                to: installed.to.clone(),
+                layer: installed.layer.clone(),
+                state: installed.state.clone(),
+                data: journal.content(&installed.state).to_vec(),
+                is_template: false,
+            };
+            wanted.files.insert(path.clone(), file);
+            scope.insert(path.clone());
+        }
+        wanted.scope = Some(scope);
+        let undone = Undone { is_everything: true, after: from.clone(), ..Undone::default() };
+        self.replaceable.clear();
+        self.plan_wanted(wanted, &undone, targets, from, None)
+    }
+}

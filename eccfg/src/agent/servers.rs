@@ -1,0 +1,81 @@
+//! The servers as the agent's updates use them, and whether the node still hears their leader.
+
+use std::time::{Duration, Instant};
+
+use cluster::api::Revert;
+use cluster::version::Feature;
+use repos::worktree::{Targets, WorkingCopy};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::update::attempt::Servers;
+use super::update::uplink::Uplink;
+use super::update::way_back::GRACE;
+use crate::client::ConfigClient;
+use crate::update::{self, UpdateError};
+
+/// Between two questions for the leader, once a deadline has passed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Cluster {
+    pub(super) client: ConfigClient,
+    pub(super) stop: CancellationToken,
+    /// True once the node has heard no leader for [`GRACE`] after a deadline.
+    pub(super) cut_off: watch::Receiver<bool>,
+}
+
+impl Cluster {
+    /// Runs a request until the agent stops, or has to go back: a request that is never answered must delay neither.
+    async fn unless_urgent<T>(&self, request: impl Future<Output = T>) -> Option<T> {
+        let mut cut_off = self.cut_off.clone();
+        tokio::select! {
+            biased;
+            answer = request => Some(answer),
+            () = self.stop.cancelled() => None,
+            Ok(()) = async { cut_off.changed().await?; cut_off.wait_for(|is_cut_off| *is_cut_off).await.map(drop) } => None,
+        }
+    }
+}
+
+impl Servers for Cluster {
+    async fn fetch(&self, wc: &WorkingCopy, targets: &Targets) -> Result<bool, UpdateError> {
+        Ok(self.unless_urgent(update::fetch(&self.client, wc, targets)).await.transpose()?.is_some())
+    }
+
+    async fn reverts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<Revert>, UpdateError> {
+        match self.client.supports(Feature::Plans).await? {
+            true => Ok(self.client.reverts(repo, after, upto).await?),
+            false => Ok(Vec::new()),
+        }
+    }
+}
+
+/// Asks for the leader from each deadline on, and says when none was heard for [`GRACE`]. An open stream proves nothing:
+/// a firewall may spare it, and keep the node from fetching the revert. Ends when `deadlines` is closed.
+pub(super) async fn listen(
+    uplink: Uplink,
+    mut deadlines: watch::Receiver<Option<Instant>>,
+    cut_off: watch::Sender<bool>,
+) {
+    let set = |value: bool| cut_off.send_if_modified(|known| std::mem::replace(known, value) != value);
+    loop {
+        set(false);
+        let deadline = *deadlines.borrow_and_update();
+        let probing = async {
+            let Some(deadline) = deadline else { return std::future::pending().await };
+            tokio::time::sleep_until(deadline.into()).await;
+            let mut heard = Instant::now();
+            loop {
+                if uplink.hears_leader().await {
+                    heard = Instant::now();
+                }
+                set(heard.elapsed() >= GRACE);
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = probing => {}
+            changed = deadlines.changed() => if changed.is_err() { return },
+        }
+    }
+}

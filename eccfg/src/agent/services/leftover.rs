@@ -1,0 +1,144 @@
+//! The command that an agent was running when it was killed: `command` in its data directory.
+//!
+//! Invariant: two commands of one service never run at once. The next agent repeats the command, so it ends the old one
+//! first, as after a timeout. A command that has exited is not killed, and neither are programs that outlive it.
+//!
+//! ```text
+//! BOOT-ID EARLIEST-START\n    before the command is started; the time is that of /proc/PID/stat
+//! PID START\n                 right after that
+//! ```
+//! The file is not synced: no process survives what would lose it.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+
+const FILE: &str = "command";
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The record of a running command. Dropping it says that the command has ended.
+pub(super) struct Running {
+    path: PathBuf,
+    /// `None` on a full disk, which must not keep a service from being rolled back.
+    file: Option<File>,
+}
+
+impl Running {
+    /// Must be called before the command is started.
+    pub(super) fn begin(data: &Path) -> Running {
+        let path = data.join(FILE);
+        let line = format!("{} {}\n", boot_id(), since_boot());
+        let file = File::create(&path).and_then(|mut file| file.write_all(line.as_bytes()).map(|()| file));
+        Running { path, file: file.ok() }
+    }
+
+    pub(super) fn started(&mut self, pid: Pid) {
+        if let (Some(file), Some(process)) = (&mut self.file, Process::read(pid)) {
+            let _ = file.write_all(format!("{pid} {}\n", process.start).as_bytes());
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+/// Ends the command that the last agent with this data directory and working copy has left running, if there is one.
+pub(crate) async fn end(data: &Path, wc: &Path, grace: Duration) {
+    let path = data.join(FILE);
+    if let Some(leader) = std::fs::read_to_string(&path).ok().and_then(|text| find(&text, wc)) {
+        tracing::warn!(pid = %leader.pid, "ending a command that the last agent has left running");
+        for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+            let _ = killpg(leader.pid, signal);
+            let sent = Instant::now();
+            while Process::read(leader.pid) == Some(leader) && sent.elapsed() < grace {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+    let _ = std::fs::remove_file(path);
+}
+
+fn find(record: &str, wc: &Path) -> Option<Process> {
+    let mut words = record.split_whitespace();
+    words.next().filter(|boot| *boot == boot_id())?;
+    let earliest: u64 = words.next()?.parse().ok()?;
+    if let (Some(pid), Some(start)) = (words.next(), words.next()) {
+        return Process::read(Pid::from_raw(pid.parse().ok()?)).filter(|process| start.parse() == Ok(process.start));
+    }
+    // The agent was killed right after it had started the command.
+    let variable = [b"EC_WC=", wc.as_os_str().as_encoded_bytes()].concat();
+    let is_command = |process: &Process| {
+        let environment = std::fs::read(format!("/proc/{}/environ", process.pid)).unwrap_or_default();
+        environment.split(|byte| *byte == 0).any(|entry| entry == variable)
+    };
+    let pids = std::fs::read_dir("/proc").ok()?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let processes = pids.filter_map(|pid| Process::read(Pid::from_raw(pid)));
+    processes.filter(|process| process.leads_only_group && process.start >= earliest).find(is_command)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Process {
+    pid: Pid,
+    start: u64,
+    /// True for a command, false for its children and for a daemon with a session of its own.
+    leads_only_group: bool,
+}
+
+impl Process {
+    /// `None` if it has exited.
+    fn read(pid: Pid) -> Option<Process> {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        // After the name: state, parent, group, session, and as the twentieth the start time.
+        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let is_own = |field: usize| fields.get(field).is_some_and(|id| id.parse() == Ok(pid.as_raw()));
+        let process = Process { pid, start: fields.get(19)?.parse().ok()?, leads_only_group: is_own(2) && !is_own(3) };
+        (fields[0] != "Z").then_some(process)
+    }
+}
+
+fn boot_id() -> String {
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| "unknown".into());
+    id.trim().to_owned()
+}
+
+/// The time in hundredths of a second since the machine has booted, which is also the unit of the start times of
+/// processes in `/proc/PID/stat`.
+pub(crate) fn since_boot() -> String {
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
+    uptime.split(' ').next().unwrap_or_default().replace('.', "")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn command_of_a_killed_agent_is_ended() {
+        for is_pid_recorded in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut running = Running::begin(dir.path());
+            let mut command = std::process::Command::new("sleep");
+            let mut child = command.arg("1000").env("EC_WC", dir.path()).process_group(0).spawn().unwrap();
+            let pid = Pid::from_raw(child.id().try_into().unwrap());
+            // The kernel shows the environment a moment after the start.
+            while std::fs::read(format!("/proc/{pid}/environ")).unwrap().is_empty() {
+                tokio::task::yield_now().await;
+            }
+            if is_pid_recorded {
+                running.started(pid);
+            }
+            end(dir.path(), dir.path(), Duration::from_secs(30)).await;
+            assert_eq!(child.try_wait().unwrap().and_then(|status| status.signal()), Some(Signal::SIGTERM as i32));
+        }
+    }
+}

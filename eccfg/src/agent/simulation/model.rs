@@ -1,0 +1,162 @@
+//! What should be on each node, said as simply as possible, and the checks against it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt as _;
+
+use cluster::api::ReportState;
+use cluster::documents::Files as _;
+use ecconfigd_replica::entry::Rollout;
+use ecconfigd_replica::in_process::Leader;
+use ecconfigd_replica::tree_files::TreeFiles;
+
+use super::node::{Files, Node, OWN_FILE, SERVICES};
+use super::{Promise, Violation};
+use crate::agent::update::record::Heads;
+
+/// Revision numbers: of `default`, and of `global`.
+pub(super) type At = [u64; 2];
+pub(super) const REPOS: [&str; 2] = ["default", "global"];
+
+/// A commit of a user.
+#[derive(Clone, Debug)]
+pub(super) struct Commit {
+    pub(super) user: &'static str,
+    /// An index of [`REPOS`].
+    pub(super) repo: usize,
+    pub(super) revision: u64,
+    /// On a node, such as `a/x`.
+    pub(super) names: Vec<String>,
+    /// What it writes. No two commits write the same.
+    pub(super) text: Option<String>,
+    pub(super) is_revert: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Model {
+    pub(super) commits: Vec<Commit>,
+    /// By node: every edit that was made there, as path and text.
+    pub(super) edits: BTreeMap<String, Vec<(String, String)>>,
+    /// By node: the revisions that it has accepted so far.
+    accepted: BTreeSet<(String, At)>,
+    /// By node and commit: when it has to have gone back without a leader.
+    pub(super) deadlines: BTreeMap<(String, usize, u64), u64>,
+}
+
+pub(super) fn require(holds: bool, promise: Promise, how: impl FnOnce() -> String) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err((promise, how())) }
+}
+
+pub(super) fn at(heads: &Heads) -> At {
+    REPOS.map(|repo| heads.get(repo).map_or(0, |head| head.revision))
+}
+
+/// The files of a revision.
+pub(super) fn tree(leader: &Leader, repo: usize, revision: u64) -> Files {
+    let name = REPOS[repo].parse().unwrap();
+    let Some(record) = leader.revision(&name, revision).unwrap() else { return Files::new() };
+    let files = TreeFiles::of_commit(leader.view().repos[&name].store.reader().unwrap(), record.commit).unwrap();
+    let text = |path: String| (String::from_utf8(files.read(&path).unwrap().unwrap()).unwrap(), path);
+    files.list("").unwrap().into_iter().map(text).map(|(text, path)| (path, text)).collect()
+}
+
+/// For each name the file of the most specific layer.
+pub(super) fn plan(leader: &Leader, node: &str, at: At) -> Files {
+    let (mut plan, own) = (tree(leader, 1, at[1]), tree(leader, 0, at[0]));
+    for layer in ["default", node] {
+        let inside = own.iter().filter_map(|(path, text)| Some((path.strip_prefix(layer)?.strip_prefix('/')?, text)));
+        plan.extend(inside.map(|(name, text)| (name.to_owned(), text.clone())));
+    }
+    plan.retain(|name, _| SERVICES.iter().any(|service| name.starts_with(&format!("{service}/"))));
+    plan
+}
+
+fn of_service(mut files: Files, service: &str) -> Files {
+    files.retain(|name, _| name.starts_with(service));
+    files
+}
+
+impl Model {
+    pub(super) fn is_edit(&self, node: &str, name: &str, text: &str) -> bool {
+        self.edits.get(node).into_iter().flatten().any(|edit| (edit.0.as_str(), edit.1.as_str()) == (name, text))
+    }
+
+    /// Checks a node whose agent has come to the end of an attempt. `before` is what was on its disk before that.
+    pub(super) fn check_node(&mut self, leader: &Leader, node: &Node, before: &Files) -> Result<(), Violation> {
+        let (name, record, files) = (&node.name, node.updater.record.get(), node.files());
+        let (own, own_text, own_mode) = OWN_FILE;
+        if !self.edits.get(name).into_iter().flatten().any(|edit| edit.0 == own)
+            && let Ok(there) = node.path(own).metadata()
+        {
+            let mode = there.permissions().mode() & 0o777;
+            require(mode == own_mode, Promise::Mode, || format!("{name}: {own} has the mode {mode:o}"))?;
+        }
+        for (path, text) in before.iter().filter(|(path, text)| self.is_edit(name, path, text)) {
+            let is_committed = self.commits.iter().any(|commit| commit.text.as_ref() == Some(text));
+            let is_kept =
+                files.get(path) == Some(text) || is_committed || node.saved().values().any(|saved| saved == text);
+            require(is_kept, Promise::Revert, || format!("{name}: the edit {text} is lost"))?;
+        }
+        let Some(report) = record.report.as_ref().filter(|_| node.updater.way_back.went_back().is_empty()) else {
+            return Ok(());
+        };
+        let (applied, plan) = (at(&record.applied), plan(leader, name, at(&record.applied)));
+        self.accepted.insert((name.clone(), applied));
+        let is_planned = |path: &String, found: Option<&String>| {
+            found == plan.get(path) || found.is_some_and(|text| self.is_edit(name, path, text))
+        };
+        for path in plan.keys().chain(files.keys()) {
+            let is_own = !plan.contains_key(path) && files[path] == own_text;
+            let how = || format!("{name} at {applied:?} has {files:?} instead of {plan:?}");
+            require(is_own || is_planned(path, files.get(path)), Promise::Plan, how)?;
+        }
+        let deletes_own =
+            |commit: &Commit| !commit.is_revert && commit.text.is_none() && commit.names.iter().any(|name| name == own);
+        if !plan.contains_key(own) && !self.commits.iter().any(deletes_own) {
+            let how = || format!("{name} at {applied:?} has lost its own file: {files:?}");
+            require(files.get(own).is_some_and(|text| text == own_text), Promise::Revert, how)?;
+        }
+        if report.state == ReportState::Healthy {
+            let loaded = node.loaded();
+            let how = || format!("{name} at {applied:?} has loaded {loaded:?} instead of {plan:?}");
+            require(plan.keys().all(|path| is_planned(path, loaded.get(path))), Promise::Reload, how)?;
+        }
+        if record.rejected.as_ref().is_some_and(|rejected| rejected.local_edits) {
+            let target = at(&report.repos);
+            let is_between =
+                |commit: &&Commit| applied[commit.repo] < commit.revision && commit.revision <= target[commit.repo];
+            let has_plain = self.commits.iter().filter(is_between).any(|commit| !commit.is_revert);
+            require(has_plain || applied == [0, 0], Promise::Revert, || format!("{name}: {}", report.detail))?;
+        }
+        Ok(())
+    }
+
+    /// Checks a node that has heard no leader for a long time.
+    pub(super) fn check_cut_off(&self, node: &Node, clock_ms: u64) -> Result<(), Violation> {
+        let is_overdue = |commit: &&Commit| {
+            self.deadlines
+                .get(&(node.name.clone(), commit.repo, commit.revision))
+                .is_some_and(|due_ms| *due_ms <= clock_ms)
+        };
+        let (files, loaded) = (node.files(), node.loaded());
+        for text in self.commits.iter().filter(is_overdue).filter_map(|commit| commit.text.as_ref()) {
+            let is_gone = !files.values().chain(loaded.values()).any(|other| other == text);
+            require(is_gone, Promise::WayBack, || format!("{} still has {text}", node.name))?;
+        }
+        Ok(())
+    }
+
+    /// Checks a rollout during which all nodes were connected.
+    pub(super) fn check_rings(&self, leader: &Leader, rollout: &Rollout, nodes: &[Node]) -> Result<(), Violation> {
+        let [from, to] = [&rollout.from, &rollout.target.repos]
+            .map(|heads| REPOS.map(|repo| heads.get(&repo.parse().unwrap()).map_or(0, |head| head.revision)));
+        let ring = |node: &Node| rollout.ring_of(&node.name.parse().unwrap());
+        for service in SERVICES.into_iter().filter(|_| rollout.active() > 1) {
+            let of = |node: &Node, at| of_service(plan(leader, &node.name, at), service);
+            let affected: Vec<&Node> = nodes.iter().filter(|node| of(node, from) != of(node, to)).collect();
+            let is_witness = |node: &&Node| ring(node) == 0 && self.accepted.contains(&(node.name.clone(), to));
+            let how = || format!("no node of the first ring has loaded {service} at {to:?}");
+            require(affected.is_empty() || affected.iter().any(is_witness), Promise::Witness, how)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,476 @@
+//! A cluster, its users, and the events that happen to it.
+
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use cluster::api::{ReportState, Timers};
+use cluster::client::ApiClient;
+use cluster::sync::locked;
+use ecconfigd_replica::entry::{RepoName, Rollout};
+use ecconfigd_replica::in_process::Leader;
+use repos::{Content, RepoPath, TreeChange};
+use tokio::runtime::Runtime;
+
+use super::model::{Commit, Model, REPOS, at, plan, require, tree};
+use super::node::{BAD, Connection, Node, client};
+use super::{Promise, Violation};
+use crate::agent::fault::crash;
+use crate::agent::install::{Selection, find, wanted_files};
+use crate::agent::update::attempt::{Followed, Situation};
+use crate::agent::update::way_back::GRACE;
+use crate::trees::CommittedFiles;
+
+const USERS: [&str; 2] = ["alice", "bob"];
+const POLICY: &str = "[[ring]]\nname = \"canary\"\nnodes = [\"w0\"]\nhold = \"1m\"\n";
+const CONFIRM_MS: u64 = 150_000;
+/// What commits change: the repository, the path there, and the name on a node. `a/y` is a file or a directory.
+const PATHS: [(usize, &str, &str); 7] = [
+    (0, "default/a/x", "a/x"),
+    (0, "default/a/y", "a/y"),
+    (0, "default/a/y/z", "a/y/z"),
+    (0, "default/b/x", "b/x"),
+    (0, "w0/a/x", "a/x"),
+    (1, "a/x", "a/x"),
+    (1, "b/w", "b/w"),
+];
+
+type Checked = Result<(), Violation>;
+
+pub(super) struct World {
+    random: fastrand::Rng,
+    broken: Option<Promise>,
+    leader: Leader,
+    nodes: Vec<Node>,
+    model: Model,
+    runtime: Runtime,
+    client: ApiClient,
+    _listener: TcpListener,
+    start: Instant,
+    /// False if a node was away, or has joined, since the last moment without a rollout.
+    is_calm: bool,
+    pub(super) story: Vec<String>,
+    dir: tempfile::TempDir,
+}
+
+fn repo(index: usize) -> RepoName {
+    REPOS[index].parse().unwrap()
+}
+
+fn change(path: &str, text: Option<&str>) -> TreeChange {
+    let path = RepoPath::new(path).unwrap();
+    match text {
+        Some(text) => TreeChange::Put { path, mode: None, content: Content::Bytes(text.to_owned().into()) },
+        None => TreeChange::Delete { path },
+    }
+}
+
+impl World {
+    /// Odd seeds have rings. In half of these, the canary has its own version of a file from the start.
+    pub(super) fn new(seed: u64, broken: Option<Promise>) -> World {
+        // In memory a thousand updates need not wait for a disk.
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let mut leader =
+            Leader::new(&dir.path().join("server"), cluster::version::NEWEST, &[repo(1), repo(0)]).unwrap();
+        let policy = (seed % 2 == 1).then(|| change(".rollout.toml", Some(POLICY)));
+        let own = (seed % 4 == 3).then(|| change("w0/a/x", Some("own")));
+        let first = [change("default/a/base", Some("base"))].into_iter().chain(policy).chain(own).collect();
+        leader.commit("admin", (&repo(1), 0), vec![change("motd", Some("hello"))], "First", None).unwrap();
+        leader.commit("admin", (&repo(0), 0), first, "First", None).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut world = World {
+            random: fastrand::Rng::with_seed(seed),
+            broken,
+            leader,
+            nodes: Vec::new(),
+            model: Model::default(),
+            runtime: tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap(),
+            client: client(&listener),
+            _listener: listener,
+            start: Instant::now(),
+            is_calm: true,
+            story: Vec::new(),
+            dir,
+        };
+        for index in 0..3 {
+            world.join();
+            // A promise that is broken on purpose is noticed later.
+            let _ = world.act(index, None);
+        }
+        world
+    }
+
+    /// Plays one random event, and all steps of the leader that follow from it.
+    pub(super) fn step(&mut self) -> Checked {
+        let (user, node) = (USERS[self.random.usize(..2)], self.random.usize(..self.nodes.len()));
+        let (pause_ms, fault_point) = (30_000 * self.random.u64(1..8), self.random.usize(..12));
+        match self.random.usize(..36) {
+            0..7 => self.commit(user),
+            7..10 => self.revert(user)?,
+            10..12 => self.confirm(user)?,
+            12 => self.abort(user)?,
+            13..15 => self.edit(node),
+            15..17 => self.adopt(user, node)?,
+            17..19 => self.switch(node),
+            19 if self.nodes.len() < 4 => self.join(),
+            19..22 => self.fail_in_hold()?,
+            22..26 => self.pass(pause_ms),
+            26..28 => self.act(node, Some(fault_point))?,
+            28..32 => self.act(node, None)?,
+            _ => (0..self.nodes.len()).try_for_each(|node| self.act(node, None))?,
+        }
+        self.lead()
+    }
+
+    /// Ends all faults. Every node must then get the newest revisions.
+    pub(super) fn finish(&mut self) -> Checked {
+        self.nodes.iter_mut().for_each(|node| node.is_connected = true);
+        for _ in 0..40 {
+            (0..REPOS.len()).for_each(|index| self.leader.resume(&repo(index)).unwrap());
+            self.mend();
+            for index in 0..self.nodes.len() {
+                let updater = &mut self.nodes[index].updater;
+                self.runtime.block_on(updater.discard_edits(None)).unwrap();
+                updater.expect_installation();
+                updater.forget_rejected();
+                self.act(index, None)?;
+            }
+            self.pass(70_000);
+            self.lead()?;
+            let newest = [self.head(0), self.head(1)];
+            let has_newest = |node: &Node| {
+                let record = node.updater.record.get();
+                let is_healthy = record.report.as_ref().is_some_and(|report| report.state == ReportState::Healthy);
+                let files = node.files();
+                let is_installed =
+                    plan(&self.leader, &node.name, newest).iter().all(|(path, text)| files.get(path) == Some(text));
+                is_healthy
+                    && at(&record.applied) == newest
+                    && is_installed
+                    && node.updater.way_back.entries().is_empty()
+            };
+            if self.leader.view().reverts.is_empty() && self.nodes.iter().all(has_newest) {
+                return Ok(());
+            }
+        }
+        let reports: Vec<_> = self.nodes.iter().map(|node| node.updater.record.get().report.clone()).collect();
+        Err((Promise::Plan, format!("the nodes do not get the newest revisions: {reports:#?}")))
+    }
+
+    fn now(&self) -> Instant {
+        self.start + Duration::from_millis(self.leader.clock_ms)
+    }
+
+    fn head(&self, index: usize) -> u64 {
+        self.leader.view().head(&repo(index)).unwrap().revision
+    }
+
+    fn rollout(&self) -> Option<Rollout> {
+        self.leader.view().rollouts.get(&repo(0))?.newest.clone().filter(Rollout::is_running)
+    }
+
+    fn tell(&mut self, event: String) {
+        let line = format!("{:>5}s {event}", self.leader.clock_ms / 1000);
+        if std::env::var_os("ECCLUSTER_SEED").is_some() {
+            eprintln!("{line}");
+        }
+        self.story.push(line);
+    }
+
+    fn lead(&mut self) -> Checked {
+        let connected = self.nodes.iter().filter(|node| node.is_connected);
+        self.leader.heard = connected.map(|node| node.name.parse().unwrap()).collect();
+        let is_heard = |node: &Node| node.is_connected && node.updater.record.get().report.is_some();
+        self.is_calm = (self.is_calm || self.rollout().is_none()) && self.nodes.iter().all(is_heard);
+        self.leader.lead().unwrap();
+        let rollout = self.rollout().filter(|_| self.is_calm);
+        rollout.map_or(Ok(()), |rollout| self.model.check_rings(&self.leader, &rollout, &self.nodes))
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.leader.clock_ms += ms;
+    }
+
+    fn join(&mut self) {
+        let name = format!("w{}", self.nodes.len());
+        self.tell(format!("{name} enrols"));
+        self.leader.enrol(name.parse().unwrap(), repo(0)).unwrap();
+        let dir = self.dir.path().canonicalize().unwrap().join(&name);
+        self.nodes.push(Node::new(&name, dir, &self.client, self.now(), self.broken));
+    }
+
+    fn switch(&mut self, index: usize) {
+        self.nodes[index].is_connected ^= true;
+        self.tell(format!("w{index} is connected: {}", self.nodes[index].is_connected));
+    }
+
+    // ── users ──
+
+    /// Sends a commit, and records it in the model unless it is refused. `base` is what it was made on.
+    fn send(
+        &mut self,
+        mut commit: Commit,
+        base: u64,
+        changes: Vec<TreeChange>,
+        message: &str,
+        confirm: bool,
+    ) -> Option<u64> {
+        let before = self.head(commit.repo);
+        let result = self.leader.commit(
+            commit.user,
+            (&repo(commit.repo), base),
+            changes,
+            message,
+            confirm.then_some(CONFIRM_MS),
+        );
+        commit.revision = self.head(commit.repo);
+        self.tell(format!(
+            "{message}, to be confirmed: {confirm}: {commit:?}: {:?}",
+            result.map_err(|error| error.to_string())
+        ));
+        (commit.revision > before).then(|| {
+            self.model.commits.push(commit);
+            before + 1
+        })
+    }
+
+    fn commit(&mut self, user: &'static str) {
+        let (repo, path, name) = PATHS[self.random.usize(..PATHS.len())];
+        let (base, number) = (self.head(repo), self.story.len());
+        let files = tree(&self.leader, repo, base);
+        let text = match self.random.usize(..10) {
+            0..2 if files.contains_key(path) => None,
+            2 => Some(format!("{BAD}{number}")),
+            _ => Some(format!("v{number}")),
+        };
+        let is_in_the_way =
+            |other: &&String| path.starts_with(&format!("{other}/")) || other.starts_with(&format!("{path}/"));
+        let replaced = files.keys().filter(is_in_the_way).map(|other| change(other, None));
+        let changes = replaced.chain([change(path, text.as_deref())]).collect();
+        let commit = Commit { user, repo, revision: 0, names: vec![name.to_owned()], text, is_revert: false };
+        let confirm = self.random.usize(..3) == 0;
+        self.send(commit, base, changes, &format!("Change {path}"), confirm);
+    }
+
+    /// Replaces what nodes would refuse.
+    fn mend(&mut self) {
+        for repo in 0..REPOS.len() {
+            let (base, mut files) = (self.head(repo), tree(&self.leader, repo, self.head(repo)));
+            if repo == 0 {
+                files.entry("default/b/x".into()).or_insert_with(|| BAD.into());
+            }
+            let bad = files.iter().filter(|(_, text)| text.contains(BAD));
+            let changes: Vec<_> = bad.map(|(path, _)| change(path, Some("mended"))).collect();
+            if !changes.is_empty() {
+                let commit =
+                    Commit { user: USERS[0], repo, revision: 0, names: Vec::new(), text: None, is_revert: false };
+                self.send(commit, base, changes, "Mend", false);
+            }
+        }
+    }
+
+    /// One of the newest commits that are no reverts.
+    fn recent_commit(&mut self) -> Option<Commit> {
+        let recent: Vec<&Commit> = self.model.commits.iter().rev().filter(|commit| !commit.is_revert).take(2).collect();
+        self.random.choice(recent).cloned()
+    }
+
+    /// `eccfg revert --commit`.
+    fn revert(&mut self, user: &'static str) -> Checked {
+        let Some(undone) = self.recent_commit() else { return Ok(()) };
+        let [before, after] = [1, 0].map(|back| tree(&self.leader, undone.repo, undone.revision - back));
+        let deleted = after.keys().filter(|path| !before.contains_key(*path)).map(|path| change(path, None));
+        let restored = before.iter().filter(|(path, text)| after.get(*path) != Some(text));
+        let mut changes: Vec<_> = deleted.chain(restored.map(|(path, text)| change(path, Some(text)))).collect();
+        if self.broken == Some(Promise::Stop) {
+            changes.push(change(&format!("disguise{}", self.story.len()), Some("")));
+        }
+        let commit = Commit { user, text: None, is_revert: true, ..undone.clone() };
+        let Some(revision) =
+            self.send(commit, undone.revision, changes, &format!("Revert r{}", undone.revision), false)
+        else {
+            return Ok(());
+        };
+        self.lead()?;
+        let name = repo(undone.repo);
+        let goes_on = self
+            .rollout()
+            .is_some_and(|rollout| rollout.brings(&name, undone.revision) && !rollout.brings(&name, revision));
+        require(!goes_on, Promise::Stop, || format!("r{} goes on after its revert", undone.revision))
+    }
+
+    fn confirm(&mut self, user: &'static str) -> Checked {
+        let has_own =
+            self.leader.view().reverts.confirmations.iter().any(|one| one.user == user && !one.revisions.is_empty());
+        let acting = if self.broken == Some(Promise::Meant) { USERS[usize::from(user == USERS[0])] } else { user };
+        let confirmed = self.leader.confirm(acting).unwrap_or_default();
+        self.tell(format!("{user} confirms {confirmed:?}"));
+        let is_confirmed = |commit: &&Commit| confirmed.get(&repo(commit.repo)) == Some(&commit.revision);
+        let is_of_another = self.model.commits.iter().filter(is_confirmed).any(|commit| commit.user != user);
+        require(!(has_own && is_of_another), Promise::Meant, || format!("{user} has confirmed {confirmed:?}"))
+    }
+
+    fn abort(&mut self, user: &'static str) -> Checked {
+        let Some(Commit { repo: index, revision, .. }) = self.recent_commit() else { return Ok(()) };
+        let aborted = self.leader.abort(user, &repo(index), Some(revision)).unwrap();
+        self.tell(format!("{user} aborts {aborted:?}"));
+        let is_meant = aborted.is_empty() || aborted == [(repo(index), vec![revision])].into();
+        require(is_meant, Promise::Meant, || format!("the abort of r{revision} reverts {aborted:?}"))
+    }
+
+    fn edit(&mut self, index: usize) {
+        let node = &self.nodes[index];
+        let installed = plan(&self.leader, &node.name, at(&node.updater.record.get().applied)).into_keys();
+        let is_quiet = node.updater.record.get().pending.is_none() && node.updater.way_back.went_back().is_empty();
+        let Some(name) = self.random.choice(installed).filter(|name| is_quiet && node.path(name).is_file()) else {
+            return;
+        };
+        let text = format!("edit{}", self.story.len());
+        std::fs::write(node.path(&name), &text).unwrap();
+        self.model.edits.entry(node.name.clone()).or_default().push((name.clone(), text.clone()));
+        self.tell(format!("{name} on w{index} becomes {text}"));
+    }
+
+    /// `eccfg adopt`, after an editor has left a file behind.
+    fn adopt(&mut self, user: &'static str, index: usize) -> Checked {
+        let node = &self.nodes[index];
+        let (targets, base) = (node.updater.services.install_targets(), at(&node.updater.base().unwrap()));
+        if base == [0, 0] || node.updater.record.get().pending.is_some() || node.updater.way_back.returning().is_some()
+        {
+            return Ok(());
+        }
+        let leftover = node.path("a/base~");
+        std::fs::write(&leftover, "leftover").unwrap();
+        let wanted =
+            wanted_files(&CommittedFiles::open(&node.updater.wc).unwrap(), &node.name, None, &targets).unwrap();
+        let known =
+            locked(&node.updater.installer).known(&[node.path("").display().to_string().trim_end_matches('/').into()]);
+        let named = (self.broken == Some(Promise::Adopt)).then(|| leftover.display().to_string());
+        let selection = Selection { known: Some(known), named: named.into_iter().collect(), layer: "default".into() };
+        let found = targets.iter().filter_map(|target| find(target, &wanted, &selection).unwrap());
+        let files: Vec<_> = found.flat_map(|found| found.files).collect();
+        std::fs::remove_file(leftover).unwrap();
+        let (on_disk, etc) = (node.files(), node.path("").display().to_string());
+        for file in files {
+            let name = file.path.strip_prefix(&etc).unwrap();
+            let text = on_disk.get(name).cloned().unwrap_or_default();
+            let is_edit = self.model.is_edit(&self.nodes[index].name, name, &text);
+            require(is_edit, Promise::Adopt, || format!("w{index} adopts {name}, which was not edited"))?;
+            let (repo, path) = file.layer.strip_prefix("global/").map_or((0, file.layer.as_str()), |path| (1, path));
+            let commit = Commit {
+                user,
+                repo,
+                revision: 0,
+                names: vec![name.into()],
+                text: Some(text.clone()),
+                is_revert: false,
+            };
+            if self.send(commit, base[repo], vec![change(path, Some(&text))], "Adopt", false).is_some() {
+                locked(&self.nodes[index].updater.installer)
+                    .mark_adopted(std::slice::from_ref(&file.path), true)
+                    .unwrap();
+            }
+        }
+        Ok(())
+    }
+
+    // ── agents ──
+
+    /// A node gets its target, makes an attempt, and reports. With `killed_at` it crashes at that fault point.
+    fn act(&mut self, index: usize, killed_at: Option<usize>) -> Checked {
+        self.receive(index);
+        let (now, node) = (self.now(), &mut self.nodes[index]);
+        let before = node.files();
+        // The bytes are there already, so nothing seems to need a reload.
+        node.updater.reload =
+            !(self.broken == Some(Promise::Reload) && before.values().any(|text| text.starts_with("edit")));
+        node.updater.retry_blocked();
+        let situation =
+            Situation { newest: node.newest.clone(), has_waited: true, cut_off: (!node.is_connected).then_some(now) };
+        let leader = node.is_connected.then_some(&self.leader);
+        let connection = Connection { leader, hides_reverts: self.broken == Some(Promise::Revert) };
+        let attempt = || self.runtime.block_on(node.updater.attempt(&situation, &connection, &mut Default::default()));
+        let Some(attempted) = crash::after(killed_at.unwrap_or(usize::MAX), attempt) else {
+            node.restart(&self.client, now, self.broken);
+            // The simulated time has not passed for the wall clock.
+            let due_ms = self.leader.clock_ms + CONFIRM_MS + GRACE.as_secs() * 1000;
+            self.model
+                .deadlines
+                .iter_mut()
+                .filter(|((name, ..), _)| *name == node.name)
+                .for_each(|(_, due)| *due = due_ms);
+            self.tell(format!("w{index} crashes"));
+            return Ok(());
+        };
+        assert!(attempted.is_ok() || !node.is_connected, "{attempted:?}\n{}", self.story.join("\n"));
+        self.report(index);
+        let node = &self.nodes[index];
+        if !node.is_connected {
+            self.model.check_cut_off(node, self.leader.clock_ms)?;
+        }
+        self.model.check_node(&self.leader, node, &before)?;
+        self.lead()
+    }
+
+    fn receive(&mut self, index: usize) {
+        let (received, node) = (self.now(), &mut self.nodes[index]);
+        let Some(mut timed) = self.leader.target(&node.name.parse().unwrap()).filter(|_| node.is_connected) else {
+            return;
+        };
+        self.model.deadlines.retain(|(name, ..), _| *name != node.name);
+        for one in &timed.timers.unconfirmed {
+            let key = (node.name.clone(), usize::from(one.repo == REPOS[1]), one.revision);
+            // What the cluster is about to revert for another reason needed no confirmation when the node got it.
+            let due_ms =
+                one.remaining_ms.filter(|ms| *ms > 0).map(|ms| self.leader.clock_ms + ms + GRACE.as_secs() * 1000);
+            self.model.deadlines.extend(due_ms.map(|due_ms| (key, due_ms)));
+        }
+        if self.broken == Some(Promise::WayBack) {
+            timed.timers = Timers { unconfirmed: Vec::new(), ..timed.timers };
+        }
+        timed.timers.in_rings &= self.broken != Some(Promise::Hold);
+        node.newest = Some(Followed { target: timed.target, timers: timed.timers, received });
+    }
+
+    fn report(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        let Some(report) = node.is_connected.then(|| node.take_report()).flatten() else { return };
+        self.leader.report(&node.name.parse().unwrap(), &report).unwrap();
+        self.tell(format!("w{index} is {:?} at {:?} {}", report.state, at(&report.repos), report.detail));
+    }
+
+    /// The services of a node die while its ring holds.
+    fn fail_in_hold(&mut self) -> Checked {
+        let is_holding = |node: &Node| {
+            let (timed, record) = (self.leader.target(&node.name.parse().unwrap()).unwrap(), node.updater.record.get());
+            let report = record
+                .report
+                .as_ref()
+                .filter(|report| report.serial == timed.target.serial && record.pending.is_none());
+            let has_verified = report.is_some_and(|report| {
+                report.state == ReportState::Healthy && report.steps.iter().any(|step| step.step == "verify")
+            });
+            let is_changed = |rollout: Rollout| {
+                let from = REPOS.map(|name| rollout.from[&name.parse().unwrap()].revision);
+                plan(&self.leader, &node.name, from) != plan(&self.leader, &node.name, at(&record.applied))
+            };
+            node.is_connected
+                && has_verified
+                && timed.timers.hold_ms.is_some_and(|ms| ms > 0)
+                && self.rollout().is_some_and(is_changed)
+        };
+        let Some(index) = self.nodes.iter().position(is_holding) else { return Ok(()) };
+        self.act(index, None)?;
+        let Some(rollout) = self.rollout() else { return Ok(()) };
+        let node = &mut self.nodes[index];
+        let target = node.newest.clone().unwrap().target;
+        let was_away = rollout.rings[0].failing.iter().any(|name| name.as_str() == node.name);
+        std::fs::write(node.dir.join("dead"), "").unwrap();
+        self.runtime.block_on(node.updater.verify_in_hold(&target)).unwrap().unwrap();
+        std::fs::remove_file(node.dir.join("dead")).unwrap();
+        self.tell(format!("the services of w{index} die"));
+        self.report(index);
+        self.lead()?;
+        let goes_on = !was_away && self.rollout().is_some_and(|now| now.target == rollout.target);
+        require(!goes_on, Promise::Hold, || format!("the rollout goes on although w{index} has failed"))
+    }
+}

@@ -1,0 +1,70 @@
+//! `eccfg node discard`.
+
+use cluster::api::{CommandEvent, CommandRequest};
+use cluster::text::{printable, shell_word};
+use cluster::units::HumanDuration;
+
+use crate::commands::delegation;
+use crate::commands::wait::DEFAULT_TIMEOUT;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+use crate::local_agent::RevertedFiles;
+
+/// Save and drop a node's edits by hand, from any machine
+///
+/// The node's agent saves the edited files in its data directory, and restores the repository's versions: in the
+/// working copy, and where they are installed. An update that the edits have blocked goes on. It needs the right
+/// `control`.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// The node
+    #[arg(value_name = "NODE")]
+    node: String,
+    /// Only the edits of this service [default: all]
+    #[arg(value_name = "SERVICE")]
+    service: Option<String>,
+    /// How long to wait at most
+    #[arg(long, value_name = "DURATION", default_value = DEFAULT_TIMEOUT)]
+    timeout: HumanDuration,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let service = args.service.as_deref().map(|service| format!(" {}", shell_word(service))).unwrap_or_default();
+    let request = CommandRequest {
+        command: format!("agent discard{service}"),
+        nodes: vec![args.node.clone()],
+        timeout: Some(args.timeout.to_string()),
+        ..CommandRequest::default()
+    };
+    let command = client.send_command(&request, true).await?;
+    let (ended, _) = delegation::watch(&client, &command, args.timeout.get(), print, cx).await?;
+    Ok(u8::from(!ended.failed.is_empty()))
+}
+
+fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    if let Some(error) = &event.error {
+        return Err(CommandError::failed(format!("{}: {}", event.node, printable(error))));
+    }
+    let Some(files) = event.ok.clone().and_then(|answer| serde_json::from_value::<RevertedFiles>(answer).ok()) else {
+        return Ok(());
+    };
+    if cx.ui.json() {
+        cx.ui.json_document(&files)?;
+    } else {
+        files.reverted.iter().try_for_each(|path| cx.ui.line(format!("Discarded {}", printable(path))))?;
+    }
+    if !files.left.is_empty() {
+        let error = CommandError::failed(format!(
+            "{} could not be restored, and stays as it is",
+            printable(&files.left.join(", "))
+        ));
+        return Err(error.or_hint(&format!("`eccfg status --node {}` says why", event.node)));
+    }
+    if files.reverted.is_empty() {
+        cx.ui.note(format!("nothing was edited by hand on {}", event.node));
+    }
+    Ok(())
+}
