@@ -20,5 +20,6 @@ mod recipes;
 mod release_checks;
 mod released_options;
 mod services;
+mod undo;
 mod up;
 mod watch;

@@ -16,7 +16,7 @@ pub const SLOW: &str = "86397";
 
 pub struct Service {
     pub node: Node,
-    etc: PathBuf,
+    pub etc: PathBuf,
 }
 
 impl Service {
@@ -46,7 +46,7 @@ impl Service {
     }
 
     /// Writes `agent.toml`.
-    fn configure(&self, keys: &str) {
+    pub fn configure(&self, keys: &str) {
         let text = format!("[[service]]\nname = \"app\"\n{keys}\n");
         std::fs::write(self.node.agent.config.join("agent.toml"), text).unwrap();
     }
@@ -59,19 +59,19 @@ impl Service {
         std::fs::read_to_string(self.etc.join(name)).unwrap_or_else(|error| format!("({error})"))
     }
 
-    fn path(&self, name: &str) -> String {
+    pub fn path(&self, name: &str) -> String {
         self.etc.join(name).display().to_string()
     }
 
     /// `eccfg` with the machine's `agent.toml`.
-    fn eccfg(&self) -> Command {
+    pub fn eccfg(&self) -> Command {
         let mut eccfg = eccfg(&self.node);
         eccfg.env("ECCLUSTER_CONFIG", &self.node.agent.config);
         eccfg
     }
 
     /// The files that the last report calls edited.
-    fn wait_for_edits(&self, expected: &[String]) {
+    pub fn wait_for_edits(&self, expected: &[String]) {
         eventually("the edits are reported", || {
             let report = self.node.server.node("n1").reports.into_iter().find(|report| report.program == "agent")?;
             let edits = report.steps.iter().find(|step| step.step == EDITS_STEP);
@@ -162,7 +162,7 @@ fn edits_of_installed_files_are_reverted_or_adopted() {
     service.node.wait_recovered(revision);
     service.wait_for_edits(&[]);
 
-    // An edit that is adopted is in the repository, and the service has it already.
+    // An edit that is adopted is in the repository, and the service loads it.
     std::fs::write(&b, "better\n").unwrap();
     std::fs::write(service.etc.join("key.conf"), "-----BEGIN PRIVATE KEY-----\n").unwrap();
     std::fs::write(service.etc.join("old.txt"), "old\n").unwrap();
@@ -174,7 +174,7 @@ fn edits_of_installed_files_are_reverted_or_adopted() {
     service.node.wait_healthy(revision);
     assert_eq!(service.node.read("default/app/b.conf"), "better\n");
     assert_eq!(service.node.read("default/app/00-machine.conf"), "machine\n");
-    assert_eq!(service.node.take_steps(), [""; 0]);
+    assert_eq!(service.node.take_steps(), successful("three better -----BEGIN PRIVATE KEY-----"));
     service.wait_for_edits(&[]);
     assert_eq!(ok(service.eccfg().args(["adopt", "app"])), "Nothing to commit\n");
     std::fs::remove_file(service.etc.join("old.txt")).unwrap();

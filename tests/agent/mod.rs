@@ -6,6 +6,7 @@ mod install;
 mod kill;
 mod templates;
 mod trial;
+mod undo;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
@@ -68,6 +69,7 @@ fn first_start_creates_a_usable_working_copy() {
     let mut variables: Vec<&str> = environment.lines().filter(|line| line.starts_with("EC_")).collect();
     variables.sort_unstable();
     let expected = [
+        format!("EC_CHANGED={}", node.agent.dir().join("agent/changed/web").display()),
         format!("EC_COMMIT={}", head.commit),
         "EC_NODE=n1".into(),
         "EC_REPO=default".into(),

@@ -18,6 +18,7 @@ mod nodes;
 mod original;
 mod ownership;
 mod rights;
+mod rings;
 mod rollout;
 mod saved_edits;
 mod session;

@@ -1,0 +1,188 @@
+//! Reverts on a node: what comes back, what goes away, and what becomes of edits by hand.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use cluster::api::ReportState;
+
+use super::install::{Service, successful};
+use super::{eventually, ok};
+
+impl Service {
+    /// Runs `eccfg` on the node, and waits until the node is healthy at the head.
+    fn run(&self, args: &[&str]) -> String {
+        let printed = ok(self.eccfg().args(args).current_dir(&self.node.agent.wc));
+        self.node.wait_recovered(self.node.server.head("default").revision);
+        printed
+    }
+
+    fn revert(&self, revision: u64) {
+        self.run(&["revert", "--commit", &revision.to_string()]);
+    }
+
+    fn mode(&self, name: &str) -> u32 {
+        fs::metadata(self.etc.join(name)).unwrap().permissions().mode() & 0o777
+    }
+
+    /// Whether the agent has saved a file with this text.
+    fn has_saved(&self, text: &str) -> bool {
+        fn search(path: &Path, text: &str) -> bool {
+            match fs::read_dir(path) {
+                Ok(mut entries) => entries.any(|entry| search(&entry.unwrap().path(), text)),
+                Err(_) => fs::read_to_string(path).is_ok_and(|found| found == text),
+            }
+        }
+        search(&self.node.agent.dir().join("agent/saved"), text)
+    }
+}
+
+#[test]
+fn revert_brings_back_what_the_machine_had() {
+    let mut service = Service::new("0644");
+    fs::write(service.etc.join("main.conf"), "packaged\n").unwrap();
+    fs::set_permissions(service.etc.join("main.conf"), Permissions::from_mode(0o600)).unwrap();
+    service.node.start();
+    let first = service.commit(&[("default/app/main.conf", "one\n"), ("default/app/new.conf", "new\n")]);
+    service.node.wait_healthy(first);
+    assert_eq!(service.mode("main.conf"), 0o644);
+    service.node.wait_healthy(service.commit(&[("default/other", "stays\n")]));
+    fs::write(service.etc.join("new.conf"), "by hand\n").unwrap();
+    service.node.take_steps();
+
+    service.revert(first);
+    assert_eq!((service.read("main.conf").as_str(), service.mode("main.conf")), ("packaged\n", 0o600));
+    assert!(!service.etc.join("new.conf").exists() && service.has_saved("by hand\n"));
+    // A service without files has nothing to check.
+    assert_eq!(service.node.take_steps(), successful("packaged")[1..]);
+    assert_eq!(service.node.read("default/other"), "stays\n");
+}
+
+#[test]
+fn plain_deletion_removes_a_file_that_the_machine_had() {
+    let mut service = Service::new("0644");
+    fs::write(service.etc.join("main.conf"), "packaged\n").unwrap();
+    service.commit(&[("default/app/other.conf", "other\n")]);
+    service.node.start();
+    service.node.wait_healthy(service.commit(&[("default/app/main.conf", "one\n")]));
+    service.run(&["delete", "default/app/main.conf"]);
+    service.run(&["commit", "-m", "Remove"]);
+    assert!(!service.etc.join("main.conf").exists() && service.has_saved("packaged\n"));
+}
+
+#[test]
+fn files_and_directories_replace_each_other() {
+    let mut service = Service::new("0644");
+    service.commit(&[("default/app/sites/deep/one", "one\n")]);
+    service.node.start();
+    fs::remove_dir_all(service.node.agent.wc.join("default/app/sites")).unwrap();
+    service.node.write("default/app/sites", "file\n");
+    service.run(&["commit", "--add-all", "--delete-all", "-m", "A file"]);
+    assert_eq!(service.read("sites"), "file\n");
+    service.revert(service.node.server.head("default").revision);
+    assert_eq!(service.read("sites/deep/one"), "one\n");
+}
+
+#[test]
+fn commands_see_which_files_have_changed() {
+    let mut service = Service::new("0644");
+    let list = service.node.dir.join("list");
+    service.configure(&format!(
+        "install = [{{ from = \"app\", to = \"{}\" }}]\nreload = [\"sh\", \"-c\", \"cp $EC_CHANGED {}\"]\ndebounce = \"0s\"",
+        service.etc.display(),
+        list.display()
+    ));
+    service.commit(&[("default/app/a.conf", "one\n"), ("default/app/b.conf", "one\n")]);
+    service.node.start();
+    service.node.wait_healthy(service.commit(&[("default/app/b.conf", "two\n")]));
+    assert_eq!(fs::read_to_string(list).unwrap(), format!("{}\n", service.path("b.conf")));
+}
+
+#[test]
+fn edits_are_discarded_from_afar() {
+    let mut service = Service::new("0644");
+    service.commit(&[("default/app/a.conf", "one\n")]);
+    service.node.start();
+    fs::write(service.etc.join("a.conf"), "by hand\n").unwrap();
+    let blocked = service.commit(&[("default/app/a.conf", "two\n")]);
+    service.node.wait_for(blocked, ReportState::Refused);
+    let printed = service.run(&["node", "discard", "n1", "app"]);
+    assert_eq!(printed, format!("Discarded {}\n", service.path("a.conf")));
+    assert!(service.read("a.conf") == "two\n" && service.has_saved("by hand\n"));
+}
+
+#[test]
+fn adopt_shows_first_what_it_would_commit() {
+    let mut service = Service::new("0644");
+    let revision = service.commit(&[("default/app/a.conf", "one\n"), ("default/app/00-machine.conf", "machine\n")]);
+    service.node.start();
+    for name in ["a.conf", "a.conf~", "a.conf.dpkg-dist", "secret"] {
+        fs::write(service.etc.join(name), "by hand\n").unwrap();
+    }
+    fs::set_permissions(service.etc.join("secret"), Permissions::from_mode(0o600)).unwrap();
+    let preview = service.run(&["adopt", "app", "--dry-run"]);
+    assert!(preview.contains("default/app/a.conf\n") && !preview.contains("secret"), "{preview}");
+    assert_eq!(service.node.server.head("default").revision, revision);
+
+    let has = |name: &str| service.node.agent.wc.join("default/app").join(name).exists();
+    service.run(&["adopt", "app"]);
+    assert_eq!(service.node.read("default/app/a.conf"), "by hand\n");
+    assert!(!has("a.conf~") && !has("a.conf.dpkg-dist") && !has("secret"));
+    service.run(&["adopt", "app", &service.path("secret")]);
+    assert!(has("secret"));
+}
+
+#[test]
+fn command_of_a_crashed_agent_is_ended_first() {
+    let mut node = super::Node::new(&["web"]);
+    node.start();
+    node.hold("web", "reload");
+    let revision = node.commit(&[("web", "second")]);
+    let first = node.wait_held("web", "reload");
+    node.agent.kill();
+    node.take_steps();
+    node.agent.spawn();
+    eventually("the next reload", || node.steps().iter().any(|step| step.starts_with("web reload")).then_some(()));
+    let state = fs::read_to_string(format!("/proc/{first}/stat")).unwrap_or_default();
+    assert!(state.is_empty() || state.contains(") Z "), "{state}");
+    node.release("web", "reload");
+    node.wait_recovered(revision);
+}
+
+#[test]
+fn pushes_wait_and_are_taken_back() {
+    let mut service = Service::new("0644");
+    service.commit(&[("default/app/a.conf", "one\n")]);
+    service.node.start();
+    let (server, clone) = (&service.node.server, service.node.dir.join("clone"));
+    ok(server.git(&service.node.dir).args(["clone", "-q", &server.repo_url("default"), "clone"]));
+    let push = |option: &str| {
+        let output = server.git(&clone).args(["push", "-o", option]).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{said}");
+        said
+    };
+    let commit = |name: &str, text: &str| {
+        fs::write(clone.join("default/app").join(name), text).unwrap();
+        ok(server.git(&clone).args(["add", "."]));
+        ok(server.git(&clone).args(["commit", "-qm", "Change"]));
+    };
+    fs::write(service.etc.join("b.conf"), "packaged\n").unwrap();
+    commit("b.conf", "two\n");
+    assert!(push("wait").contains("is healthy on 1 node"));
+    assert_eq!(service.read("b.conf"), "two\n");
+    ok(server.git(&clone).args(["revert", "--no-edit", "HEAD"]));
+    push("wait");
+    assert_eq!(service.read("b.conf"), "packaged\n");
+
+    commit("a.conf", "bad-check\n");
+    let said = push("wait");
+    assert!(said.contains("n1  failed: check of app failed") && said.contains("not healthy on 1 of 1"), "{said}");
+    commit("a.conf", "three\n");
+    push("wait");
+    commit("a.conf", "unconfirmed\n");
+    let reverted = server.head("default").revision + 2;
+    assert!(push("confirm=1s").contains("the cluster reverts"));
+    service.node.wait_healthy(reverted);
+    assert_eq!(service.read("a.conf"), "three\n");
+}

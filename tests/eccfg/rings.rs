@@ -1,0 +1,84 @@
+//! What a ring proves, and how its rollout ends, on a node with a real agent.
+
+use std::process::Command;
+
+use cluster::api::ReportState;
+use lab::agents::Servers;
+use lab::node::{Node, conf_path};
+use lab::{eventually, fails, ok};
+
+/// A node with the service `web`. The first ring has these nodes, and holds for a time.
+fn node_with_ring(canary: &str, hold: &str) -> Node {
+    let mut node = Node::new(&["web"]);
+    node.start();
+    // It has no agent, and makes a second ring.
+    let servers = Servers { leader: node.server.client(), urls: vec![node.server.url().parse().unwrap()] };
+    node.server.runtime.block_on(servers.enroll(0, &node.dir));
+    let policy = format!("[[ring]]\nname = \"canary\"\nnodes = [\"{canary}\"]\nhold = \"{hold}\"\n");
+    let revision = node.server.commit("default", "Rings", &[(".rollout.toml", &policy)]).unwrap().revision;
+    node.wait_healthy(revision);
+    node
+}
+
+fn eccfg(node: &Node, args: &[&str]) -> Command {
+    let mut eccfg = node.server.eccfg(&node.agent.wc);
+    eccfg.args(args);
+    eccfg
+}
+
+#[test]
+fn ring_without_a_witness_gets_one() {
+    let node = node_with_ring("n11", "1h");
+    let revision = node.commit(&[("web", "second")]);
+    node.wait_healthy(revision);
+    let shown =
+        eventually("the ring", || Some(ok(&mut eccfg(&node, &["rollout"]))).filter(|all| all.contains("1 of 1")));
+    assert!(shown.contains("is running") && shown.contains("so n1 joins it"), "{shown}");
+}
+
+#[test]
+fn service_that_fails_during_the_hold_stops_the_rollout() {
+    let node = node_with_ring("n1", "1h");
+    let revision = node.commit(&[("web", "second")]);
+    node.wait_healthy(revision);
+    // What the service's `verify` reads.
+    node.write(&conf_path("web"), "bad-verify");
+    node.server.report("n1", revision + 1, &[ReportState::Healthy]);
+    assert_eq!(node.content("web"), "first");
+    let shown = ok(&mut eccfg(&node, &["rollout"]));
+    assert!(shown.contains(&format!("Revision {revision} of default was stopped and reverted")), "{shown}");
+}
+
+#[test]
+fn abort_takes_the_revision_that_it_names() {
+    let node = node_with_ring("n1", "1h");
+    let running = node.commit(&[("web", "second")]);
+    node.wait_healthy(running);
+    let waiting = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
+    let aborted = ok(&mut eccfg(&node, &["rollout", "abort", &waiting.to_string()]));
+    assert!(aborted.contains(&format!("reverts r{waiting} of default")), "{aborted}");
+    eventually("the revert", || (node.server.head("default").revision > waiting).then_some(()));
+    assert!(ok(&mut eccfg(&node, &["rollout", &running.to_string()])).contains("is running"));
+    assert!(fails(&mut eccfg(&node, &["rollout", "abort", "2"])).contains("revert --commit"));
+}
+
+#[test]
+fn revert_stops_the_rollout_of_its_revision() {
+    let node = node_with_ring("n1", "1h");
+    let bad = node.commit(&[("web", "second")]);
+    node.wait_healthy(bad);
+    ok(&mut eccfg(&node, &["revert", "--commit", &bad.to_string(), "--wait", "--all-rings", "--timeout", "2m"]));
+    assert_eq!(node.content("web"), "first");
+}
+
+#[test]
+fn revert_skips_the_holds_on_request() {
+    let node = node_with_ring("n1", "1h");
+    let bad = node.commit(&[("web", "second")]);
+    node.wait_healthy(bad);
+    ok(&mut eccfg(&node, &["rollout", "promote"]));
+    ok(&mut eccfg(&node, &["wait", "--all-rings", "--timeout", "2m"]));
+    let revert = ["revert", "--commit", &bad.to_string(), "--skip-holds", "--wait", "--all-rings", "--timeout", "2m"];
+    ok(&mut eccfg(&node, &revert));
+    assert_eq!(node.content("web"), "first");
+}
