@@ -10,11 +10,13 @@ use std::time::SystemTime;
 
 use cidr_engine::{Address, Block, GroupBy, Networks};
 use cluster::sync::locked;
-use maxminddb::{Reader, path};
+use maxminddb::{LookupResult, PathElement, Reader, WithinOptions, path};
 
 /// Where the programs that fetch the databases keep them.
 const DIRECTORIES: [&str; 2] = ["/var/lib/GeoIP", "/usr/share/GeoIP"];
 const SUFFIX: &str = "mmdb";
+/// A database lacks a field if so many of its records do.
+const SAMPLED_RECORDS: usize = 10_000;
 
 /// A file with the time at which it was read.
 struct Database {
@@ -91,27 +93,45 @@ impl Networks for Snapshot {
     fn name(&self, address: Address, by: GroupBy) -> Option<(String, Block)> {
         self.0.iter().find_map(|database| {
             let found = database.reader.as_ref()?.lookup(IpAddr::from(address)).ok()?;
-            let name = match by {
-                GroupBy::As => {
-                    let number: u32 = found.decode_path(&path!["autonomous_system_number"]).ok()??;
-                    let owner: Option<&str> = found.decode_path(&path!["autonomous_system_organization"]).ok()?;
-                    format!("AS{number} {}", owner.unwrap_or_default()).trim_end().to_owned()
-                }
-                GroupBy::Country => {
-                    let country: Option<&str> = found.decode_path(&path!["country", "iso_code"]).ok()?;
-                    country?.to_owned()
-                }
-            };
+            let name = name_in(&found, by)?;
             let network = found.network().ok()?.to_string().parse::<Block>().ok();
             Some((name, network.filter(|network| network.contains(&address.into())).unwrap_or(address.into())))
         })
     }
+
+    fn has(&self, by: GroupBy) -> bool {
+        let has = |reader: &Reader<Vec<u8>>| {
+            let records = reader.networks(WithinOptions::default()).into_iter().flatten().take(SAMPLED_RECORDS);
+            records.flatten().any(|record| name_in(&record, by).is_some())
+        };
+        self.0.iter().filter_map(|database| database.reader.as_ref()).any(has)
+    }
+}
+
+/// The name in a record of MaxMind, of DB-IP, which has the same fields, or of IPinfo.
+fn name_in(record: &LookupResult<'_, Vec<u8>>, by: GroupBy) -> Option<String> {
+    let text = |path: &[PathElement<'_>]| record.decode_path::<String>(path).ok()?.filter(|text| !text.is_empty());
+    if by == GroupBy::Country {
+        return text(&path!["country", "iso_code"])
+            .or_else(|| text(&path!["registered_country", "iso_code"]))
+            .or_else(|| text(&path!["country_code"]))
+            .or_else(|| text(&path!["country"]));
+    }
+    let number = |path: &[PathElement<'_>]| Some(format!("AS{}", record.decode_path::<u32>(path).ok()??));
+    let number = number(&path!["autonomous_system_number"])
+        .or_else(|| number(&path!["traits", "autonomous_system_number"]))
+        .or_else(|| text(&path!["asn"]))?;
+    let owner = text(&path!["autonomous_system_organization"])
+        .or_else(|| text(&path!["traits", "autonomous_system_organization"]))
+        .or_else(|| text(&path!["as_name"]))
+        .or_else(|| text(&path!["name"]));
+    Some(owner.map_or(number.clone(), |owner| format!("{number} {owner}")))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use lab::mmdb::{country, owner, write};
+    use lab::mmdb::{country, owner, texts, write};
 
     use super::*;
 
@@ -134,5 +154,16 @@ mod tests {
         assert_eq!(name("203.0.113.7", GroupBy::As).as_deref(), Some("AS64501 Other 203.0.113.0/25"));
         assert_eq!(name("198.51.101.7", GroupBy::Country).as_deref(), Some("DE 198.51.100.0/23"));
         assert_eq!((name("203.0.113.200", GroupBy::As), name("2001:db8::1", GroupBy::As)), (None, None));
+    }
+
+    #[test]
+    fn layout_of_ipinfo_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let databases = Databases::default();
+        databases.set_paths(vec![dir.path().into()]);
+        let fields = [("asn", "AS64500"), ("as_name", "Example"), ("country", "Germany"), ("country_code", "DE")];
+        write(&dir.path().join("lite.mmdb"), &[("198.51.100.0/24", texts(&fields))]);
+        let name = |by| databases.current().unwrap().name("198.51.100.7".parse().unwrap(), by).unwrap().0;
+        assert_eq!([name(GroupBy::As), name(GroupBy::Country)], ["AS64500 Example", "DE"]);
     }
 }

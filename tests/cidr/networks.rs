@@ -27,6 +27,8 @@ fn counts_add_up_by_owner_and_country() {
         lab::mmdb::write(&databases.join("asn.mmdb"), &records);
     };
     owners("One");
+    let error = fails(&mut node.cidr(&["query", "show count for all in spam by country"]));
+    assert!(error.contains("no database of networks has countries"), "{error}");
     lab::mmdb::write(&databases.join("country.mmdb"), &[("198.51.0.0/16", lab::mmdb::country("DE"))]);
     let row = |name: &str, count: i64| format!("{name:<40} : {count:>9}\n");
     assert_eq!(

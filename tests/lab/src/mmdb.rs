@@ -13,6 +13,11 @@ pub fn country(code: &str) -> Vec<u8> {
     map(&[("country", map(&[("iso_code", text(code))]))])
 }
 
+/// A record with these texts.
+pub fn texts(fields: &[(&str, &str)]) -> Vec<u8> {
+    map(&fields.iter().map(|(key, value)| (*key, text(value))).collect::<Vec<_>>())
+}
+
 /// A value of the format: its control byte and content.
 fn text(text: &str) -> Vec<u8> {
     let length = text.len() as u8;

@@ -15,6 +15,11 @@ use crate::store::Store;
 pub trait Networks {
     /// The name for an address, and the network in which all addresses have it.
     fn name(&self, address: Address, by: GroupBy) -> Option<(String, Block)>;
+
+    /// False if no database has such names: every address would be unknown.
+    fn has(&self, _by: GroupBy) -> bool {
+        true
+    }
 }
 
 /// The name of addresses that the database does not have.
@@ -66,6 +71,11 @@ impl Store {
             let message = "there is no database of networks in MaxMind's format";
             ParseError::new(message, by.span.clone()).hinting("geoipupdate fetches one; see cidr run --networks")
         })?;
+        if !networks.has(by.value) {
+            let field = if by.value == GroupBy::As { "the owners of networks" } else { "countries" };
+            let error = ParseError::new(format!("no database of networks has {field}"), by.span.clone());
+            return Err(error.hinting("geoipupdate fetches one; see cidr run --networks").into());
+        }
         // Single addresses in ascending order; the rest concerns the groups.
         let addresses = CountQuery { order: None, limit: None, threshold: None, by: None, ..query.clone() };
         let (period, note) = period_of(query, &columns, options.now);
