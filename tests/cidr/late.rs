@@ -37,7 +37,7 @@ fn history_does_not_disturb_live_counts() {
     let milliseconds = (now() - 7_200) * 1_000;
     let body = json!([
         { "series": "js", "address": "192.0.2.5", "time": milliseconds },
-        { "series": "js", "address": "192.0.2.5", "amount": 3.0, "time": now() as f64 + 0.25 },
+        { "series": "js", "address": "192.0.2.5", "amount": 3.0, "host": { "name": "mx1" }, "time": now() as f64 + 0.25 },
         { "series": "js", "address": "192.0.2.5", "time": now() + 86_400 },
         { "series": "js", "address": "192.0.2.5", "time": 12 },
         { "series": "js", "address": "192.0.2.5", "amount": 1.5 },

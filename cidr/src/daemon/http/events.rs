@@ -29,9 +29,9 @@ const MAX_AHEAD_S: i64 = 600;
 /// 2000-01-01. Earlier times are numbers of something else.
 const FIRST_TIME: Timestamp = 946_684_800;
 
-/// One event. Numbers are checked later, for messages in the words of the protocol.
+/// One event. Numbers are checked later, for messages in the words of the protocol. Further keys are
+/// ignored: shippers of logs add their own.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct JsonEvent {
     series: String,
     address: String,
