@@ -129,6 +129,13 @@ impl BlockLists {
         true
     }
 
+    /// The names of the lists whose files are in this directory of a layer.
+    pub fn names_in(&self, directory: &str) -> impl Iterator<Item = &str> {
+        let is_in =
+            move |state: &ListState| state.path.split_once('/').is_some_and(|(_, path)| path.starts_with(directory));
+        self.states.iter().filter(move |(_, state)| is_in(state)).map(|(name, _)| name.as_str())
+    }
+
     /// The name, path and content of the files that were not accepted.
     pub fn rejected(&self) -> impl Iterator<Item = (&str, &str, &[u8])> {
         let states = self.states.iter();

@@ -10,6 +10,8 @@
 //! * `outbox`, `delivery`: finished windows as records of a journal, and their merge into a store, exactly
 //!   once.
 //! * `finished`: the queue between the counters and the outbox.
+//! * `lines/`: events and times in the lines of logs. `alarms/`: thresholds and the list of blocks, a state machine.
+//!   `firewall/`: that list in nftables.
 //! * `positions`: how far logs are counted. `mounts`: what is not mounted.
 //! * `service/`: the shared state and every operation of the daemon. `daemon/http/`, `daemon/control` and
 //!   `daemon/inputs` only translate.
@@ -27,6 +29,8 @@ mod daemon;
 mod delivery;
 mod export;
 mod finished;
+mod firewall;
+mod lines;
 mod log_reports;
 mod metrics;
 mod mounts;

@@ -11,6 +11,8 @@ use serde::Serialize;
 const MAX_QUOTED_CHARS: usize = 80;
 /// Hosts that a report names.
 const MAX_HOSTS: usize = 10;
+/// After so many lines, a series without a match is logged.
+const LINES_WITHOUT_MATCH: u64 = 1_000;
 
 /// Since the start of the daemon, for one series.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -23,6 +25,8 @@ pub struct LogReport {
 /// What a pattern found in some lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Found {
+    /// Lines that were read.
+    pub lines: u64,
     /// Lines that the pattern matched.
     pub matched: u64,
     /// Lines among them in which the group `ip` had no address.
@@ -30,6 +34,10 @@ pub struct Found {
     /// What the group had instead in the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub example: Option<String>,
+    /// Lines among them that do not count, because a client of nginx may have written them.
+    pub maybe_forged: u64,
+    /// Lines among them that raise no alarm, because they are not known to be recent.
+    pub age_unknown: u64,
     /// Old lines among them whose time zone had to be assumed.
     pub zone_assumed: u64,
     /// The first hosts that these lines name.
@@ -87,6 +95,12 @@ impl LogReports {
         }
         new.zone_assumed_for.iter().for_each(|host| all.add_host(host));
         all.matched += new.matched;
+        if all.matched == 0 && all.lines < LINES_WITHOUT_MATCH && all.lines + new.lines >= LINES_WITHOUT_MATCH {
+            tracing::warn!(series, log, "no line has matched so far; cidr test tries the patterns on a file");
+        }
+        all.lines += new.lines;
+        all.maybe_forged += new.maybe_forged;
+        all.age_unknown += new.age_unknown;
         all.without_address += new.without_address;
         all.zone_assumed += new.zone_assumed;
     }

@@ -7,6 +7,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use crate::alarms::Usage;
+
 /// The label of an input.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct InputLabel {
@@ -19,6 +21,18 @@ pub struct InputLabel {
 pub struct ServerLabel {
     /// The server's node.
     pub server: String,
+}
+
+/// The label of a series.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct SeriesLabel {
+    pub series: String,
+}
+
+/// The label of a kind of findings.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct CodeLabel {
+    code: &'static str,
 }
 
 pub struct Metrics {
@@ -43,6 +57,14 @@ pub struct Metrics {
     pub queries: Counter,
     pub queries_failed: Counter,
     pub query_seconds: Histogram,
+    /// Thresholds that this node found reached.
+    pub alarms: Family<SeriesLabel, Counter>,
+    matched: Family<SeriesLabel, Counter>,
+    blocks: Gauge,
+    displaced: Counter,
+    watched: Gauge,
+    forgotten: Counter,
+    findings: Family<CodeLabel, Gauge>,
 }
 
 impl Metrics {
@@ -62,6 +84,13 @@ impl Metrics {
             queries_failed: Counter::default(),
             // 20 µs to 84 s.
             query_seconds: Histogram::new(exponential_buckets(0.00002, 4.0, 12)),
+            alarms: Family::default(),
+            matched: Family::default(),
+            blocks: Gauge::default(),
+            displaced: Counter::default(),
+            watched: Gauge::default(),
+            forgotten: Counter::default(),
+            findings: Family::default(),
         };
         metrics.registry.register(|registry| {
             registry.register("cidr_events", "Events counted", metrics.events.clone());
@@ -74,10 +103,33 @@ impl Metrics {
             counter("cidr_malformed", "Records that make no sense", &metrics.malformed);
             counter("cidr_queries", "Queries answered", &metrics.queries);
             counter("cidr_queries_failed", "Queries that ended with an error", &metrics.queries_failed);
+            counter("cidr_blocks_displaced", "Blocks that ended early at max_blocks", &metrics.displaced);
+            counter("cidr_watched_forgotten", "Addresses that alarms forgot at max_watched", &metrics.forgotten);
+            registry.register("cidr_alarms", "Thresholds found reached", metrics.alarms.clone());
+            registry.register("cidr_lines_matched", "Lines of logs that matched", metrics.matched.clone());
+            registry.register("cidr_blocks", "Running blocks", metrics.blocks.clone());
+            registry.register("cidr_watched", "Addresses with recent events of an alarm", metrics.watched.clone());
+            registry.register("cidr_findings", "Findings in cidr status", metrics.findings.clone());
             registry.register("cidr_waiting", "Records that wait for a CIDR server", metrics.waiting.clone());
             registry.register("cidr_query_seconds", "Time of a query", metrics.query_seconds.clone());
         });
         metrics
+    }
+
+    /// Only one thread at a time calls this.
+    pub fn set_usage(&self, usage: &Usage) {
+        self.blocks.set(usage.blocks as i64);
+        self.watched.set(usage.watched as i64);
+        self.displaced.inc_by(usage.overflow.displaced - self.displaced.get());
+        self.forgotten.inc_by(usage.forgotten - self.forgotten.get());
+    }
+
+    pub fn set_findings(&self, code: &'static str, count: usize) {
+        self.findings.get_or_create(&CodeLabel { code }).set(count as i64);
+    }
+
+    pub fn count_matched(&self, series: &str, lines: u64) {
+        self.matched.get_or_create(&SeriesLabel { series: series.into() }).inc_by(lines);
     }
 
     /// Adds what an input received.

@@ -27,8 +27,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The server writes and syncs files before it responds.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Most responses are a line or two; the blocks of alarms take more.
-const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// Most responses are a line or two; the running and ended blocks of alarms may be 300,000.
+const MAX_RESPONSE_BYTES: usize = 128 << 20;
 /// Characters of an error response that are quoted.
 const MAX_MESSAGE_CHARS: usize = 300;
 
@@ -140,10 +140,15 @@ impl Peers {
         failures.map(|(node, error)| (node, Chain(&error).to_string())).collect()
     }
 
-    /// Sends changes of the alarms' blocks, as JSON, to the other nodes. Returns those that did not take them.
-    pub async fn send_blocked(&self, changes: Bytes) -> Vec<(String, PeerError)> {
-        let responses = self.send_all(Method::POST, "/cluster/blocked", changes).await;
-        responses.into_iter().filter_map(|(node, response)| Some((node, response.err()?))).collect()
+    /// Sends changes of the alarms' blocks to a node.
+    pub async fn send_blocked(&self, node: &str, changes: &[BlockedEntry]) -> Result<(), PeerError> {
+        let body = serde_json::to_vec(changes).unwrap_or_default().into();
+        self.client(node)?.send_anew(Method::POST, "/cluster/blocked".into(), body, CONNECT_TIMEOUT).await.map(drop)
+    }
+
+    /// The body of a response that a node may hold back until it has something to say.
+    pub async fn wait_for(&self, node: &str, path: String, timeout: Duration) -> Result<Bytes, PeerError> {
+        Ok(self.client(node)?.send_anew(Method::GET, path, Bytes::new(), timeout).await?.into_body())
     }
 
     /// What the other nodes know about the alarms' blocks. Former releases know nothing.
@@ -153,20 +158,11 @@ impl Peers {
         bodies.filter_map(|body| serde_json::from_slice(&body).ok()).collect()
     }
 
-    async fn query_all(&self, method: Method, path: &str) -> Vec<(String, Result<Response<Bytes>, PeerError>)> {
-        self.send_all(method, path, Bytes::new()).await
-    }
-
     /// Sends a request to all peers concurrently.
-    async fn send_all(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Vec<(String, Result<Response<Bytes>, PeerError>)> {
+    async fn query_all(&self, method: Method, path: &str) -> Vec<(String, Result<Response<Bytes>, PeerError>)> {
         let clients: Vec<Arc<PeerClient>> = locked(&self.clients).values().cloned().collect();
         join_all(clients.into_iter().map(|client| {
-            let (method, path, body) = (method.clone(), path.to_owned(), body.clone());
+            let (method, path, body) = (method.clone(), path.to_owned(), Bytes::new());
             async move { (client.node.clone(), client.send(method, path, body, QUERY_TIMEOUT).await) }
         }))
         .await
@@ -184,6 +180,22 @@ impl PeerClient {
     ) -> Result<Response<Bytes>, PeerError> {
         let response = tokio::time::timeout(timeout, self.exchange(method, path, body)).await;
         response.unwrap_or_else(|_| Err(self.unreachable(format!("no response within {} s", timeout.as_secs()))))
+    }
+
+    /// [`PeerClient::send`] for a request that is repeated. After a failure the next one connects anew: TCP retries
+    /// ever more rarely on a connection that was cut off.
+    async fn send_anew(
+        &self,
+        method: Method,
+        path: String,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, PeerError> {
+        let response = self.send(method, path, body, timeout).await;
+        if let (Err(PeerError::Unreachable { .. }), Ok(mut connection)) = (&response, self.connection.try_lock()) {
+            *connection = None;
+        }
+        response
     }
 
     async fn exchange(&self, method: Method, path: String, body: Bytes) -> Result<Response<Bytes>, PeerError> {

@@ -5,38 +5,67 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 
+use cidr_engine::lists::List;
 use cidr_engine::{Address, Block, RetentionPolicy, Timestamp};
 use cluster::documents::ConfError;
 use cluster::documents::schema::cidr::{Alarm, AsLogger, Blocked, Cidr, IncludeDefault, Maintain, Series};
-use cluster::documents::schema::cluster::Node;
+use cluster::documents::schema::cluster::{Node, Ports};
 use cluster::documents::schema::values::{Host, HostPort};
-use cluster::documents::{DocumentKind, KeyPath};
+use cluster::documents::{Document, DocumentKind, KeyPath, NodeConf, Value};
 use cluster::subscription::{Snapshot, Wanted, WantedError};
 use cluster::units::HumanDuration;
 
 use crate::block_lists::BlockLists;
+use crate::lines::{Rule, UnknownZone};
 use crate::working_copy;
 
 /// The directory of the lists in each directory of the search path.
 const LISTS: &str = "cidr/lists/";
+/// The same for the lists that feed the firewall, and what their names begin with.
+const FIREWALL_LISTS: &str = "cidr/firewall/";
+const FIREWALL_NAME: &str = "firewall/";
+/// The document with the virtual addresses.
+const DURAVIP: &str = "duravip.toml";
 const DAY_MS: u64 = 86_400_000;
 
 /// The files that the daemon subscribes to.
 pub fn wanted() -> Result<Wanted, WantedError> {
     // Lists of all directories: `cluster.toml` defines which of them are the node's groups, and may change.
-    let pattern = format!("*/{LISTS}*");
-    Wanted::documents(["cidr.toml", "cluster.toml"]).files([pattern.as_str()])
+    // The documents of other programs are read as files: their mistakes must not stop this one.
+    let patterns =
+        [format!("*/{LISTS}*"), format!("*/{FIREWALL_LISTS}*"), format!("*/{DURAVIP}"), "*/logd.toml".into()];
+    Wanted::documents(["cidr.toml", "cluster.toml"]).files(patterns.iter().map(String::as_str))
+}
+
+/// Why a configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingsError {
+    #[error(transparent)]
+    Conf(#[from] ConfError),
+    #[error(transparent)]
+    Zone(#[from] UnknownZone),
 }
 
 #[derive(Clone)]
 pub struct Settings {
     pub cidr: Cidr,
+    /// The effective `cidr.toml`, for `cidr test`.
+    pub document: String,
+    /// The patterns of the series that read logs.
+    pub rules: Vec<Rule>,
+    /// By log, the pattern of the files that logd follows.
+    pub file_inputs: BTreeMap<String, String>,
     /// The nodes that store windows and serve queries.
     pub servers: Vec<String>,
     /// The addresses of the other nodes of the subcluster, and of servers elsewhere.
     pub peers: BTreeMap<String, HostPort>,
+    /// Those of them that belong to this node's subcluster.
+    pub neighbours: Vec<String>,
+    /// The ports at which other nodes reach the programs of this one.
+    pub cluster_ports: Vec<u16>,
     pub lists: BlockLists,
-    /// Addresses that alarms never block: those of the configuration, of all nodes and of this machine.
+    /// Addresses that alarms never block: those of the configuration, of all nodes, the virtual ones, and those of
+    /// this machine.
     pub never: Vec<Block>,
     /// Where other nodes reach this one.
     pub own_address: Option<HostPort>,
@@ -58,7 +87,7 @@ impl Settings {
         previous: &Self,
         data: &Path,
         now: Timestamp,
-    ) -> Result<Self, ConfError> {
+    ) -> Result<Self, SettingsError> {
         let conf = snapshot.conf()?;
         let mut cidr: Cidr = conf.load()?;
         let literal_base_dir = cidr.as_logger.base_dir.take();
@@ -83,10 +112,38 @@ impl Settings {
         };
         let lists = BlockLists::read(lists, &is_committed, &previous.lists, data, now);
         let version = snapshot.version().to_string();
-        let never = protected(&cidr, conf.cluster().nodes.values());
-        let is_written = conf.document(DocumentKind::Cidr)?.get(&KeyPath::keys(["maintain"])).is_some();
+        let is_duravip = |path: &str| path.split_once('/').is_some_and(|(_, name)| name == DURAVIP);
+        let duravip = snapshot.files("").filter(|(path, _)| is_duravip(path)).map(|(_, data)| data);
+        let never = protected(&cidr, conf.cluster().nodes.values(), duravip);
+        let document = conf.document(DocumentKind::Cidr)?;
+        let is_written = document.get(&KeyPath::keys(["maintain"])).is_some();
         let has_default_retention = cidr.maintain.retention.is_some() && !is_written;
-        Ok(Self { cidr, servers, peers, lists, never, own_address, literal_base_dir, has_default_retention, version })
+        let sources = cidr.series.iter().filter_map(|(name, series)| Some((name, series.source.as_ref()?)));
+        let rules = sources.map(|(name, source)| Rule::new(name, source)).collect::<Result<_, _>>()?;
+        let neighbours = conf.cluster().nodes_of(conf.subcluster()).map(|node| node.name.clone());
+        let Ports { ecconfigd, logd, duravip, cidr: own_port } = own.map(|own| own.ports).unwrap_or_default();
+        Ok(Self {
+            document: document.to_toml(false),
+            rules,
+            file_inputs: file_inputs(&conf),
+            neighbours: neighbours.filter(|node| peers.contains_key(node)).collect(),
+            cluster_ports: vec![ecconfigd, logd, duravip, own_port],
+            cidr,
+            servers,
+            peers,
+            lists,
+            never,
+            own_address,
+            literal_base_dir,
+            has_default_retention,
+            version,
+        })
+    }
+
+    /// The lists that feed the firewall.
+    pub fn firewall_lists(&self) -> impl Iterator<Item = &List> {
+        let names = self.lists.names_in(FIREWALL_LISTS);
+        names.filter_map(|name| self.lists.lists.get(name)).map(|list| &**list)
     }
 
     /// The settings before the first configuration: no servers, no peers.
@@ -107,6 +164,11 @@ impl Settings {
         };
         Self {
             cidr,
+            document: String::new(),
+            rules: Vec::new(),
+            file_inputs: BTreeMap::new(),
+            neighbours: Vec::new(),
+            cluster_ports: Vec::new(),
             servers: Vec::new(),
             peers: BTreeMap::new(),
             lists: BlockLists::default(),
@@ -144,11 +206,16 @@ impl Settings {
 }
 
 /// The blocks that are never listed. They matter on nodes without alarms, too, which receive the blocks of
-/// others; names are resolved only for alarms.
-fn protected<'a>(cidr: &Cidr, nodes: impl Iterator<Item = &'a Node>) -> Vec<Block> {
+/// others; names are resolved only for alarms. `duravip` are the layers of that document.
+pub fn protected<'a>(
+    cidr: &Cidr,
+    nodes: impl Iterator<Item = &'a Node>,
+    duravip: impl Iterator<Item = impl AsRef<[u8]>>,
+) -> Vec<Block> {
     let mut never: Vec<Block> = cidr.blocked.never.iter().map(|block| block.0).collect();
-    let has_alarms = cidr.series.values().any(|series| series.alarm.is_some());
+    let has_alarms = cidr.series.values().any(|series| series.alarm.is_some()) || cidr.blocked.firewall;
     let mut protect = |ip: IpAddr| never.push(Address::from(ip).into());
+    duravip.flat_map(|layer| virtual_addresses(layer.as_ref())).for_each(&mut protect);
     for host in nodes.filter_map(|node| node.address.as_ref()) {
         match host {
             Host::Ip(ip) => protect(*ip),
@@ -170,6 +237,23 @@ fn protected<'a>(cidr: &Cidr, nodes: impl Iterator<Item = &'a Node>) -> Vec<Bloc
     never
 }
 
+fn virtual_addresses(layer: &[u8]) -> Vec<IpAddr> {
+    let Ok(document) = Document::parse(DURAVIP, layer) else {
+        tracing::warn!("alarms may block virtual addresses: a layer of duravip.toml is not valid TOML");
+        return Vec::new();
+    };
+    let Some(Value::Table(vips)) = document.root.entries.get("vip").map(|item| &item.value) else { return Vec::new() };
+    vips.entries.keys().filter_map(|address| address.parse().ok()).collect()
+}
+
+fn file_inputs(conf: &NodeConf<'_>) -> BTreeMap<String, String> {
+    let logd = conf.document(DocumentKind::Logd).map(|document| document.to_json()).unwrap_or_default();
+    let files = |(name, log): (&String, &serde_json::Value)| {
+        Some((name.clone(), log["input"].as_str()?.strip_prefix("file:")?.to_owned()))
+    };
+    logd["log"].as_object().into_iter().flatten().filter_map(files).collect()
+}
+
 /// Replaces `%{n}` by the node and `%{s}` by its subcluster, as in the paths of `logd.toml`.
 fn expanded(dir: &Path, node: &str, subcluster: &str) -> PathBuf {
     dir.to_string_lossy().replace("%{n}", node).replace("%{s}", subcluster).into()
@@ -179,12 +263,14 @@ fn expanded(dir: &Path, node: &str, subcluster: &str) -> PathBuf {
 /// file along the search path.
 fn list_files<'a>(snapshot: &'a Snapshot, directories: &[String]) -> Vec<(String, String, &'a [u8])> {
     let mut lists: Vec<(String, String, &[u8])> = Vec::new();
-    for directory in directories {
-        let prefix = format!("{directory}/{LISTS}");
+    let kinds = [(FIREWALL_LISTS, FIREWALL_NAME), (LISTS, "")];
+    for ((below, kind), directory) in kinds.iter().flat_map(|kind| directories.iter().map(move |one| (kind, one))) {
+        let prefix = format!("{directory}/{below}");
         for (path, content) in snapshot.files(&prefix) {
-            let Some(name) = path.strip_prefix(&prefix) else { continue };
-            if !name.starts_with('.') && !lists.iter().any(|(known, ..)| known == name) {
-                lists.push((name.to_owned(), path.to_owned(), content));
+            let Some(name) = path.strip_prefix(&prefix).filter(|name| !name.starts_with('.')) else { continue };
+            let name = format!("{kind}{name}");
+            if !lists.iter().any(|(known, ..)| *known == name) {
+                lists.push((name, path.to_owned(), content));
             }
         }
     }

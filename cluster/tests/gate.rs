@@ -489,3 +489,54 @@ fn documents_must_be_files_within_size_limit() {
     );
     assert_eq!(findings("default/data.json", large), "", "a data file");
 }
+
+/// The notes about a change of `default/cidr.toml`, in a subcluster in which only n1 has the log `mail`.
+fn notes_about_cidr(text: &str) -> Vec<String> {
+    let files = [("default:default/cidr.toml", text), ("default:n1/logd.toml", "[log.mail]\n")];
+    let cluster = Cluster::new(&[("n1", "default"), ("n2", "default")], &files);
+    let report = cluster.check_with(&["default:default/cidr.toml"], &GateLimits::default());
+    assert!(report.is_pass(), "{report}");
+    report.notes.into_iter().map(|note| note.message).collect()
+}
+
+#[test]
+fn alarms_per_node_and_unknown_logs_get_notes() {
+    assert_eq!(notes_about_cidr("[series.a.alarm]"), ["this alarm counts per node"]);
+    assert_eq!(notes_about_cidr("[series.a.alarm]\nacross = 'node'"), [""; 0]);
+    assert_eq!(notes_about_cidr("[series.a]\nuse = 'postfix'\nlog = 'mail'\nalarm.count = 3"), [""; 0]);
+    assert_eq!(
+        notes_about_cidr("[series.a]\nuse = 'postfix'\nlog = 'mial'"),
+        ["logd.toml has no log \"mial\", so this series counts nothing"]
+    );
+}
+
+#[test]
+fn only_layers_that_name_the_firewall_feed_it() {
+    let shared = "[series.a]\nuse = 'sshd'\nlog = 'auth'\n[blocked]\nfirewall = true\nnever = ['10.0.0.0/8']";
+    for (own, passes) in [
+        ("[series.b.alarm]", false),
+        ("[series.a]\npattern = '(?P<ip>.*)'", false),
+        ("[series]\nunset = ['a']", false),
+        ("[blocked]\nunset = ['never']", false),
+        ("[series.b.alarm]\n[blocked]\nfirewall = true", true),
+        ("[series.b]\nlog = 'auth'\npattern = '(?P<ip>.*)'\n[series.a]\nmonitor = '60,5'", true),
+    ] {
+        let cluster = Cluster::new(ONE, &[("default:default/cidr.toml", shared), ("default:n1/cidr.toml", own)]);
+        let report = cluster.check_with(&["default:n1/cidr.toml"], &GateLimits::default()).to_string();
+        assert_eq!(
+            (report.is_empty(), report.contains("what the firewall drops")),
+            (passes, !passes),
+            "{own}: {report}"
+        );
+    }
+}
+
+#[test]
+fn keys_of_cluster_blocks_wait_for_their_version() {
+    let text = "[series.a]\nuse = 'sshd'\nlog = 'auth'\nalarm.across = 'node'\n[blocked]\nfirewall = true";
+    let mut cluster = Cluster::new(ONE, &[("global:cidr.toml", text)]);
+    cluster.passes(&["global:cidr.toml"]);
+    cluster.version = Reached { version: 2, obstacle: None };
+    let report = cluster.check_with(&["global:cidr.toml"], &GateLimits::default()).to_string();
+    assert_eq!(report.matches("needs cluster version 3").count(), 3, "{report}");
+}

@@ -1,11 +1,15 @@
 //! End-to-end tests of `cidr`: real daemons, sockets and command lines.
 
 mod alarms;
+mod cluster_alarms;
+mod firewall;
 mod late;
 mod lists;
+mod log_alarms;
 mod member;
 mod networks;
 mod own_address;
+mod real_programs;
 mod shell;
 mod store_dir;
 
@@ -158,6 +162,29 @@ impl Node {
 
     fn get(&self, path: &str) -> (u16, String) {
         self.http("GET", path, "text/plain", "")
+    }
+
+    /// The blocks in the file for other programs.
+    fn blocked(&self) -> Vec<String> {
+        let list = std::fs::read_to_string(self.home.join("run/cidr-blocked")).unwrap_or_default();
+        let blocks = list.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(' ').next());
+        blocks.map(str::to_owned).collect()
+    }
+
+    #[track_caller]
+    fn wait_for_blocks(&self, expected: &[&str]) {
+        eventually(&format!("{} blocks {expected:?}", self.name), || (self.blocked() == expected).then_some(()));
+    }
+
+    fn status(&self) -> Value {
+        serde_json::from_str(&ok(&mut self.cidr(&["status", "--json"]))).unwrap()
+    }
+
+    /// The message of a finding in the status.
+    fn finding(&self, code: &str) -> Option<String> {
+        let status = self.status();
+        let finding = status["findings"].as_array()?.iter().find(|finding| finding["code"] == code)?;
+        Some(finding["message"].as_str()?.to_owned())
     }
 
     fn stop(&mut self, with: Signal) {

@@ -96,7 +96,7 @@ impl ClientOptions {
 }
 
 /// The control socket that this user may open.
-fn local_socket() -> &'static str {
+pub fn local_socket() -> &'static str {
     match UnixStream::connect(control::socket_path(PROGRAM)) {
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => PUBLIC,
         _ => PROGRAM,
@@ -234,6 +234,14 @@ impl Client {
         match self {
             Self::Local(socket) => Ok(control::call(socket, "lists", Value::Null).await?),
             Self::Remote(client) => client.get_json("/lists").await.map_err(|error| failure(&error)),
+        }
+    }
+
+    /// The blocked addresses.
+    pub async fn blocks(&self) -> Result<Value, Failure> {
+        match self {
+            Self::Local(socket) => Ok(control::call(socket, "blocks", Value::Null).await?),
+            Self::Remote(client) => client.get_json("/blocks").await.map_err(|error| failure(&error)),
         }
     }
 

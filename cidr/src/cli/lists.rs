@@ -3,14 +3,15 @@
 use std::io::{BufRead as _, Write as _};
 
 use clap::Args;
-use cluster::api::daemons::cidr as answers;
 use cluster::command_line::Failure;
 use cluster::control;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::client::{Client, ClientOptions};
 use super::commands::print_json;
 use crate::daemon::control::LookupArgs;
+use crate::service::blocks::describe;
 
 /// Addresses that are looked up with one call.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -47,6 +48,25 @@ impl Lookup {
     }
 }
 
+/// A line of the daemon's answer.
+#[derive(Deserialize)]
+struct Row {
+    address: String,
+    found: Option<Vec<Listed>>,
+    error: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Listed {
+    list: String,
+    block: String,
+    text: String,
+    /// Only the list of blocked addresses has these two.
+    #[serde(default)]
+    nodes: Vec<String>,
+    until: Option<String>,
+}
+
 /// Looks up one address per line and prints the matches.
 pub async fn lookup(client: &Client, addresses: String, list: Option<&str>, json: bool) -> Result<(), Failure> {
     let rows = client.lookup(LookupArgs { addresses, list: list.map(str::to_owned) }).await?;
@@ -54,18 +74,19 @@ pub async fn lookup(client: &Client, addresses: String, list: Option<&str>, json
     if json {
         return Ok(out.write_all(rows.as_bytes())?);
     }
-    let rows: Result<Vec<answers::Lookup>, _> = rows.lines().map(serde_json::from_str).collect();
+    let rows: Result<Vec<Row>, _> = rows.lines().map(serde_json::from_str).collect();
     let rows = rows.map_err(|error| Failure::of(&error))?;
     let all_found = rows.iter().flat_map(|row| row.found.iter().flatten());
     let width = all_found.map(|listed| listed.list.len()).fold(16, usize::max);
-    for answers::Lookup { address, found, error } in rows {
+    for Row { address, found, error } in rows {
         let found = found.unwrap_or_default();
         if let Some(error) = error {
             writeln!(out, "{address:<20} {error}")?;
         } else if found.is_empty() {
             writeln!(out, "{address:<20} -")?;
         }
-        for answers::Listed { list, block, text } in found {
+        for Listed { list, block, text, nodes, until } in found {
+            let text = until.map_or(text.clone(), |until| describe(&text, &nodes, &until));
             let line = format!("{address:<20} {list:<width$} {block:<20} {text}");
             writeln!(out, "{}", line.trim_end())?;
         }
@@ -92,25 +113,6 @@ impl Lists {
         }
         let lists = options.client()?.lists().await?;
         if self.json { print_json(&lists) } else { print_lists(&lists) }
-    }
-}
-
-/// Remove an address or a block from the list of alarms, on all nodes.
-#[derive(Debug, Args)]
-pub struct Unblock {
-    /// An address or a block
-    #[arg(value_name = "ADDRESS")]
-    block: String,
-}
-
-impl Unblock {
-    pub async fn run(self, options: &ClientOptions) -> Result<(), Failure> {
-        options.require_local()?;
-        let removed = control::call("cidr", "unblock", self.block).await?;
-        for entry in removed.as_array().into_iter().flatten() {
-            writeln!(std::io::stdout(), "{}", entry["block"].as_str().unwrap_or_default())?;
-        }
-        Ok(())
     }
 }
 

@@ -1,11 +1,13 @@
 //! The command line of `cidr`.
 
+mod blocks;
 mod client;
 mod commands;
 mod lists;
 mod pager;
 mod shell;
 mod store;
+mod trial;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -45,7 +47,10 @@ enum Command {
     Series(commands::Series),
     Lookup(lists::Lookup),
     Lists(lists::Lists),
-    Unblock(lists::Unblock),
+    Block(blocks::Block),
+    Unblock(blocks::Unblock),
+    Blocks(blocks::Blocks),
+    Test(trial::Test),
     Status(commands::Status),
     Maintain(store::Maintain),
     Verify(store::Verify),
@@ -91,6 +96,9 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
         Some(Command::Lookup(command)) => runtime.block_on(command.run(&client)),
         Some(Command::Lists(command)) => runtime.block_on(command.run(&client)),
         Some(Command::Unblock(command)) => runtime.block_on(command.run(&client)),
+        Some(Command::Block(command)) => runtime.block_on(command.run(&client)),
+        Some(Command::Blocks(command)) => runtime.block_on(command.run(&client)),
+        Some(Command::Test(command)) => runtime.block_on(command.run(&client)),
         Some(Command::Status(command)) => runtime.block_on(command.run()),
         Some(Command::Maintain(command)) => runtime.block_on(command.run()),
         Some(Command::Verify(command)) => runtime.block_on(command.run()),

@@ -1,117 +1,154 @@
-//! Publishes the blocks of the alarms: to the other nodes, as a file, as sets of nftables, and as a list for
-//! lookups and queries.
-//!
-//! A node sends its changes to all others at once. One that was down or unreachable asks them for everything,
-//! at its start and every few minutes.
+//! Brings the blocks to where they act on this node: the file, lookups, and the firewall. Also saves them, and logs
+//! the findings.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cidr_engine::lists::List;
-use cluster::control::run_dir;
-use cluster::error::Chain;
-use cluster::os::files;
-use cluster::os::program_error::{ProgramError, succeeded};
-use cluster::sync::{blocking, locked};
-use tokio::time::{Instant, MissedTickBehavior};
+use cluster::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::alarms::nftables_script;
+use crate::firewall::{Firewall, Wanted};
+use crate::service::findings::{CODES, FIREWALL, NEVER_MATCHED};
 use crate::service::{Service, saved};
+use crate::settings::Settings;
 
-/// In the directory of the sockets: the list for other programs.
-const LIST_FILE: &str = "cidr-blocked";
-/// How often expired blocks leave the file, and the sets are written again in case another program removed
-/// them.
+/// How often blocks are checked for their end, and the firewall for changes by other programs.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the recent events are saved, and the file is written again in case it was removed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How often the other nodes are asked for what this one has missed.
-const PULL_INTERVAL: Duration = Duration::from_secs(300);
-/// Blocks in one request.
-const MAX_SENT: usize = 1_000;
+/// After saving, the state is not saved for so many times what that took.
+const SAVE_IDLE_FACTOR: u32 = 10;
+/// Changes that follow each other are handled together, after a pause as long as the work, up to this.
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+const FINDINGS_INTERVAL: Duration = Duration::from_secs(2);
 
-pub async fn run(service: Arc<Service>, stop: CancellationToken) {
-    // The first configuration says which blocks may be on the list, and how many.
+/// Waits for the first configuration, which says which blocks may be on the list. False after a stop.
+pub async fn configured(service: &Service, stop: &CancellationToken) -> bool {
     loop {
         let reconfigured = service.reconfigured.notified();
         if !service.settings().version.is_empty() {
-            break;
+            return true;
         }
         if stop.run_until_cancelled(reconfigured).await.is_none() {
-            return;
-        }
-    }
-    let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
-    refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut next_pull = Instant::now();
-    loop {
-        let changed = service.alarms_changed.notified();
-        let changes = std::mem::take(&mut *locked(&service.alarm_changes));
-        if changes.is_empty() {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = changed => {}
-                _ = refresh.tick() => {}
-            }
-        }
-        let publishing = service.clone();
-        let _ = blocking(move || publish(&publishing)).await;
-        for part in changes.chunks(MAX_SENT) {
-            let body = serde_json::to_vec(part).unwrap_or_default();
-            for (node, error) in service.peers.send_blocked(body.into()).await {
-                tracing::debug!(node, error = %Chain(&error), "a node did not take the blocks; it will ask for them");
-            }
-        }
-        if Instant::now() >= next_pull {
-            next_pull = Instant::now() + PULL_INTERVAL;
-            for entries in service.peers.blocked().await {
-                let merging = service.clone();
-                let _ = blocking(move || merging.merge_blocked(&entries)).await;
-            }
+            return false;
         }
     }
 }
 
-/// Blocks on the disk and on `nft`.
-fn publish(service: &Service) {
-    saved::save_alarms(service);
-    let now = service.wall_clock();
-    let table = service.settings().cidr.blocked.nftables.clone();
-    let (text, script) = {
-        let alarms = locked(&service.alarms);
-        (alarms.to_text(now), table.map(|table| nftables_script(&table, &alarms.active(now))))
-    };
-    let path = run_dir().join(LIST_FILE);
-    if service.blocked.load().source_digest() != List::digest(text.as_bytes()) || !path.exists() {
-        if let Err(error) = files::write_atomic(&path, text.as_bytes(), 0o644) {
-            tracing::warn!(error = %Chain(&error), "the list of alarms cannot be written");
-        }
-        // After the file: a script that has found a block with `cidr lookup` may read that next.
-        service.blocked.store(Arc::new(List::parse(text.as_bytes()).list));
+/// Runs `work` on the blocking pool after every change of the blocks, and in between. Returns its state at the stop.
+async fn repeat<T: Send + 'static>(
+    service: Arc<Service>,
+    stop: CancellationToken,
+    mut state: T,
+    work: fn(&mut T, &Service),
+) -> Option<T> {
+    let mut changes = service.blocks_changed.subscribe();
+    configured(&service, &stop).await;
+    while !stop.is_cancelled() {
+        let (service, started) = (service.clone(), Instant::now());
+        let step = blocking(move || {
+            work(&mut state, &service);
+            state
+        });
+        state = step.await.ok()?;
+        let next = async {
+            if changes.has_changed().unwrap_or(false) {
+                tokio::time::sleep(started.elapsed().min(MAX_PAUSE)).await;
+            }
+            let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;
+        };
+        stop.run_until_cancelled(next).await;
     }
-    let problem = script.and_then(|script| run_nft(&script).err()).map(|error| match error {
-        ProgramError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            "there is no program nft: install nftables".to_owned()
+    Some(state)
+}
+
+/// Keeps the saved state, the file and the list for lookups.
+pub async fn publish(service: Arc<Service>, stop: CancellationToken) {
+    let now = Instant::now();
+    let publisher = Publisher { saved: None, published: None, may_save: now, refresh: now };
+    repeat(service, stop, publisher, Publisher::step).await;
+}
+
+struct Publisher {
+    /// Versions of the blocks.
+    saved: Option<u64>,
+    published: Option<u64>,
+    may_save: Instant,
+    refresh: Instant,
+}
+
+impl Publisher {
+    fn step(&mut self, service: &Service) {
+        let (version, started) = (Some(service.with_alarms(|alarms, now| alarms.version(now))), Instant::now());
+        if started >= self.refresh {
+            (self.saved, self.published, self.refresh) = (None, None, started + REFRESH_INTERVAL);
         }
-        error => error.to_string(),
-    });
-    // Repeated every minute, but logged once.
-    let known = std::mem::replace(&mut *locked(&service.nftables_problem), problem.clone());
-    if let Some(reason) = problem.filter(|problem| known.as_ref() != Some(problem)) {
-        tracing::warn!(reason, "the firewall does not have the blocks of alarms");
+        // First, so that a block that was seen survives a crash; but a large state must not delay every block.
+        if self.saved != version && started >= self.may_save {
+            saved::save_alarms(service);
+            (self.saved, self.may_save) = (version, Instant::now() + started.elapsed() * SAVE_IDLE_FACTOR);
+        }
+        if std::mem::replace(&mut self.published, version) != version {
+            service.publish_blocks();
+        }
     }
 }
 
-fn run_nft(script: &str) -> Result<(), ProgramError> {
-    let mut child = Command::new("nft")
-        .args(["--file", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()?;
-    // If it ends early, its own message says why; and one that nothing waits for would stay as a zombie.
-    let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(script.as_bytes()));
-    succeeded(&child.wait_with_output()?)?;
-    written.map_err(ProgramError::Io)
+/// Keeps the firewall, which does not wait for the disk.
+pub async fn keep_firewall(service: Arc<Service>, stop: CancellationToken) {
+    let data = service.data.clone();
+    let Ok(firewall) = blocking(move || Firewall::new(&data)).await else { return };
+    let keeper = Keeper { firewall, wanted: Wanted::default(), settings: Arc::new(Settings::none()), version: None };
+    let Some(Keeper { firewall, .. }) = repeat(service, stop, keeper, Keeper::step).await else { return };
+    if let Ok(Err(error)) = blocking(move || firewall.stop()).await {
+        tracing::warn!(%error, "the firewall keeps its blocks");
+    }
+}
+
+struct Keeper {
+    firewall: Firewall,
+    /// Made from these settings and this version of the blocks.
+    wanted: Wanted,
+    settings: Arc<Settings>,
+    version: Option<u64>,
+}
+
+impl Keeper {
+    fn step(&mut self, service: &Service) {
+        let settings = service.settings();
+        if !Arc::ptr_eq(&settings, &self.settings) {
+            self.wanted.configure(&settings);
+            (self.settings, self.version) = (settings, None);
+        }
+        let blocks = service.with_alarms(|alarms, now| {
+            let version = Some(alarms.version(now));
+            let has_changed = std::mem::replace(&mut self.version, version) != version;
+            has_changed.then(|| alarms.running(now).map(|(block, entry)| (block, entry.until)).collect::<Vec<_>>())
+        });
+        if let Some(blocks) = blocks {
+            self.wanted.set_blocks(&blocks);
+        }
+        let problems = self.firewall.keep(&self.wanted, service.wall_clock());
+        service.problems.set(FIREWALL, "", (!problems.is_empty()).then(|| problems.join("; ")));
+    }
+}
+
+/// Counts the findings for the metrics, and logs each kind when it appears.
+pub async fn report_findings(service: Arc<Service>, stop: CancellationToken) {
+    let mut logged = BTreeSet::new();
+    while stop.run_until_cancelled(tokio::time::sleep(FINDINGS_INTERVAL)).await.is_some() {
+        let reading = service.clone();
+        let findings = blocking(move || reading.findings()).await.unwrap_or_default();
+        for code in CODES {
+            let of_kind: Vec<_> = findings.iter().filter(|finding| finding.code == code).collect();
+            service.metrics.set_findings(code, of_kind.len());
+            if of_kind.is_empty() {
+                logged.remove(code);
+            // Every series begins without a match: `log_reports` logs those that stay so.
+            } else if logged.insert(code) && code != NEVER_MATCHED {
+                of_kind.iter().for_each(|finding| tracing::warn!(code, "{}", finding.message));
+            }
+        }
+    }
 }

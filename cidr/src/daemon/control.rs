@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cidr_engine::ingest::parse_line;
-use cidr_engine::{Address, Block, Day, Format, MaintenanceReport};
+use cidr_engine::{Address, Block, Day, Family, Format, MaintenanceReport};
 use cluster::api::daemons::cidr::Series;
 use cluster::control::{ControlError, Failure, Parts, Router, Server, ServerOptions};
 use cluster::delegation::programs::{METRICS, cidr as declared};
-use cluster::sync::{blocking, locked};
+use cluster::sync::blocking;
 use cluster::telemetry::Exposition;
 use cluster::units::HumanDuration;
 use serde::de::DeserializeOwned;
@@ -23,10 +23,13 @@ use super::{inputs, maintenance, queries};
 use crate::alarms;
 use crate::block_lists::ListSummary;
 use crate::export;
+use crate::service::findings::FIREWALL;
 use crate::service::{Service, blocking_command, saved};
 
 /// The name of the control socket for users other than root.
 pub const PUBLIC: &str = "cidr-public";
+/// Characters of the reason of a block.
+const MAX_REASON_CHARS: usize = 200;
 
 /// The arguments of `query`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,6 +60,23 @@ pub struct CountArgs {
 pub struct RemoveArgs {
     pub series: String,
     pub address: String,
+}
+
+/// The arguments of `block`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BlockArgs {
+    pub block: String,
+    pub duration: HumanDuration,
+    pub reason: Option<String>,
+}
+
+/// The answer to `rules`: what `cidr test` needs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Rules {
+    /// The effective `cidr.toml`.
+    pub document: String,
+    /// The protected addresses.
+    pub never: Vec<String>,
 }
 
 /// The arguments of `export`.
@@ -137,6 +157,10 @@ pub fn public_router(service: Arc<Service>) -> Router {
     let router = add(router, declared::LISTS.name, declared::LISTS.help, |s, _, _| {
         Box::pin(blocking_command(move || Ok(lists(&s))))
     });
+    let router = add(router, declared::BLOCKS.name, declared::BLOCKS.help, |s, _, _| {
+        Box::pin(blocking_command(move || Ok(json!(s.block_infos()))))
+    });
+    let router = add(router, "rules", "The series and the protected addresses", |s, _, _| Box::pin(rules(s)));
     add(router, declared::LOOKUP.name, declared::LOOKUP.help, |s, a, p| Box::pin(lookup(s, a, p)))
 }
 
@@ -147,6 +171,7 @@ pub fn router(service: Arc<Service>) -> Router {
     });
     // Of root, whose events may set off alarms.
     let router = add(router, "add", "Counts lines of the text protocol", |s, a, _| Box::pin(add_lines_of_root(s, a)));
+    let router = add(router, "block", "Blocks addresses on all nodes", |s, a, _| Box::pin(block(s, a)));
     let router = add(router, "unblock", "Removes blocks of alarms on all nodes", |s, a, _| Box::pin(unblock(s, a)));
     let router = add(router, declared::STATUS.name, declared::STATUS.help, |s, _, _| {
         Box::pin(blocking_command(move || Ok(status(&s))))
@@ -207,25 +232,66 @@ async fn add_lines_of_root(service: Arc<Service>, args: Value) -> Result<Value, 
         return Ok(response);
     }
     let watching = blocking(move || {
-        let now = service.wall_clock();
         let lines = text.lines().filter_map(|line| parse_line(line.as_bytes()).ok().flatten());
-        let events =
-            lines.filter_map(|line| Some((std::str::from_utf8(line.series).ok()?, line.address, line.amount, now)));
+        let events = lines.filter_map(|line| Some((std::str::from_utf8(line.series).ok()?, line.address, line.amount)));
         service.watch(events);
     });
     let _ = watching.await;
     Ok(response)
 }
 
+async fn rules(service: Arc<Service>) -> Result<Value, Failure> {
+    let settings = service.settings();
+    Ok(json!(Rules {
+        document: settings.document.clone(),
+        never: settings.never.iter().map(Block::to_string).collect()
+    }))
+}
+
+async fn block(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
+    let BlockArgs { block, duration, reason } = parse_args(args)?;
+    let (block, usage) = (parse::<Block>(&block)?, |message: &str| Failure::new(message).code("usage"));
+    // A mistyped length would block a good part of the Internet.
+    if block.length() < if block.family() == Family::V4 { 8 } else { 16 } {
+        return Err(usage("a block is at most a /8, or a /16 of IPv6"));
+    }
+    if duration < HumanDuration::from_secs(1) || duration > HumanDuration::from_days(366) {
+        return Err(usage("--for must be between a second and a year"));
+    }
+    if reason.as_ref().is_some_and(|text| text.chars().count() > MAX_REASON_CHARS || text.contains(char::is_control)) {
+        return Err(usage(&format!("--reason must be one line of at most {MAX_REASON_CHARS} characters")));
+    }
+    if service.settings().version.is_empty() {
+        return Err(Failure::new("no configuration was applied yet"));
+    }
+    blocking_command(move || {
+        let made = service.block(block, (duration.as_millis() / 1_000) as i64, reason.as_deref());
+        let made = made.map_err(|error| Failure::of(&error))?;
+        save_and_publish(&service);
+        Ok(json!(made))
+    })
+    .await
+}
+
 async fn unblock(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
     let block: String = parse_args(args)?;
-    let removed = service.unblock(&parse(&block)?);
-    if removed.is_empty() {
-        return Err(Failure::new(format!("no alarm blocks {block}")).hint("cidr lookup shows the lists that have it"));
-    }
-    // A crash must not restore the block.
-    let _ = blocking(move || saved::save_alarms(&service)).await;
-    Ok(json!(removed))
+    blocking_command(move || {
+        let removed = service.unblock(&parse(&block)?);
+        if removed.is_empty() {
+            return Err(
+                Failure::new(format!("no alarm blocks {block}")).hint("cidr lookup shows the lists that have it")
+            );
+        }
+        save_and_publish(&service);
+        Ok(json!(removed))
+    })
+    .await
+}
+
+/// What an operator has changed is in effect when the command returns, and a crash does not undo it.
+fn save_and_publish(service: &Service) {
+    saved::save_alarms(service);
+    service.publish_blocks();
 }
 
 async fn count(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
@@ -267,7 +333,7 @@ pub fn series(service: &Service) -> Value {
 
 pub fn lists(service: &Service) -> Value {
     let mut lists = service.settings().lists.summaries(service.wall_clock());
-    let blocked = service.blocked.load();
+    let blocked = service.blocked.load().list.clone();
     if !blocked.is_empty() {
         let (list, path) = (alarms::LIST.to_owned(), "alarms".to_owned());
         lists.push(ListSummary { list, entries: blocked.len(), refused: 0, age_s: 0, path, kept: None });
@@ -278,12 +344,13 @@ pub fn lists(service: &Service) -> Value {
 async fn lookup(service: Arc<Service>, args: Value, parts: Parts) -> Result<Value, Failure> {
     let LookupArgs { addresses, list } = parse_args(args)?;
     let rows = blocking_command(move || {
-        let lists = &service.lists();
+        let blocked = service.blocked.load_full();
+        let lists = &service.lists_with(&blocked);
         if let Some(name) = list.as_deref().filter(|name| lists.get(name).is_none()) {
             let known: Vec<&str> = lists.iter().map(|(name, _)| name).collect();
             return Err(Failure::new(format!("there is no list {name:?}")).hint(format!("lists: {}", known.join(", "))));
         }
-        Ok(lookup_lines(lists, list.as_deref(), &addresses))
+        Ok(lookup_lines(lists, &blocked, list.as_deref(), &addresses))
     });
     parts.send(rows.await?).await?;
     Ok(Value::Null)
@@ -321,7 +388,9 @@ fn status(service: &Service) -> Value {
         "lists": lists,
         "logs": service.log_reports.all(from_logs),
         "clock_jumped": service.clock.has_jumped(),
-        "nftables_problem": *locked(&service.nftables_problem),
+        "nftables_problem": service.problems.get(FIREWALL, ""),
+        "blocks": service.blocked.load().list.len(),
+        "findings": service.findings(),
     })
 }
 

@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //! * Lines whose lag is that of a known clock, or that came alone, count when received: live ones, and those
-//!   that are sent by hand to try a pattern.
+//!   that are sent by hand to try a pattern. Not so those that were in a file before (see [`super::backlog`]).
 //! * Lines that waited count when they were written, by the clock of their source. If live lines do not show
 //!   that, the lines around them may (see [`super::line_order`]), and they raise no alarm.
 //! * A time that rests on an assumed zone is marked, so that it can be reported.
@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use cidr_engine::Timestamp;
 
 use super::line_order::Order;
-use super::line_times::{Basis, LineTime, Source};
+use crate::lines::times::{Basis, LineTime, Source};
 
 /// Differences of lags of less than this are those of buffers and of slow disks.
 pub const TOLERANCE_S: i64 = 60;
@@ -212,7 +212,7 @@ impl Clocks {
         } else {
             self.waited
         };
-        waited.contains(line.received)
+        line.is_backlog || waited.contains(line.received)
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use cidr_engine::Timestamp;
 
 use super::line_clocks::{MAX_SOURCES, TOLERANCE_S, ZONE_STEP_S};
-use super::line_times::{Basis, LineTime, Source};
+use crate::lines::times::{Basis, LineTime, Source};
 
 /// More lines in a row may be from another file.
 const MAX_LINES_BETWEEN: usize = 16;
@@ -71,7 +71,7 @@ impl Order {
 
     fn apply(&self, indexes: &[usize], lines: &[LineTime], times: &mut [(Timestamp, Basis)]) {
         for &index in indexes {
-            let LineTime { source, written, received } = &lines[index];
+            let LineTime { source, written, received, .. } = &lines[index];
             let Some(bounds) = self.bounds.get(source).filter(|bounds| bounds.places >= MIN_PLACES) else { continue };
             let time = written + bounds.lag_near(times[index].0 - written);
             let is_only_zone = bounds.most_s - bounds.least_s + 2 * TOLERANCE_S < ZONE_STEP_S;

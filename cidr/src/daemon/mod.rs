@@ -1,14 +1,14 @@
 //! `cidr run`: starts the daemon's tasks, applies configurations, and shuts down without losing counts.
 
 mod alarms;
+mod backlog;
 pub mod control;
 pub mod deliver;
+mod exchange;
 mod http;
 pub mod inputs;
 mod line_clocks;
 mod line_order;
-mod line_times;
-mod log_lines;
 pub mod logs;
 pub mod maintenance;
 mod own_address;
@@ -24,7 +24,6 @@ use std::time::Duration;
 use clap::Args;
 use cluster::client::accounts::Accounts;
 use cluster::control::Server as ControlServer;
-use cluster::documents::ConfError;
 use cluster::documents::schema::values::HostPort;
 use cluster::error::Chain;
 use cluster::identity::ReloadingIdentity;
@@ -39,7 +38,7 @@ use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::peers::Peers;
 use crate::service::{ApplyError, QueryLimits, Service, saved};
-use crate::settings::{self, Settings};
+use crate::settings::{self, Settings, SettingsError};
 
 const PROGRAM: &str = "cidr";
 /// Other units wait no longer for a daemon without a configuration: the server may start after it.
@@ -85,7 +84,7 @@ pub struct RunOptions {
 #[derive(Debug, thiserror::Error)]
 enum ConfigureError {
     #[error(transparent)]
-    Read(#[from] ConfError),
+    Read(#[from] SettingsError),
     #[error(transparent)]
     Apply(#[from] ApplyError),
 }
@@ -120,7 +119,7 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
         let thread = std::thread::Builder::new().name("windows".into());
         thread.spawn(move || windows::write(&service, &give_up))?
     };
-    let router = http::router(service.clone(), Accounts::new(identity.clone(), client));
+    let router = http::router(service.clone(), Accounts::new(identity.clone(), client), shutdown.token());
     let follows_address = sockets.follows_address;
     let mut inputs = sockets.serve(&service, &router, &shutdown);
     let stop = shutdown.token();
@@ -130,7 +129,10 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
     shutdown.spawn(windows::end_on_time(service.clone(), stop.clone()));
     shutdown.spawn(windows::sort_monitors(service.clone(), stop.clone()));
     shutdown.spawn(deliver::run(service.clone(), stop.clone()));
-    shutdown.spawn(alarms::run(service.clone(), stop.clone()));
+    shutdown.spawn(alarms::publish(service.clone(), stop.clone()));
+    shutdown.spawn(alarms::keep_firewall(service.clone(), stop.clone()));
+    shutdown.spawn(alarms::report_findings(service.clone(), stop.clone()));
+    shutdown.spawn(exchange::run(service.clone(), stop.clone()));
     shutdown.spawn(maintenance::run(service.clone(), stop.clone()));
     shutdown.spawn(saved::run(service.clone(), stop.clone()));
     shutdown.spawn(retries::run(service.clone(), options.daemon.conf.clone(), stop.clone()));

@@ -3,7 +3,9 @@
 //! Every operation of the daemon is a method here, or in a module that extends it. HTTP, the control socket
 //! and the inputs only translate.
 
+pub mod blocks;
 pub mod default_retention;
+pub mod findings;
 pub mod saved;
 pub mod store_dir;
 
@@ -15,7 +17,6 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use cidr_engine::language::nearest;
-use cidr_engine::lists::{List, Lists};
 use cidr_engine::live::Limits;
 use cidr_engine::{Address, Block, Store, Timestamp};
 use cluster::control::Failure;
@@ -23,19 +24,21 @@ use cluster::error::Chain;
 use cluster::sync::{blocking, locked};
 use logd_journal::JournalError;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
+use self::blocks::Published;
+use self::findings::Problems;
 use self::store_dir::StoreDirError;
-use crate::alarms::{self, Alarms, BlockedEntry};
+use crate::alarms::Alarms;
 use crate::clock::Clock;
-use crate::counters::{Counters, LineEvent, Now};
+use crate::counters::{Counters, Now};
 use crate::finished::{FinishedWindows, Overloaded};
 use crate::log_reports::LogReports;
 use crate::metrics::Metrics;
 use crate::networks::Databases;
 use crate::outbox::Outbox;
 use crate::peers::{PeerCounts, Peers};
-use crate::positions::{LogPosition, LogPositions};
+use crate::positions::LogPositions;
 use crate::settings::Settings;
 
 /// How long a request waits for the disk before its events are refused.
@@ -82,18 +85,20 @@ pub struct Service {
     /// The names of networks, for queries.
     pub databases: Databases,
     pub alarms: Mutex<Alarms>,
-    /// Changes of the alarms' blocks that the other nodes do not know yet.
-    pub alarm_changes: Mutex<Vec<BlockedEntry>>,
+    /// A random number of this process, to which the cursors of other nodes belong.
+    pub run: u64,
     /// How far the saved alarms and monitors have counted the log of each series. Locked while a file is
     /// written, so that a later state follows an earlier one.
     pub saved_alarms: Mutex<LogPositions>,
     pub saved_monitors: Mutex<LogPositions>,
-    /// Notifies the task that publishes the alarms' blocks.
-    pub alarms_changed: Notify,
+    /// The versions of the alarms' blocks, and of the events that other nodes read.
+    pub blocks_changed: watch::Sender<u64>,
+    pub events_changed: watch::Sender<u64>,
     /// The alarms' blocks as a list.
-    pub blocked: ArcSwap<List>,
-    /// Why the firewall does not have them.
-    pub nftables_problem: Mutex<Option<String>>,
+    pub blocked: ArcSwap<Published>,
+    pub problems: Problems,
+    /// Held while the blocks are published.
+    publishing: Mutex<()>,
     counters: Mutex<Counters>,
     /// The number of epochs (see [`Counters::epoch`]) whose windows are in the outbox.
     durable_epochs: AtomicU64,
@@ -175,7 +180,9 @@ impl Service {
         // Without randomness, a client could choose addresses that collide; nothing worse.
         let _ = getrandom::fill(&mut seed);
         let counters = Counters::new(Limits::default(), u64::from_le_bytes(seed), 60, clock.now());
+        let run = getrandom::u64().unwrap_or(clock.now().wall as u64);
         Arc::new(Self {
+            alarms: Mutex::new(Alarms::new(&node)),
             node,
             data,
             limits,
@@ -190,13 +197,14 @@ impl Service {
             importing: Mutex::default(),
             imported: Notify::new(),
             databases: Databases::default(),
-            alarms: Mutex::default(),
-            alarm_changes: Mutex::default(),
+            run,
             saved_alarms: Mutex::default(),
             saved_monitors: Mutex::default(),
-            alarms_changed: Notify::new(),
-            blocked: ArcSwap::from_pointee(List::parse(b"").list),
-            nftables_problem: Mutex::default(),
+            blocks_changed: watch::Sender::new(0),
+            events_changed: watch::Sender::new(0),
+            blocked: ArcSwap::from_pointee(Published::new(Vec::new())),
+            problems: Problems::default(),
+            publishing: Mutex::default(),
             counters: Mutex::new(counters),
             durable_epochs: AtomicU64::new(0),
             settings: ArcSwap::from_pointee(Settings::none()),
@@ -257,15 +265,15 @@ impl Service {
         self.with_counters(|counters, now| {
             counters.configure(settings.interval_s(), settings.monitor_shapes(), now);
         });
-        let max_blocks = settings.cidr.blocked.max_blocks as usize;
-        locked(&self.alarms).configure(settings.alarms(), settings.never.clone(), max_blocks);
+        self.with_alarms(|alarms, now| {
+            alarms.configure(settings.alarms(), settings.never.clone(), &settings.cidr.blocked, now);
+        });
         // Before the settings are in use, because the readers of logs begin where these have ended.
         if self.settings().version.is_empty() {
             saved::restore(self, &settings);
         }
         self.settings.store(Arc::new(settings));
         self.reconfigured.notify_waiters();
-        self.alarms_changed.notify_one();
         Ok(())
     }
 
@@ -361,70 +369,6 @@ impl Service {
     pub fn finish(&self) {
         self.with_counters(|counters, _| counters.close());
         self.finished.close();
-    }
-
-    /// The lists of the configuration, and that of the alarms.
-    pub fn lists(&self) -> Lists {
-        let mut lists = self.settings().lists.lists.clone();
-        if lists.get(alarms::LIST).is_none() && !self.blocked.load().is_empty() {
-            lists.insert(alarms::LIST, self.blocked.load_full());
-        }
-        lists
-    }
-
-    /// Passes events of root to the alarms, each with its series, address, amount and time.
-    pub fn watch<'a>(&self, events: impl Iterator<Item = (&'a str, Address, i64, Timestamp)>) {
-        let now = self.wall_clock();
-        let changes: Vec<BlockedEntry> = {
-            let mut alarms = locked(&self.alarms);
-            events
-                .filter_map(|(series, address, amount, time)| alarms.count(series, address, amount, time, now))
-                .collect()
-        };
-        self.report_blocked(changes);
-    }
-
-    /// Passes the events of a log's lines to the alarms: see [`Alarms::count_lines`].
-    pub fn watch_lines<'a>(
-        &self,
-        position: LogPosition,
-        fed: impl Iterator<Item = &'a str>,
-        events: impl Iterator<Item = LineEvent<'a>>,
-    ) {
-        let now = self.wall_clock();
-        let changes = locked(&self.alarms).count_lines(position, fed, events, now);
-        self.report_blocked(changes);
-    }
-
-    fn report_blocked(&self, changes: Vec<BlockedEntry>) {
-        for BlockedEntry { block, reason, .. } in &changes {
-            tracing::info!(block, reason, "an alarm blocks addresses");
-        }
-        self.share_blocked(changes);
-    }
-
-    /// Removes blocks from the alarms' list on all nodes. Returns them.
-    pub fn unblock(&self, block: &Block) -> Vec<BlockedEntry> {
-        let removed = locked(&self.alarms).unblock(block, self.wall_clock());
-        self.share_blocked(removed.clone());
-        removed
-    }
-
-    fn share_blocked(&self, changes: Vec<BlockedEntry>) {
-        if !changes.is_empty() {
-            locked(&self.alarm_changes).extend(changes);
-            self.alarms_changed.notify_one();
-        }
-    }
-
-    /// Takes over what another node knows about the alarms' blocks.
-    pub fn merge_blocked(&self, entries: &[BlockedEntry]) {
-        let now = self.wall_clock();
-        let mut alarms = locked(&self.alarms);
-        let changed = entries.iter().filter(|entry| alarms.merge(entry, now)).count();
-        if changed > 0 {
-            self.alarms_changed.notify_one();
-        }
     }
 
     /// Puts the new content of a list into use that was not accepted. Blocks on the disk.

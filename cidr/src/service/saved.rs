@@ -28,7 +28,7 @@ use cluster::sync::{blocking, locked};
 use tokio_util::sync::CancellationToken;
 
 use super::Service;
-use crate::alarms::{BlockedEntry, SavedAlarms};
+use crate::alarms::{Alarms, BlockedEntry, SavedAlarms};
 use crate::counters::Now;
 use crate::delivery::{Delivery, SeriesWindow};
 use crate::positions::LogPositions;
@@ -151,8 +151,8 @@ pub fn save_alarms(service: &Service) {
         return;
     }
     let mut saved = locked(&service.saved_alarms);
-    let state = locked(&service.alarms).saved(service.wall_clock());
-    let (bytes, path) = (serde_json::to_vec(&state).unwrap_or_default(), service.data.join(ALARMS));
+    let mut state = service.with_alarms(Alarms::saved);
+    let (bytes, path) = (state.encode(), service.data.join(ALARMS));
     if !matches!(files::read_limited(&path, MAX_BYTES), Ok(Some(known)) if known == bytes)
         && let Err(error) = files::write_atomic(&path, &bytes, 0o644)
     {
@@ -169,7 +169,7 @@ pub fn restore(service: &Service, settings: &Settings) {
         Ok(Some(bytes)) => match serde_json::from_slice::<SavedAlarms>(&bytes) {
             Ok(state) => {
                 locked(&service.saved_alarms).clone_from(&state.counted);
-                locked(&service.alarms).restore(state, service.wall_clock());
+                service.with_alarms(|alarms, now| alarms.restore(state, now));
             }
             Err(error) => tracing::warn!(%error, "the saved alarms cannot be read; the list starts empty"),
         },
@@ -331,13 +331,13 @@ mod tests {
         let old = [MONITORS_AT_STOP, OLD_BLOCKS].map(|name| dir.path().join(name));
         std::fs::write(&old[0], released_file(vec![window])).unwrap();
         let (block, reason) = ("192.0.2.7/32".into(), "fail".into());
-        let entry = BlockedEntry { block, until: start + 3_600, changed: start, reason };
+        let entry = BlockedEntry { block, until: start + 3_600, changed: start, reason, ..Default::default() };
         std::fs::write(&old[1], serde_json::to_vec(&[entry]).unwrap()).unwrap();
         let mut settings = Settings::none();
         settings.version = "1".into();
         service.apply(settings, &|| false).unwrap();
         assert_eq!(service.count_local_blocking("spam", &"0.0.0.0/0".parse().unwrap(), 600).unwrap(), 5);
-        assert_eq!(locked(&service.alarms).active(start).len(), 1);
+        assert_eq!(locked(&service.alarms).running(start).count(), 1);
         save_at_stop(&service);
         assert!(old.iter().all(|path| !path.exists()));
     }

@@ -100,10 +100,11 @@ pub mod cidr {
     );
     pub static SERIES: Declaration = read("series", "the series with their windows", &[]);
     pub static LISTS: Declaration = read("lists", "the lists of blocks", &[]);
+    pub static BLOCKS: Declaration = read("blocks", "what is blocked, why, and until when", &[]);
     pub static LOOKUP: Declaration =
         read("lookup", "the lists that have an address", &[required("addresses", Rest("\n")), option("list", Text)]);
     pub static STATUS: Declaration = read("status", "the settings in use and the state of the outbox", &[]);
-    pub(super) static ALL: &[&Declaration] = &[&QUERY, &SERIES, &LISTS, &LOOKUP, &STATUS, &METRICS];
+    pub(super) static ALL: &[&Declaration] = &[&QUERY, &SERIES, &LISTS, &BLOCKS, &LOOKUP, &STATUS, &METRICS];
 }
 
 pub mod duravip {

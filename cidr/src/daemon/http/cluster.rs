@@ -1,5 +1,7 @@
 //! Requests of other nodes. A node can deliver only its own windows: its certificate names it.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
@@ -7,17 +9,19 @@ use axum::http::Extensions;
 use bytes::Bytes;
 use cluster::control::Failure;
 use cluster::http_server::HttpError;
-use cluster::sync::{blocking, locked};
+use cluster::sync::blocking;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::App;
 use super::access::peer_of;
 use super::events::RemoveParameters;
 use super::query::CountParameters;
-use crate::alarms::BlockedEntry;
+use crate::alarms::{Alarms, BlockedEntry};
 use crate::daemon::deliver;
+use crate::daemon::exchange::{Events, Position, WAIT};
 use crate::delivery::Delivery;
 use crate::peers::KNOWN_SERIES;
+use crate::service::Service;
 
 /// Merges a delivery. The windows are durable when this responds.
 pub(super) async fn windows(State(app): State<App>, extensions: Extensions, body: Bytes) -> Result<String, HttpError> {
@@ -61,9 +65,31 @@ pub(super) async fn remove(
     Ok("ok\n".into())
 }
 
+/// The events of this node's alarms behind a position. Waits a while for some.
+pub(super) async fn events(
+    State(app): State<App>,
+    position: Result<Query<Position>, QueryRejection>,
+) -> Result<Vec<u8>, HttpError> {
+    let Query(position) = position.map_err(|error| HttpError::bad_request(error.body_text()))?;
+    let (run, mut changes) = (app.service.run, app.service.events_changed.subscribe());
+    let after = position.cursor_in(run);
+    let read = |service: Arc<Service>| {
+        blocking(move || {
+            let page = service.with_alarms(|alarms, now| alarms.page(after, now));
+            (page.next != after, serde_json::to_vec(&Events { run, page }).unwrap_or_default())
+        })
+    };
+    let (has_news, body) = read(app.service.clone()).await.map_err(|error| unavailable(&error))?;
+    if has_news || position.run != run {
+        return Ok(body);
+    }
+    app.stop.run_until_cancelled(tokio::time::timeout(WAIT, changes.changed())).await;
+    Ok(read(app.service.clone()).await.map_err(|error| unavailable(&error))?.1)
+}
+
 /// What this node knows about the alarms' blocks.
 pub(super) async fn blocked(State(app): State<App>) -> Result<Json<Vec<BlockedEntry>>, HttpError> {
-    let entries = blocking(move || locked(&app.service.alarms).all(app.service.wall_clock())).await;
+    let entries = blocking(move || app.service.with_alarms(Alarms::all)).await;
     entries.map(Json).map_err(|error| unavailable(&error))
 }
 

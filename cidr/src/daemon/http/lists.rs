@@ -9,9 +9,8 @@ use axum::response::{IntoResponse, Response};
 use cidr_blocks::find_address;
 use cidr_engine::Address;
 use cidr_engine::lists::{List, Lists, Match};
-use cluster::api::daemons::cidr::Lookup;
+use cluster::api::daemons::cidr::{BlockInfo, Lookup};
 use cluster::http_server::HttpError;
-use cluster::sync::locked;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use serde::Deserialize;
@@ -20,6 +19,7 @@ use serde_json::{Value, json};
 use super::App;
 use crate::daemon::control;
 use crate::service::blocking_command;
+use crate::service::blocks::Published;
 
 /// The lists with their sizes, refused lines and age.
 pub(super) async fn lists(State(app): State<App>) -> Json<Value> {
@@ -28,8 +28,14 @@ pub(super) async fn lists(State(app): State<App>) -> Json<Value> {
 
 /// The blocks of alarms, one per line, for firewalls and mail servers.
 pub(super) async fn blocked(State(app): State<App>) -> Result<String, HttpError> {
-    let text = blocking_command(move || Ok(locked(&app.service.alarms).to_text(app.service.wall_clock()))).await;
+    let text = blocking_command(move || Ok(app.service.blocked_text())).await;
     text.map_err(|failure| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, failure))
+}
+
+/// The same with reasons, nodes and ends.
+pub(super) async fn blocks(State(app): State<App>) -> Result<Json<Vec<BlockInfo>>, HttpError> {
+    let infos = blocking_command(move || Ok(app.service.block_infos())).await;
+    infos.map(Json).map_err(|failure| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, failure))
 }
 
 /// `/lists/lookup?address=…&list=…`
@@ -45,8 +51,8 @@ pub(super) struct LookupParameters {
 const LINES_TOGETHER: usize = 1_024;
 
 /// Looks up one address per line, in one list or in all. The result has one JSON line for each.
-pub fn lookup_lines(lists: &Lists, list: Option<&str>, addresses: &str) -> String {
-    let mut found = Found::new(lists, list);
+pub fn lookup_lines(lists: &Lists, blocked: &Published, list: Option<&str>, addresses: &str) -> String {
+    let mut found = Found::new(lists, blocked, list);
     let lines: Vec<&str> = addresses.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     for lines in lines.chunks(LINES_TOGETHER) {
         let parsed: Vec<Option<Address>> =
@@ -73,14 +79,15 @@ pub fn lookup_lines(lists: &Lists, list: Option<&str>, addresses: &str) -> Strin
 struct Found<'a> {
     /// The lists to search, each with its name in JSON.
     lists: Vec<(String, &'a List)>,
+    blocked: &'a Published,
     rows: String,
 }
 
 impl<'a> Found<'a> {
-    fn new(lists: &'a Lists, only: Option<&str>) -> Self {
+    fn new(lists: &'a Lists, blocked: &'a Published, only: Option<&str>) -> Self {
         let searched = lists.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
         let lists = searched.map(|(name, list)| (Value::from(name).to_string(), &**list)).collect();
-        Self { lists, rows: String::new() }
+        Self { lists, blocked, rows: String::new() }
     }
 
     /// Appends `{"address":…,"found":[…]}` with the most specific block of each list, in the order of the
@@ -89,12 +96,16 @@ impl<'a> Found<'a> {
         let infallible = "writing to a string cannot fail";
         write!(self.rows, "{{\"address\":\"{address}\",\"found\":[").expect(infallible);
         let mut comma = "";
-        for ((name, _), found) in self.lists.iter().zip(matches) {
+        for ((name, list), found) in self.lists.iter().zip(matches) {
             let Some(Match { block, text }) = found else { continue };
             write!(self.rows, "{comma}{{\"list\":{name},\"block\":\"{block}\",\"text\":").expect(infallible);
-            match text {
-                "" => self.rows.push_str("\"\"}"),
-                text => write!(self.rows, "{}}}", Value::from(text)).expect(infallible),
+            match (self.blocked.infos.get(&block).filter(|_| std::ptr::eq(*list, &*self.blocked.list)), text) {
+                (Some(BlockInfo { reason, nodes, until, .. }), _) => {
+                    let (reason, nodes) = (json!(reason), json!(nodes));
+                    write!(self.rows, "{reason},\"nodes\":{nodes},\"until\":\"{until}\"}}").expect(infallible);
+                }
+                (None, "") => self.rows.push_str("\"\"}"),
+                (None, text) => write!(self.rows, "{}}}", Value::from(text)).expect(infallible),
             }
             comma = ",";
         }
@@ -109,11 +120,12 @@ pub(super) async fn lookup(
 ) -> Result<Response, HttpError> {
     let Query(LookupParameters { address, list }) =
         parameters.map_err(|error| HttpError::bad_request(error.body_text()))?;
-    let lists = app.service.lists();
+    let blocked = app.service.blocked.load_full();
+    let lists = app.service.lists_with(&blocked);
     require_list(&lists, list.as_deref())?;
     let address = address.ok_or_else(|| HttpError::bad_request("address=… is missing"))?;
     let address: Address = address.parse().map_err(|_| HttpError::bad_request("address is neither IPv4 nor IPv6"))?;
-    let mut found = Found::new(&lists, list.as_deref());
+    let mut found = Found::new(&lists, &blocked, list.as_deref());
     let matches: Vec<_> = found.lists.iter().map(|(_, list)| list.lookup(address)).collect();
     found.push(address, matches.into_iter());
     Ok(([(CONTENT_TYPE, "application/json")], found.rows).into_response())
@@ -134,9 +146,10 @@ pub(super) async fn lookup_bulk(
     body: String,
 ) -> Result<Response, HttpError> {
     let Query(LookupParameters { list, .. }) = parameters.map_err(|error| HttpError::bad_request(error.body_text()))?;
-    let lists = app.service.lists();
+    let blocked = app.service.blocked.load_full();
+    let lists = app.service.lists_with(&blocked);
     require_list(&lists, list.as_deref())?;
     // A million addresses take about half a second.
-    let response = tokio::task::block_in_place(|| lookup_lines(&lists, list.as_deref(), &body));
+    let response = tokio::task::block_in_place(|| lookup_lines(&lists, &blocked, list.as_deref(), &body));
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], response).into_response())
 }

@@ -17,6 +17,7 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::response::Response;
 use axum::routing::{get, post};
 use http::{HeaderMap, StatusCode};
+use tokio_util::sync::CancellationToken;
 
 pub use listen::Listener;
 pub use lists::lookup_lines;
@@ -24,7 +25,7 @@ pub use lists::lookup_lines;
 use crate::delivery::MAX_DELIVERY_BYTES;
 use crate::service::{Service, blocking_command};
 
-/// The limit for events and for bulk lookups.
+/// The limit for events, bulk lookups and blocks.
 const MAX_BODY_BYTES: usize = 16 << 20;
 
 /// The state of the handlers.
@@ -32,15 +33,18 @@ const MAX_BODY_BYTES: usize = 16 << 20;
 struct App {
     service: Arc<Service>,
     accounts: Option<Arc<Accounts>>,
+    /// Ends the requests that wait.
+    stop: CancellationToken,
 }
 
-pub fn router(service: Arc<Service>, accounts: Option<Accounts>) -> Router {
-    let app = App { service, accounts: accounts.map(Arc::new) };
+pub fn router(service: Arc<Service>, accounts: Option<Accounts>, stop: CancellationToken) -> Router {
+    let app = App { service, accounts: accounts.map(Arc::new), stop };
     let readers = Router::new()
         .route("/query", get(query::query).post(query::posted))
         .route("/series", get(query::series))
         .route("/count", get(query::count))
         .route("/lists", get(lists::lists))
+        .route("/blocks", get(lists::blocks))
         .route("/lists/blocked", get(lists::blocked))
         .route("/lists/lookup", get(lists::lookup).post(lists::lookup_bulk))
         .route_layer(axum::middleware::from_fn_with_state(app.clone(), access::readers));
@@ -51,8 +55,12 @@ pub fn router(service: Arc<Service>, accounts: Option<Accounts>) -> Router {
     let nodes = Router::new()
         .route("/cluster/windows", post(cluster::windows).layer(DefaultBodyLimit::max(MAX_DELIVERY_BYTES)))
         .route("/cluster/count", get(cluster::count))
+        .route("/cluster/events", get(cluster::events))
         .route("/cluster/remove", post(cluster::remove))
-        .route("/cluster/blocked", get(cluster::blocked).post(cluster::merge_blocked))
+        .route(
+            "/cluster/blocked",
+            get(cluster::blocked).post(cluster::merge_blocked).layer(DefaultBodyLimit::max(MAX_BODY_BYTES)),
+        )
         .route_layer(axum::middleware::from_fn(access::nodes));
     let public = Router::new().route("/healthz", get(healthz)).route("/metrics", get(metrics));
     let all = readers.merge(writers).layer(DefaultBodyLimit::max(MAX_BODY_BYTES)).merge(nodes).merge(public);

@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
 use jiff::tz::TimeZone;
 
-use super::super::line_times::line_time;
 use super::*;
+use crate::lines::times::line_time;
 
 /// A line, by the true time.
 struct Line {

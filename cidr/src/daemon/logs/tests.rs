@@ -3,10 +3,13 @@ use std::collections::BTreeMap;
 
 use cidr_engine::{Address, Block};
 use cluster::documents::schema::cidr::{Alarm, LogSource, Monitor, Series};
+use cluster::sync::locked;
 use cluster::units::HumanDuration;
+use jiff::tz::TimeZone;
 use logd_journal::{Batch, Journal, Options};
 use proptest::prelude::*;
 
+use super::follower::first_uncounted;
 use super::*;
 use crate::daemon::windows;
 use crate::delivery::SeriesWindow;
@@ -23,11 +26,13 @@ fn service(dir: &Path) -> Arc<Service> {
     let (peers, metrics) = (crate::peers::Peers::new(None), crate::metrics::Metrics::new("n1"));
     let service = Service::new("n1".into(), dir.into(), limits, outbox, peers, metrics);
     let pattern = r"Failed password .* from (?P<ip>\S+)".parse().unwrap();
-    let source = Some(LogSource { log: "auth".into(), pattern });
+    let source = LogSource { log: "auth".into(), ready: None, patterns: vec![pattern], timezone: None };
     let hour = HumanDuration::from_secs(3_600);
-    let alarm = Some(Alarm { count: ALARM as u32, within: hour, prefix: 32, prefix_v6: 64, block_for: hour });
+    let alarm = Some(Alarm { count: ALARM as u32, within: hour, ..Alarm::default() });
     let mut settings = Settings::none();
     settings.version = "1".into();
+    settings.rules = vec![crate::lines::Rule::new("fail", &source).unwrap()];
+    let source = Some(source);
     settings.cidr.series.insert("fail".into(), Series { source, monitor: Monitor::default(), persist: false, alarm });
     // Another node stores the windows, which stay in the outbox.
     settings.servers = vec!["n2".into()];
@@ -150,7 +155,7 @@ fn existing_lines_count_when_they_were_written() {
     windows::write_finished(&service, service.finished.take().unwrap(), &CancellationToken::new());
     let address = "10.0.0.1".parse::<Address>().unwrap();
     assert_eq!(stored(&service), times.iter().map(|time| ((end_of_window(*time), address), 1)).collect());
-    assert!(locked(&service.alarms).active(now).is_empty());
+    assert_eq!(locked(&service.alarms).running(now).count(), 0);
     assert_eq!(service.count_local_blocking("fail", &address.into(), 1_800).unwrap(), 1);
 }
 
@@ -168,8 +173,11 @@ fn assumed_zones_are_reported_with_their_hosts() {
     append(&journal, &[line(9_999), line(7_777)]);
     Follower::open(&service, "auth", &log).unwrap().count_batch().unwrap();
     let report = serde_json::to_value(service.log_reports.all(std::iter::empty())).unwrap();
-    let expected = r#"{"log":"auth","matched":2,"without_address":0,"zone_assumed":2,"zone_assumed_for":["gate"]}"#;
-    assert_eq!(report["fail"].to_string(), expected);
+    let expected = serde_json::json!({
+    "log": "auth", "lines": 2, "matched": 2, "without_address": 0, "maybe_forged": 0, "age_unknown": 2,
+        "zone_assumed": 2, "zone_assumed_for": ["gate"],
+    });
+    assert_eq!(report["fail"], expected);
 }
 
 /// What the daemon does, in any order.
@@ -282,7 +290,7 @@ proptest! {
             *sums.entry(address).or_default() += amount;
         }
         prop_assert_eq!(stored(&last), windows);
-        let blocked: Vec<Block> = locked(&last.alarms).active(last.wall_clock()).iter().map(|found| found.0).collect();
+        let blocked: Vec<Block> = locked(&last.alarms).running(last.wall_clock()).map(|found| found.0).collect();
         for (address, sum) in sums {
             let block = Block::from(address);
             prop_assert_eq!(last.count_local_blocking("fail", &block, 1_800).unwrap(), sum);

@@ -74,3 +74,27 @@ pub struct Listed {
     /// What the list says about the block.
     pub text: String,
 }
+
+/// An element of the answer to `blocks`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockInfo {
+    pub block: String,
+    pub reason: String,
+    /// The nodes that saw the events, or on which it was made by hand.
+    pub nodes: Vec<String>,
+    /// When it ends, in the form of RFC 3339.
+    pub until: String,
+    pub by_hand: bool,
+    /// It is not blocked: its alarm only reports.
+    pub report_only: bool,
+}
+
+/// An element of `findings` in the answer to `status`: something that may let an offender pass.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StatusFinding {
+    /// Such as `blocks-full`. It does not change between releases.
+    pub code: String,
+    pub message: String,
+}

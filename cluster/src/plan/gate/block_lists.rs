@@ -1,9 +1,10 @@
-//! Validates changed lists of blocks, `cidr/lists/NAME` in a directory of a search path.
+//! Validates changed lists of blocks, `cidr/lists/NAME` and `cidr/firewall/NAME` in a directory of a search path.
 //!
 //! The daemon of counts skips invalid lines, and a list that lacks entries looks like one that works.
 
 use cidr_blocks::list;
 
+use super::cidr::FIREWALL_LISTS;
 use super::{ChangeKind, Collector, FilesError, Finding, GLOBAL, Proposal};
 use crate::documents::Position;
 use crate::documents::files::MAX_DOCUMENT_BYTES;
@@ -34,7 +35,7 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
 
 fn is_list(repo: &str, path: &str) -> bool {
     let below = if repo == GLOBAL { Some(path) } else { path.split_once('/').map(|(_, below)| below) };
-    let name = below.and_then(|below| below.strip_prefix(LISTS));
+    let name = below.and_then(|below| below.strip_prefix(LISTS).or(below.strip_prefix(FIREWALL_LISTS)));
     name.is_some_and(|name| !name.contains('/') && !name.starts_with('.'))
 }
 

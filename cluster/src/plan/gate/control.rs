@@ -3,7 +3,8 @@
 //! Commands in documents run as the user of their daemon, usually root. A request reaches servers that the committer
 //! does not, and may be a command there. A file that a daemon writes may be one that starts programs, and one that it
 //! reads as a log may hold keys. A unit of systemd or the configuration of a mail server may start any program; recipes
-//! mark their directories with `runs_commands`. `.rollout.toml` decides which nodes get a change at all.
+//! mark their directories with `runs_commands`. `.rollout.toml` decides which nodes get a change at all. What feeds
+//! cidr's firewall can lock any client out.
 //!
 //! Non-goals: the contents of other files. Whether a service can be made to run commands by its configuration is
 //! known to its recipe only. Checks with `tcp` only connect.
@@ -11,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use super::GLOBAL;
+use super::cidr::{FEEDING_KEYS, FIREWALL_LISTS, names_firewall};
 use crate::documents::{Document, DocumentKind, Table, Value, recipes};
 
 /// The rings of a subcluster's rollouts.
@@ -56,6 +58,7 @@ const RULES: &[Rule] = &[
     Rule { document: DocumentKind::Logd, path: &["log", "*", "text"], values: Values::OtherFiles },
     Rule { document: DocumentKind::Logd, path: &["managers", "*", "logfile"], values: Values::OtherFiles },
     Rule { document: DocumentKind::Cidr, path: &["as_logger", "base_dir"], values: Values::OtherFiles },
+    Rule { document: DocumentKind::Cidr, path: &["blocked", "firewall"], values: Values::All },
 ];
 
 /// Which changes of a file need the right `control`. The path is relative to the repository's root.
@@ -67,11 +70,17 @@ pub fn controls(repo: &str, path: &[u8]) -> Controls {
     }
     let in_layer = if repo == GLOBAL { path } else { path.split_once('/').map_or("", |(_, inner)| inner) };
     let directory = in_layer.split('/').next().unwrap_or_default();
-    if recipes::directories_with_commands().contains(directory) {
+    if recipes::directories_with_commands().contains(directory) || is_firewall_list(in_layer) {
         return Controls::Everything;
     }
     let rule = RULES.iter().find(|rule| rule.document.file_name() == in_layer);
     rule.map_or(Controls::Nothing, |rule| Controls::SomeKeys(rule.document))
+}
+
+/// Also true for the directories above the lists, which a link could replace.
+fn is_firewall_list(in_layer: &str) -> bool {
+    in_layer.starts_with(FIREWALL_LISTS)
+        || FIREWALL_LISTS.strip_prefix(in_layer).is_some_and(|rest| rest.starts_with('/'))
 }
 
 /// The first key of a document that needs the right `control` and differs between two versions.
@@ -84,13 +93,18 @@ pub fn controlled_change(document: DocumentKind, before: Option<&[u8]>, after: O
 /// The values that need the right, in a form without locations. A document with mistakes has none: no daemon uses it.
 fn controlled_values(kind: DocumentKind, data: Option<&[u8]>) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    if let Some(document) = data.and_then(|data| Document::parse(kind.file_name(), data).ok()) {
-        for rule in RULES.iter().filter(|rule| rule.document == kind) {
-            rule.find(&document.root, rule.path, "", &mut found);
-        }
+    let Some(document) = data.and_then(|data| Document::parse(kind.file_name(), data).ok()) else { return found };
+    for rule in RULES.iter().filter(|rule| rule.document == kind) {
+        rule.find(&document.root, rule.path, "", &mut found);
     }
     // An empty table runs nothing.
     found.retain(|_, value| value != "{}");
+    // But an empty alarm blocks.
+    if kind == DocumentKind::Cidr && names_firewall(&document.root) {
+        for path in FEEDING_KEYS {
+            Rule { document: kind, path, values: Values::All }.find(&document.root, path, "", &mut found);
+        }
+    }
     found
 }
 
@@ -158,6 +172,9 @@ mod tests {
             ("global", "duravip.toml", Controls::SomeKeys(DocumentKind::Duravip)),
             ("default", "default/logd.toml", Controls::SomeKeys(DocumentKind::Logd)),
             ("default", "default/cluster.toml", Controls::Nothing),
+            ("default", "default/cidr/lists/drop", Controls::Nothing),
+            ("default", "n1/cidr/firewall/drop", Controls::Everything),
+            ("global", "cidr/firewall", Controls::Everything),
         ] {
             assert_eq!(controls(repo, path.as_bytes()), expected, "{repo}:{path}");
         }
@@ -216,5 +233,24 @@ mod tests {
         }
         let found = controlled_change(DocumentKind::Cidr, None, Some(b"[as_logger]\nbase_dir = \"/etc\"\n"));
         assert_eq!(found.as_deref(), Some("as_logger.base_dir"));
+    }
+
+    #[test]
+    fn firewall_and_what_feeds_it_need_control() {
+        const ON: &str = "[blocked]\nfirewall = true\n";
+        let with = |text: &str| format!("{ON}{text}");
+        for (before, after, expected) in [
+            ("", with(""), Some("blocked")),
+            (ON, String::new(), Some("blocked")),
+            ("", "unset = [\"blocked\"]".into(), Some("blocked")),
+            (ON, with("never = [\"0.0.0.0/0\"]"), Some("blocked")),
+            (ON, with("[series.a.alarm]"), Some("series.a.alarm")),
+            (ON, with("[series.a]\npattern = '(?P<ip>.*)'"), Some("series.a.pattern")),
+            (ON, with("[series.a]\nmonitor = \"60,5\"\n[maintain]\nretention = 9"), None),
+            ("", "[series.a.alarm]\n[blocked]\nnftables = \"filter\"".into(), None),
+        ] {
+            let found = controlled_change(DocumentKind::Cidr, Some(before.as_bytes()), Some(after.as_bytes()));
+            assert_eq!(found.as_deref(), expected, "{before} -> {after}");
+        }
     }
 }

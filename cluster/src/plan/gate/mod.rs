@@ -18,6 +18,7 @@
 //! Schema files under `.schemas/` and external validators will be further stages that add to the same findings.
 
 mod block_lists;
+mod cidr;
 mod content;
 mod control;
 mod duplicates;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::layers::{Digest, Parsed, View};
-use super::{ChangeKind, Collector, Files, FilesError, Finding, GLOBAL, Proposal, unread};
+use super::{ChangeKind, Collector, Files, FilesError, Finding, GLOBAL, Proposal, cidr, unread};
 use crate::documents::conf::subcluster_mismatch;
 use crate::documents::schema::cluster::Cluster;
 use crate::documents::schema::rollout_policy::{self, RolloutPolicy};
@@ -27,6 +27,19 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
     for (subcluster, nodes) in by_subcluster {
         for kind in [DocumentKind::Duravip, DocumentKind::Logd, DocumentKind::Cidr] {
             check_nodes(&view, &cluster, &subcluster, &nodes, kind, &affected, collector)?;
+        }
+        let (of_cidr, of_logd) = (affected.changes(DocumentKind::Cidr), affected.changes(DocumentKind::Logd));
+        let mut paths: Vec<SearchPath> =
+            nodes.iter().map(|node| SearchPath::of_node(node, cluster.groups_of(node))).collect();
+        paths.extend(nodes.is_empty().then(SearchPath::shared));
+        let is_affected = |kind| paths.iter().any(|path| affected.includes(&subcluster, kind, path));
+        if is_affected(DocumentKind::Cidr) || is_affected(DocumentKind::Logd) {
+            let cidr::Remarks { refused, per_node, unknown_logs } = cidr::check(&view, &subcluster, &paths)?;
+            refused.into_iter().for_each(|finding| collector.add(in_repo(&subcluster, finding)));
+            let per_node = per_node.into_iter().filter(|_| of_cidr);
+            for note in per_node.chain(unknown_logs.into_iter().filter(|_| of_cidr || of_logd)) {
+                collector.note(in_repo(&subcluster, note));
+            }
         }
     }
     Ok(())

@@ -10,7 +10,20 @@ use crate::version::{Feature, Reached};
 pub(super) const NEW_KEYS: &[NewKey] = &[
     NewKey { document: DocumentKind::Cidr, path: &["series", "*", "alarm"], feature: Feature::CidrKeys },
     NewKey { document: DocumentKind::Cidr, path: &["blocked"], feature: Feature::CidrKeys },
+    cluster_blocks(&["series", "*", "use"]),
+    cluster_blocks(&["series", "*", "patterns"]),
+    cluster_blocks(&["series", "*", "timezone"]),
+    cluster_blocks(&["series", "*", "alarm", "across"]),
+    cluster_blocks(&["series", "*", "alarm", "max_block_for"]),
+    cluster_blocks(&["series", "*", "alarm", "report_only"]),
+    cluster_blocks(&["blocked", "max_watched"]),
+    cluster_blocks(&["blocked", "firewall"]),
+    cluster_blocks(&["blocked", "ports"]),
 ];
+
+const fn cluster_blocks(path: &'static [&'static str]) -> NewKey {
+    NewKey { document: DocumentKind::Cidr, path, feature: Feature::ClusterBlocks }
+}
 
 /// Keys of `cidr.toml` that former programs know, but not with a number.
 const DAYS: &[&[&str]] = &[

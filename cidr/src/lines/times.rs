@@ -8,12 +8,16 @@ use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use regex::{Captures, Regex};
 
+use super::fields::time_field;
+
 /// A time is in the first bytes of a line.
 const MAX_HEAD_BYTES: usize = 256;
 const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 const DAY_S: i64 = 86_400;
 /// A clock may be ahead by this.
-const AHEAD_S: i64 = 60;
+pub const AHEAD_S: i64 = 60;
+/// 2010-01-01. Smaller numbers are no seconds since 1970.
+const FIRST_EPOCH: Timestamp = 1_262_304_000;
 
 /// What writes its lines by one clock. Lines of several hosts may be in one log.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -33,6 +37,8 @@ pub struct LineTime {
     pub received: Timestamp,
     pub written: Timestamp,
     pub source: Source,
+    /// It was in its file before logd followed that.
+    pub is_backlog: bool,
 }
 
 /// How well the time is known at which a line counts.
@@ -48,7 +54,7 @@ pub enum Basis {
 
 /// The forms of times in log files. Clients choose names and addresses of pages, so only the places count in
 /// which services write the time.
-static FORMS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
+static FORMS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
     [
         // Dec 18 07:13:43, [Fri Dec 18 07:13:43.123456 2026]
         format!(r"^\[?(?:[A-Z][a-z]{{2}} )?(?<month>[A-Z][a-z]{{2}}) +(?<day>\d\d?) {TIME}(?: (?<year>\d{{4}})\b)?"),
@@ -56,8 +62,12 @@ static FORMS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
         format!(
             r"^\W{{0,2}}(?:[A-Z]{{3,8}}\W{{1,3}})?(?<year>\d{{4}})[-/](?<month>\d\d)[-/](?<day>\d\d)(?<separator>[T ]){TIME}(?: ?(?<zone>Z|UTC|GMT|[+-]\d\d:?\d\d)\b)?"
         ),
-        // 1797574423.123
-        r"^(?<epoch>\d{10})\.\d+ ".to_owned(),
+        // 1797574423.123, [1797574423], 1797574423123
+        r"^\[?(?<epoch>[0-9]{10})(?:(?:[0-9]{3}){1,3}|\.[0-9]+)?(?:[\]\s,;:|]|$)".to_owned(),
+        // [18-Dec-2026 07:13:43 +0100], 18/Dec/2026:07:13:43
+        format!(
+            r"^\[?(?<day>\d\d)[-/](?<month>[A-Z][a-z]{{2}})[-/](?<year>\d{{4}})[ :]{TIME}(?: (?<zone>UTC|[+-]\d{{4}})\b)?"
+        ),
     ]
     .map(|form| Regex::new(&form).expect("the expression is constant"))
 });
@@ -72,14 +82,16 @@ const TIME: &str = r"(?<hour>\d\d):(?<minute>\d\d):(?<second>\d\d)(?:[.,]\d+)?";
 
 /// The time that a line names; without a zone, in `zone`. `None` if it has none that is understood.
 pub fn line_time(line: &str, received: Timestamp, zone: &TimeZone) -> Option<LineTime> {
+    let field = time_field(line);
+    let line = field.as_deref().unwrap_or(line);
     let end = (0..=line.len().min(MAX_HEAD_BYTES)).rev().find(|end| line.is_char_boundary(*end))?;
     let head = &line[..end];
-    let is_syslog = head.starts_with('<');
+    let is_syslog = field.is_none() && head.starts_with('<');
     let head = if is_syslog { head.split_once('>')?.1.strip_prefix("1 ")? } else { head };
     let found = FORMS.iter().enumerate().find_map(|(form, regex)| Some((form, regex.captures(head)?)));
     let (form, found) = found.or_else(|| Some((FORMS.len(), in_brackets(head)?)))?;
     let written = match found.name("epoch") {
-        Some(epoch) => epoch.as_str().parse().ok()?,
+        Some(epoch) => epoch.as_str().parse().ok().filter(|time| (FIRST_EPOCH..=received + DAY_S).contains(time))?,
         None => calendar_time(&found, received, zone)?,
     };
     let has_zone = !is_syslog && (found.name("zone").is_some() || found.name("epoch").is_some());
@@ -88,7 +100,29 @@ pub fn line_time(line: &str, received: Timestamp, zone: &TimeZone) -> Option<Lin
         found.name("separator").map_or(form == 0 && !head.starts_with('['), |separator| separator.as_str() == "T");
     let rest = found.get(0).map_or("", |time| &head[time.end()..]);
     let host = rest.split_ascii_whitespace().next().filter(|_| names_host).unwrap_or_default().into();
-    Some(LineTime { received, written, source: Source { form, host, has_zone, is_syslog } })
+    let form = if field.is_some() { FORMS.len() + 1 + form } else { form };
+    Some(LineTime { received, written, source: Source { form, host, has_zone, is_syslog }, is_backlog: false })
+}
+
+/// The time of a line in the zone that its series names; `None` if the line has no time, or a zone of its own.
+pub fn time_in_zone(line: &str, received: Timestamp, zone: &TimeZone, machine: &TimeZone) -> Option<Timestamp> {
+    let LineTime { written, source, .. } = line_time(line, received, zone)?;
+    if !source.is_syslog {
+        return (!source.has_zone).then_some(written);
+    }
+    // logd gives a syslog message without a zone that of the machine.
+    let local = machine.to_datetime(jiff::Timestamp::from_second(written).ok()?);
+    let is_local = line.split(' ').nth(1)?.starts_with(&local.to_string());
+    let in_zone = zone.to_timestamp(local).ok()?.as_second();
+    (is_local && (received - written).abs() > AHEAD_S).then_some(in_zone)
+}
+
+/// The zone with a name of the time zone database, or an offset such as `+05:30`.
+pub fn zone(name: &str) -> Option<TimeZone> {
+    if name == "UTC" || name.starts_with(['+', '-']) {
+        return zone_offset(name).map(TimeZone::fixed);
+    }
+    TimeZone::get(name).ok()
 }
 
 fn in_brackets(head: &str) -> Option<Captures<'_>> {
@@ -158,11 +192,24 @@ mod tests {
             "2026/12/18 08:13:43 [error] 9#9: *1 access forbidden by rule, client: 192.0.2.76",
             "192.0.2.76 - - [18/Dec/2026:07:13:43 +0000] \"POST /wp-login.php HTTP/1.1\" 200 4242",
             "1797578023.123     57 192.0.2.76 TCP_DENIED/403 3800 GET http://example.com/",
+            "[1797578023] [0] login of 192.0.2.76 failed",
+            "1797578023456 192.0.2.76",
+            "[18-Dec-2026 07:13:43 +0000]: <a> IMAP Error: Login failed",
+            r#"{"user":{"time":"2020-01-01T00:00:00Z"},"time":"2026-12-18T07:13:43+00:00","ip":"192.0.2.76"}"#,
+            r#"{"level":"error","ts":1797578023.25}"#,
+            r#"{"@timestamp":1797578023456}"#,
+            r#"{"time_local":"18/Dec/2026:07:13:43 +0000"}"#,
+            r#"user="a \" time=2020-01-01T00:00:00Z b" time="2026-12-18 08:13:43" client=192.0.2.76"#,
+            "ts=2026-12-18T07:13:43.5Z level=warn",
+            "date=2026-12-18 time=08:13:43 srcip=192.0.2.76",
         ] {
             assert_eq!(written(line, WRITTEN + 7_200), Some(WRITTEN), "{line}");
         }
         for line in [
             "192.0.2.76 failed",
+            "9797578023 192.0.2.76",
+            r#"{"time":0.25,"user":"2020-01-01T00:00:00Z"}"#,
+            "login failed for time=2020-01-01T00:00:00Z from 192.0.2.76",
             "Foo 18 08:13:43 x",
             "",
             // Names that a client has chosen.
@@ -179,6 +226,17 @@ mod tests {
         assert_eq!(written(line, WRITTEN - 7_200), Some(WRITTEN));
         assert_eq!(written(line, WRITTEN - 2 * DAY_S), Some(WRITTEN - 365 * DAY_S));
     }
+
+    #[test]
+    fn named_zone_applies_to_lines_without_one() {
+        let time = |line| time_in_zone(line, WRITTEN, &zone("+05:30").unwrap(), &TimeZone::UTC);
+        assert_eq!(time("Dec 18 12:43:43 h sshd[9]: x"), Some(WRITTEN));
+        assert_eq!(time("<34>1 2026-12-18T12:43:43+00:00 h sshd 9 - - x"), Some(WRITTEN), "the zone is logd's");
+        assert_eq!(time("<34>1 2026-12-18T07:13:43+00:00 h sshd 9 - - x"), None, "it is live as it stands");
+        assert_eq!(time("2026-12-18T05:13:43-02:00 h sshd[9]: x"), None);
+        assert!(zone("Europe/Nowhere").is_none());
+    }
+
     #[test]
     fn hosts_are_those_of_syslog() {
         for (line, host) in [

@@ -1,11 +1,13 @@
 //! `cidr.toml`: series of counts per address, the servers that store them, and retention.
 
+mod blocks;
+mod source;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use cidr_blocks::{Block, BlockError};
 use serde::{Deserialize, Serialize};
 
 use super::values::{Pattern, ValueError, invalid, string_value};
@@ -14,6 +16,8 @@ use crate::documents::location::{KeyPath, shortened};
 use crate::documents::{Effective, Finding};
 use crate::names;
 use crate::units::HumanDuration;
+pub use blocks::{Across, AddressBlock, Alarm, Blocked, RawAlarm, RawBlocked};
+pub use source::{LogSource, Ready};
 
 /// `cidr.toml` as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -98,49 +102,15 @@ impl<'de> Deserialize<'de> for Days {
 #[serde(deny_unknown_fields)]
 pub struct RawSeries {
     pub log: Option<String>,
+    #[serde(rename = "use")]
+    pub ready: Option<Ready>,
     pub pattern: Option<Pattern>,
+    pub patterns: Option<Vec<Pattern>>,
+    pub timezone: Option<String>,
     pub monitor: Option<Monitor>,
     pub persist: Option<bool>,
     pub alarm: Option<RawAlarm>,
 }
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RawAlarm {
-    pub count: Option<u32>,
-    pub within: Option<HumanDuration>,
-    pub prefix: Option<u8>,
-    pub prefix_v6: Option<u8>,
-    pub block_for: Option<HumanDuration>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RawBlocked {
-    pub never: Option<Vec<AddressBlock>>,
-    pub max_blocks: Option<u32>,
-    pub nftables: Option<String>,
-}
-
-/// An address or a block: `192.0.2.7`, `192.0.2.0/24`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AddressBlock(pub Block);
-
-impl FromStr for AddressBlock {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        text.parse().map(Self).map_err(|error: BlockError| invalid(error.to_string()))
-    }
-}
-
-impl fmt::Display for AddressBlock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-string_value!(AddressBlock, "an address or a block such as \"192.0.2.0/24\"");
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cidr {
@@ -152,33 +122,6 @@ pub struct Cidr {
     pub maintain_series: BTreeMap<String, Maintain>,
     pub series: BTreeMap<String, Series>,
     pub blocked: Blocked,
-}
-
-/// The list of blocks that alarms fill.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blocked {
-    /// Never on the list, nor any block that contains one of them.
-    pub never: Vec<AddressBlock>,
-    pub max_blocks: u32,
-    /// The table of the family `inet` that gets sets with the blocks.
-    pub nftables: Option<String>,
-}
-
-impl Default for Blocked {
-    fn default() -> Self {
-        Self { never: Vec::new(), max_blocks: 10_000, nftables: None }
-    }
-}
-
-/// Blocks the addresses with so many events within a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Alarm {
-    pub count: u32,
-    pub within: HumanDuration,
-    /// Events of a block of this length count together.
-    pub prefix: u8,
-    pub prefix_v6: u8,
-    pub block_for: HumanDuration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -220,14 +163,6 @@ pub struct Series {
     /// Preserve the monitor's windows across restarts.
     pub persist: bool,
     pub alarm: Option<Alarm>,
-}
-
-/// A series made from a log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogSource {
-    pub log: String,
-    /// Matches the lines to count; the group `ip` is the address.
-    pub pattern: Pattern,
 }
 
 impl Cidr {
@@ -314,7 +249,7 @@ impl Schema for Cidr {
             series.insert(name, resolved);
         }
         let as_logger = resolve_logger(raw_logger, check);
-        let blocked = resolve_blocked(raw.blocked.unwrap_or_default(), check);
+        let blocked = blocks::resolve_blocked(raw.blocked.unwrap_or_default(), check);
         Self { servers, as_logger, maintain, maintain_series, series, blocked }
     }
 }
@@ -405,73 +340,12 @@ pub fn notes(effective: &Effective) -> Option<Finding> {
     rest.contains('%').then_some(note)
 }
 
-fn resolve_blocked(raw: RawBlocked, check: &mut Checker<'_>) -> Blocked {
-    let path = KeyPath::keys(["blocked"]);
-    let is_name = |name: &String| {
-        name.starts_with(|c: char| c.is_ascii_alphabetic())
-            && name.len() <= 64
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-    };
-    if raw.nftables.as_ref().is_some_and(|table| !is_name(table)) {
-        check.refuse_with_hint(&path.key("nftables"), "this is not the name of a table", "such as \"filter\"");
-    }
-    let default = Blocked::default();
-    let max_blocks = raw.max_blocks.unwrap_or(default.max_blocks);
-    if !(1..=100_000).contains(&max_blocks) {
-        check.refuse(&path.key("max_blocks"), "max_blocks must be 1 to 100000");
-    }
-    Blocked { never: raw.never.unwrap_or_default(), max_blocks, nftables: raw.nftables }
-}
-
-fn resolve_alarm(raw: RawAlarm, path: &KeyPath, check: &mut Checker<'_>) -> Alarm {
-    let minutes = |minutes: u64| HumanDuration::from_secs(60 * minutes);
-    let alarm = Alarm {
-        count: raw.count.unwrap_or(5),
-        within: raw.within.unwrap_or(minutes(10)),
-        prefix: raw.prefix.unwrap_or(32),
-        prefix_v6: raw.prefix_v6.unwrap_or(64),
-        block_for: raw.block_for.unwrap_or(minutes(60)),
-    };
-    if !(1..=10_000).contains(&alarm.count) {
-        check.refuse(&path.key("count"), "count must be 1 to 10000");
-    }
-    for (key, duration) in [("within", alarm.within), ("block_for", alarm.block_for)] {
-        if duration < HumanDuration::from_secs(1) || duration > HumanDuration::from_days(366) {
-            check.refuse(&path.key(key), format!("{key} must be between a second and a year"));
-        }
-    }
-    // A mistyped length would block a good part of the Internet.
-    if !(16..=32).contains(&alarm.prefix) {
-        check.refuse(&path.key("prefix"), "prefix must be 16 to 32");
-    }
-    if !(32..=128).contains(&alarm.prefix_v6) {
-        check.refuse(&path.key("prefix_v6"), "prefix_v6 must be 32 to 128");
-    }
-    alarm
-}
-
 fn resolve_series(raw: RawSeries, path: &KeyPath, check: &mut Checker<'_>) -> Series {
-    if let Some(reason) = raw.log.as_deref().and_then(names::item_name_error) {
-        check.refuse(&path.key("log"), reason);
-    }
-    if let Some(pattern) = &raw.pattern
-        && !pattern.regex().capture_names().flatten().any(|name| name == "ip")
-    {
-        let hint = r"mark the address, for example (?P<ip>\S+)";
-        check.refuse_with_hint(&path.key("pattern"), "the pattern has no group named \"ip\"", hint);
-    }
-    let alarm = raw.alarm.map(|alarm| resolve_alarm(alarm, &path.key("alarm"), check));
-    let source = match (raw.log, raw.pattern) {
-        (Some(log), Some(pattern)) => Some(LogSource { log, pattern }),
-        (Some(_), None) => {
-            check.missing(path, "pattern");
-            None
-        }
-        (None, Some(_)) => {
-            check.missing(path, "log");
-            None
-        }
-        (None, None) => None,
-    };
+    let source = source::resolve(&raw, path, check);
+    // Ready patterns bring an alarm with them, which counts over all nodes.
+    let is_ready = raw.ready.is_some();
+    let across = if is_ready { Across::Subcluster } else { Across::Node };
+    let alarm = raw.alarm.or_else(|| is_ready.then(RawAlarm::default));
+    let alarm = alarm.map(|alarm| blocks::resolve_alarm(alarm, across, &path.key("alarm"), check));
     Series { source, monitor: raw.monitor.unwrap_or_default(), persist: raw.persist.unwrap_or(false), alarm }
 }

@@ -1,0 +1,179 @@
+//! `cidr test`: a file through the daemon's own matcher and alarms, in this process.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write as _};
+use std::path::{Path, PathBuf};
+
+use cidr_engine::language::nearest;
+use cidr_engine::{Block, Timestamp};
+use clap::Args;
+use cluster::api::daemons::cidr::BlockInfo;
+use cluster::command_line::Failure;
+use cluster::control;
+use cluster::documents::schema::cidr::{Cidr, Series};
+use cluster::documents::{DirFiles, Files, MemoryFiles, NodeConf};
+use jiff::tz::TimeZone;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::client::{ClientOptions, local_socket};
+use super::commands::print_json;
+use crate::alarms::Alarms;
+use crate::clock::Clock;
+use crate::daemon::control::Rules;
+use crate::lines::times::line_time;
+use crate::lines::{Matcher, Rule};
+use crate::log_reports::Found;
+use crate::service::blocks::info;
+use crate::settings::protected;
+
+/// Show what a series would match in a file, and what its alarm would block. Changes nothing.
+#[derive(Debug, Args)]
+pub struct Test {
+    /// A series of cidr.toml, or the name of ready patterns such as sshd
+    series: String,
+    /// A log file, or - for standard input
+    file: PathBuf,
+    /// Read cidr.toml from this working copy instead of asking the daemon
+    #[arg(long, value_name = "DIR")]
+    conf: Option<PathBuf>,
+    /// The node whose layers of the working copy apply [default: only default/ and global/]
+    #[arg(long, value_name = "NAME", requires = "conf")]
+    node: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// An event in the file.
+#[derive(Serialize)]
+struct Event {
+    line: u64,
+    address: String,
+    amount: i64,
+    /// The block that it would cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    blocks: Option<BlockInfo>,
+}
+
+impl Test {
+    pub async fn run(self, options: &ClientOptions) -> Result<(), Failure> {
+        options.require_local()?;
+        let mut trial = self.prepare().await?;
+        let unreadable = |error| Failure::new(format!("cannot read {}: {error}", self.file.display()));
+        let input: Box<dyn BufRead> = match self.file.to_str() {
+            Some("-") => Box::new(std::io::stdin().lock()),
+            _ => Box::new(BufReader::new(std::fs::File::open(&self.file).map_err(unreadable)?)),
+        };
+        let (mut out, mut events) = (std::io::BufWriter::new(std::io::stdout()), Vec::new());
+        for (number, line) in (1..).zip(input.split(b'\n')) {
+            let line = line.map_err(unreadable)?;
+            let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
+            let Some(event) = trial.line(number, &line) else { continue };
+            if self.json {
+                events.push(event);
+                continue;
+            }
+            writeln!(out, "{number:>6}  {:<16} {}", event.address, line.replace(char::is_control, " "))?;
+            if let Some(BlockInfo { block, reason, until, .. }) = event.blocks {
+                writeln!(out, "        would block {block} until {until}: {reason}")?;
+            }
+        }
+        let Found { lines, matched, without_address, maybe_forged, .. } = trial.matcher.found[0];
+        let (blocks, untimed) = (trial.blocks, trial.untimed);
+        if self.json {
+            return print_json(&json!({
+                "lines": lines, "matched": matched, "without_address": without_address, "maybe_forged": maybe_forged,
+                "without_time": untimed, "blocks": blocks, "events": events,
+            }));
+        }
+        writeln!(out, "lines: {lines}, matched: {matched}, blocks: {blocks}")?;
+        for (count, note) in [
+            (without_address, "have no address in the group \"ip\""),
+            (maybe_forged, "do not count, because a client of nginx may have written them"),
+            (untimed, "have no time that is understood, and were counted as if written together"),
+        ] {
+            if count > 0 {
+                writeln!(out, "note: {count} of the matched lines {note}")?;
+            }
+        }
+        Ok(out.flush()?)
+    }
+
+    async fn prepare(&self) -> Result<Trial, Failure> {
+        let configured = match &self.conf {
+            Some(dir) => read_working_copy(dir, self.node.as_deref()),
+            None => ask_daemon().await,
+        };
+        let ready = load(&format!("[series.ready]\nlog = \"log\"\nuse = {}", Value::from(self.series.as_str())));
+        let (cidr, never) = match (configured, &ready) {
+            // Ready patterns can be tried without a daemon.
+            (Err(_), Ok(ready)) if self.conf.is_none() => (ready.clone(), Vec::new()),
+            (configured, _) => configured?,
+        };
+        let series = cidr.series.get(&self.series).or_else(|| ready.as_ref().ok()?.series.get("ready"));
+        let Some(Series { source, alarm, .. }) = series else {
+            let hint = match nearest(&self.series, cidr.series.keys().map(String::as_str)) {
+                Some(name) => format!("did you mean \"{name}\"?"),
+                None => "--conf DIR reads the series of a working copy".into(),
+            };
+            return Err(Failure::new(format!("cidr.toml has no series {:?}", self.series)).usage().hint(hint));
+        };
+        let source = source.as_ref().ok_or_else(|| Failure::new(format!("{} reads no log", self.series)).usage())?;
+        let rule = Rule::new(&self.series, source).map_err(|error| Failure::of(&error))?;
+        let (mut alarms, now) = (Alarms::new(""), Clock::start().now().wall);
+        alarms.configure(BTreeMap::from_iter(alarm.map(|alarm| (self.series.clone(), alarm))), never, &cidr.blocked, 0);
+        let zone = rule.zone.clone().unwrap_or_else(TimeZone::system);
+        Ok(Trial { matcher: Matcher::new(vec![rule]), alarms, zone, now, newest: None, blocks: 0, untimed: 0 })
+    }
+}
+
+/// The settings, and the protected addresses.
+async fn ask_daemon() -> Result<(Cidr, Vec<Block>), Failure> {
+    let rules = control::call(local_socket(), "rules", Value::Null).await?;
+    let Rules { document, never } = serde_json::from_value(rules).map_err(|error| Failure::of(&error))?;
+    Ok((load(&document)?, never.iter().filter_map(|block| block.parse().ok()).collect()))
+}
+
+fn load(document: &str) -> Result<Cidr, Failure> {
+    let files = MemoryFiles::from_texts([("default/cidr.toml", document)]);
+    NodeConf::read(&files, "default", None).and_then(|conf| conf.load()).map_err(|error| Failure::of(&error))
+}
+
+fn read_working_copy(dir: &Path, node: Option<&str>) -> Result<(Cidr, Vec<Block>), Failure> {
+    let files = DirFiles::new(dir);
+    let conf = NodeConf::read(&files, node.unwrap_or("default"), None).map_err(|error| Failure::of(&error))?;
+    let cidr: Cidr = conf.load().map_err(|error| Failure::of(&error))?;
+    let layers = conf.search_path().layers_of("duravip.toml").filter_map(|path| files.read(&path).ok()?);
+    let never = protected(&cidr, conf.cluster().nodes.values(), layers);
+    Ok((cidr, never))
+}
+
+/// Plays lines at the times that they name.
+struct Trial {
+    matcher: Matcher,
+    alarms: Alarms,
+    zone: TimeZone,
+    now: Timestamp,
+    /// The latest time so far.
+    newest: Option<Timestamp>,
+    blocks: u64,
+    untimed: u64,
+}
+
+impl Trial {
+    fn line(&mut self, number: u64, line: &str) -> Option<Event> {
+        let mut matches = Vec::new();
+        self.matcher.line(line, number, self.now, &mut matches);
+        let found = matches.pop()?;
+        let written = line_time(line, self.now, &self.zone).map(|time| time.written);
+        self.untimed += u64::from(written.is_none());
+        self.newest = self.newest.max(written);
+        let now = self.newest.unwrap_or(self.now);
+        let series = &self.matcher.rules[0].series;
+        let raised = self.alarms.count(series, found.address, found.amount, written.unwrap_or(now), now);
+        self.blocks += u64::from(raised.is_some());
+        let blocks = raised.map(|raised| BlockInfo { nodes: Vec::new(), ..info(&raised.entry) });
+        Some(Event { line: number, address: found.address.to_string(), amount: found.amount, blocks })
+    }
+}

@@ -1,0 +1,152 @@
+//! Exchanges blocks and recent events with the other nodes. Each has tasks of its own, so none waits for another.
+//!
+//! * Blocks are sent by the node that changed them, until the other one has taken them. Every node also asks the
+//!   others for all blocks, at its start and every few minutes.
+//! * Events are read: a node keeps a request open at each node of its subcluster. The reader holds the cursor, so a
+//!   restart of either side only makes it read from the beginning. No such request is sent unless an alarm counts over
+//!   all nodes, which former releases do not know.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::documents::schema::cidr::Across;
+use cluster::error::Chain;
+use cluster::sync::blocking;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::alarms::configured;
+use crate::alarms::{Cursor, Page};
+use crate::service::Service;
+use crate::service::findings::NODE_SILENT;
+
+/// How often the other nodes are asked for the blocks that this one has missed.
+const PULL_INTERVAL: Duration = Duration::from_secs(300);
+/// Blocks in one request.
+const MAX_SENT: usize = 1_000;
+/// The least time between two requests to a node, which bounds the traffic.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay after a failure doubles up to this.
+const MAX_RETRY: Duration = Duration::from_secs(2);
+/// How long a request for events waits for some.
+pub const WAIT: Duration = Duration::from_secs(4);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The parameters of `GET /cluster/events`: the process that the cursor belongs to, and its two numbers.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+pub struct Position {
+    pub run: u64,
+    pub several: u64,
+    pub single: u64,
+}
+
+/// Its response.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Events {
+    pub run: u64,
+    pub page: Page,
+}
+
+impl Position {
+    pub fn cursor_in(self, run: u64) -> Cursor {
+        if self.run == run { [self.several, self.single] } else { Cursor::default() }
+    }
+}
+
+/// Runs the tasks for the nodes of the current settings.
+pub async fn run(service: Arc<Service>, stop: CancellationToken) {
+    if !configured(&service, &stop).await {
+        return;
+    }
+    let (mut tasks, mut current) = (JoinSet::new(), None);
+    loop {
+        let reconfigured = service.reconfigured.notified();
+        let settings = service.settings();
+        let mut rules = settings.alarms();
+        rules.retain(|_, rule| rule.across == Across::Subcluster);
+        // With other rules, events that were ignored may count.
+        let wanted = (settings.peers.clone(), settings.neighbours.clone(), rules);
+        if current.as_ref() != Some(&wanted) {
+            tasks.shutdown().await;
+            for node in current.iter().flat_map(|(_, neighbours, _): &(BTreeMap<_, _>, Vec<String>, _)| neighbours) {
+                service.problems.set(NODE_SILENT, node, None);
+            }
+            tasks.spawn(pull_blocks(service.clone()));
+            for node in wanted.0.keys() {
+                tasks.spawn(send_blocks(service.clone(), node.clone()));
+            }
+            for node in wanted.1.iter().filter(|_| !wanted.2.is_empty()) {
+                tasks.spawn(read_events(service.clone(), node.clone()));
+            }
+            current = Some(wanted);
+        }
+        if stop.run_until_cancelled(reconfigured).await.is_none() {
+            return;
+        }
+    }
+}
+
+/// Waits before the next request to a node, longer after each failure.
+fn pause(delay: &mut Duration, has_failed: bool) -> impl Future<Output = ()> + use<> {
+    *delay = if has_failed { (*delay * 2).min(MAX_RETRY) } else { REQUEST_INTERVAL };
+    tokio::time::sleep(*delay)
+}
+
+async fn pull_blocks(service: Arc<Service>) {
+    loop {
+        for entries in service.peers.blocked().await {
+            let merging = service.clone();
+            let _ = blocking(move || merging.merge_blocked(&entries)).await;
+        }
+        tokio::time::sleep(PULL_INTERVAL).await;
+    }
+}
+
+async fn send_blocks(service: Arc<Service>, node: String) {
+    let (mut changes, mut sent, mut delay) = (service.blocks_changed.subscribe(), 0, REQUEST_INTERVAL);
+    loop {
+        let reading = service.clone();
+        let next = blocking(move || reading.with_alarms(|alarms, _| alarms.changes_after(sent, MAX_SENT)));
+        let Ok((entries, last)) = next.await else { return };
+        if entries.is_empty() {
+            let _ = changes.changed().await;
+            continue;
+        }
+        let result = service.peers.send_blocked(&node, &entries).await;
+        match &result {
+            Ok(()) => sent = last,
+            Err(error) => tracing::debug!(node, error = %Chain(error), "a node did not take the blocks; retrying"),
+        }
+        pause(&mut delay, result.is_err()).await;
+    }
+}
+
+async fn read_events(service: Arc<Service>, node: String) {
+    let (mut position, mut delay) = (Position::default(), REQUEST_INTERVAL);
+    loop {
+        let result = read_page(&service, &node, position).await;
+        // A node that is restarted is no finding.
+        let reason = result.as_ref().err().filter(|_| delay >= MAX_RETRY);
+        let problem = reason.map(|reason| format!("alarms lack the events of {node}: {reason}"));
+        service.problems.set(NODE_SILENT, &node, problem);
+        position = *result.as_ref().unwrap_or(&position);
+        pause(&mut delay, result.is_err()).await;
+    }
+}
+
+/// Counts the next events of a node. Returns the position behind them.
+async fn read_page(service: &Arc<Service>, node: &str, position: Position) -> Result<Position, String> {
+    let Position { run, several, single } = position;
+    let path = format!("/cluster/events?run={run}&several={several}&single={single}");
+    let body = service.peers.wait_for(node, path, WAIT_TIMEOUT).await.map_err(|error| Chain(&error).to_string())?;
+    let (service, node) = (service.clone(), node.to_owned());
+    let merged = blocking(move || {
+        let Events { run, page } = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+        service.watch_page(&node, &page);
+        Ok(Position { run, several: page.next[0], single: page.next[1] })
+    });
+    merged.await.map_err(|error| error.to_string())?
+}

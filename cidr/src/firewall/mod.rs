@@ -1,0 +1,182 @@
+//! Puts the blocks into nftables: into a table of the daemon's own, and into sets of the user's table.
+//!
+//! [`Firewall::keep`] compares what the kernel has with what is wanted, and is called several times a second. So it
+//! does not matter who removed something, or when.
+//!
+//! Invariants:
+//! * The own table drops only what begins a connection to this machine, and nothing to the cluster's ports.
+//! * No set has a protected address, and those of the own table have no local one.
+//! * In the user's table, only the two sets are touched, and their declaration stays as it is.
+
+mod kernel;
+mod ranges;
+mod sets;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cidr_engine::{Block, Timestamp};
+use cluster::documents::schema::cidr::Blocked;
+
+use self::kernel::KernelError;
+use self::ranges::Range;
+use self::sets::Set;
+use crate::settings::Settings;
+
+const TABLE: &str = Blocked::OWN_TABLE;
+/// In the data directory while the own table may exist. Without it, a daemon has no reason to ask the kernel.
+const MARK_FILE: &str = "firewall";
+/// The rules that [`rules`] makes.
+const RULE_COUNT: usize = 9;
+/// The delay before rules that `nft` has refused are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the kernel should have.
+#[derive(Default)]
+pub struct Wanted {
+    /// The rules of the own table, if there is to be one.
+    rules: Option<String>,
+    users_table: Option<String>,
+    listed: Arc<[Range]>,
+    own_blocks: Arc<[Range]>,
+    /// Blocks and lists together.
+    users_ranges: Arc<[Range]>,
+}
+
+impl Wanted {
+    pub fn configure(&mut self, settings: &Settings) {
+        let blocked = &settings.cidr.blocked;
+        self.rules = blocked.firewall.then(|| rules(&blocked.ports, &settings.cluster_ports));
+        self.users_table.clone_from(&blocked.nftables);
+        let lists = settings.firewall_lists().filter(|_| blocked.firewall || blocked.nftables.is_some());
+        self.listed = ranges::of_lists(lists, &settings.never).into();
+    }
+
+    /// Sets the blocks with their ends. Follows every [`Wanted::configure`].
+    pub fn set_blocks(&mut self, blocks: &[(Block, Timestamp)]) {
+        let blocks = || blocks.iter().map(|(block, until)| Range::of(*block, *until));
+        if self.rules.is_some() {
+            self.own_blocks = ranges::union(blocks(), &ranges::local()).into();
+        }
+        if self.users_table.is_some() {
+            self.users_ranges = ranges::union(blocks().chain(self.listed.iter().copied()), &[]).into();
+        }
+    }
+}
+
+/// Makes the chains of the own table.
+fn rules(ports: &[u16], cluster_ports: &[u16]) -> String {
+    let list = |ports: &[u16]| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+    let closed = if ports.is_empty() { String::new() } else { format!("th dport {{ {} }} ", list(ports)) };
+    let cluster_ports = list(cluster_ports);
+    // TCP by its flags: connection tracking takes a connection that is older than itself for a new one.
+    format!(
+        "add chain inet {TABLE} input {{ type filter hook input priority filter - 5; policy accept; }}
+add chain inet {TABLE} offenders
+flush chain inet {TABLE} input
+flush chain inet {TABLE} offenders
+add rule inet {TABLE} input iifname \"lo\" accept
+add rule inet {TABLE} input tcp dport {{ {cluster_ports} }} accept
+add rule inet {TABLE} input udp dport {{ {cluster_ports} }} accept
+add rule inet {TABLE} input tcp flags & (syn | ack) == syn {closed}jump offenders
+add rule inet {TABLE} input meta l4proto udp {closed}ct state new jump offenders
+add rule inet {TABLE} offenders ip saddr @blocked_v4 counter drop
+add rule inet {TABLE} offenders ip6 saddr @blocked_v6 counter drop
+add rule inet {TABLE} offenders ip saddr @listed_v4 counter drop
+add rule inet {TABLE} offenders ip6 saddr @listed_v6 counter drop
+"
+    )
+}
+
+/// What this daemon has put into the kernel. All methods block.
+pub struct Firewall {
+    mark: PathBuf,
+    may_have_table: bool,
+    /// The rules of the own table, and its handle.
+    declared: Option<(String, Option<u64>)>,
+    /// Why that failed, and when.
+    failed: Option<(String, Instant)>,
+    blocked: [Set; 2],
+    listed: [Set; 2],
+    users: Option<[Set; 2]>,
+}
+
+impl Firewall {
+    /// `data` is the daemon's directory.
+    pub fn new(data: &std::path::Path) -> Self {
+        let mark = data.join(MARK_FILE);
+        let (blocked, listed) = (Set::pair(TABLE, "blocked"), Set::pair(TABLE, "listed"));
+        Self { may_have_table: mark.exists(), mark, declared: None, failed: None, blocked, listed, users: None }
+    }
+
+    /// Changes what differs. Returns what the kernel lacks, and why.
+    pub fn keep(&mut self, wanted: &Wanted, now: Timestamp) -> Vec<String> {
+        let mut problems = Vec::from_iter(self.keep_table(wanted.rules.as_deref()).err());
+        let has_table = wanted.rules.is_some() && problems.is_empty();
+        if let Some(former) = self.users.take_if(|[set, _]| Some(&set.table) != wanted.users_table.as_ref()) {
+            problems.extend(former.iter().filter_map(|set| Some(set.empty(false).err()?.to_string())));
+        }
+        if let Some(table) = &wanted.users_table {
+            self.users.get_or_insert_with(|| Set::pair(table, "cidr_blocked"));
+        }
+        // Lists come last, because large ones take a while.
+        let blocked = self.blocked.iter_mut().filter(|_| has_table).map(|set| (set, &wanted.own_blocks));
+        let users = self.users.iter_mut().flatten().map(|set| (set, &wanted.users_ranges));
+        let listed = self.listed.iter_mut().filter(|_| has_table).map(|set| (set, &wanted.listed));
+        for (set, ranges) in blocked.chain(users).chain(listed) {
+            problems.extend(set.keep(ranges, now).err().map(|error| error.to_string()));
+        }
+        problems.dedup();
+        problems
+    }
+
+    fn keep_table(&mut self, rules: Option<&str>) -> Result<(), String> {
+        if let Some((problem, _)) = self.failed.as_ref().filter(|(_, at)| at.elapsed() < RETRY_INTERVAL) {
+            return Err(problem.clone());
+        }
+        let result = match rules {
+            Some(rules) => self.declare(rules),
+            None => self.remove_table(),
+        };
+        let result = result.map_err(|error| error.to_string());
+        self.failed = result.clone().err().map(|problem| (problem, Instant::now()));
+        result
+    }
+
+    fn declare(&mut self, rules: &str) -> Result<(), KernelError> {
+        let handle = kernel::table(TABLE)?;
+        let is_known = self.declared.as_ref().is_some_and(|known| known.0 == rules && known.1 == handle);
+        if is_known && kernel::rule_count(TABLE)? == RULE_COUNT {
+            return Ok(());
+        }
+        if !std::mem::replace(&mut self.may_have_table, true)
+            && let Err(error) = std::fs::write(&self.mark, "")
+        {
+            tracing::warn!(%error, "cannot note that the firewall table exists; it may stay after a crash");
+        }
+        let sets: String = self.blocked.iter().chain(&self.listed).map(Set::declaration).collect();
+        kernel::run(&format!("add table inet {TABLE}\n{sets}{rules}"))?;
+        tracing::info!(table = TABLE, "the firewall table is in place");
+        self.declared = Some((rules.to_owned(), kernel::table(TABLE)?));
+        Ok(())
+    }
+
+    fn remove_table(&mut self) -> Result<(), KernelError> {
+        if !self.may_have_table {
+            return Ok(());
+        }
+        if kernel::table(TABLE)?.is_some() {
+            kernel::run(&format!("delete table inet {TABLE}\n"))?;
+        }
+        (self.may_have_table, self.declared) = (false, None);
+        let _ = std::fs::remove_file(&self.mark);
+        Ok(())
+    }
+
+    /// Removes the own table, and the blocks that would not end without this daemon.
+    pub fn stop(mut self) -> Result<(), KernelError> {
+        let removed = self.remove_table();
+        self.users.iter().flatten().try_for_each(|set| set.empty(true)).and(removed)
+    }
+}

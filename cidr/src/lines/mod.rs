@@ -1,0 +1,232 @@
+//! Finds events in the lines of logs, for the daemon and for `cidr test`. It does no I/O.
+//!
+//! Invariants:
+//! * A line counts once in a series, by the first pattern that finds an address.
+//! * `last message repeated` refers to the last line of the same host.
+
+mod fields;
+mod header;
+mod ready;
+#[cfg(test)]
+mod tests;
+pub mod times;
+
+use std::collections::{HashMap, HashSet};
+
+use cidr_blocks::find_address;
+use cidr_engine::Address;
+use cluster::documents::schema::cidr::LogSource;
+use jiff::tz::TimeZone;
+use regex::Regex;
+
+use self::header::Line;
+use self::ready::{Forgeries, Form};
+use crate::counters::LineEvent;
+use crate::log_reports::Found;
+
+/// Hosts and processes of which something is remembered. Beyond it, all are forgotten.
+const MAX_REMEMBERED: usize = 10_000;
+
+/// A series names a time zone that this machine does not have.
+#[derive(Debug, thiserror::Error)]
+#[error("series.{series}.timezone: this machine has no time zone {name:?}; check the name, or install tzdata")]
+pub struct UnknownZone {
+    series: String,
+    name: String,
+}
+
+/// The patterns that feed a series.
+#[derive(Clone)]
+pub struct Rule {
+    pub series: String,
+    pub log: String,
+    /// The zone of times that name none.
+    pub zone: Option<TimeZone>,
+    ready: Vec<Form>,
+    patterns: Vec<Regex>,
+}
+
+impl Rule {
+    /// Blocks on the time zone database.
+    pub fn new(series: &str, source: &LogSource) -> Result<Self, UnknownZone> {
+        let zone =
+            |name: &str| times::zone(name).ok_or_else(|| UnknownZone { series: series.into(), name: name.into() });
+        Ok(Self {
+            series: series.into(),
+            log: source.log.clone(),
+            zone: source.timezone.as_deref().map(zone).transpose()?,
+            ready: source.ready.map(ready::forms).unwrap_or_default(),
+            patterns: source.patterns.iter().map(|pattern| pattern.regex().clone()).collect(),
+        })
+    }
+
+    fn find_ready(&self, line: &Line<'_>) -> Option<Hit> {
+        let mut forms = self.ready.iter().filter(|form| (form.is_program)(line.program));
+        let captures = forms.find_map(|form| captures(&form.message, line.message))?;
+        let address = captures.name("ip").filter(|_| captures.name("harmless").is_none())?.as_str().parse().ok()?;
+        let times = captures.name("times").and_then(|times| times.as_str().parse().ok()).unwrap_or(1);
+        Some(Hit { address, times, is_early: captures.name("early").is_some() })
+    }
+
+    /// The address that the user's patterns find in one of a line's forms, or else what they captured.
+    fn find_own(&self, forms: &[Option<&str>]) -> Option<Result<Address, String>> {
+        let mut instead = None;
+        for (pattern, text) in self.patterns.iter().flat_map(|one| forms.iter().flatten().map(move |text| (one, text)))
+        {
+            let Some(captures) = captures(pattern, text) else { continue };
+            let captured = captures.name("ip").map(|group| group.as_str());
+            if let Some(address) = captured.and_then(find_address) {
+                return Some(Ok(address));
+            }
+            // An alternative of the pattern may lack the group.
+            instead.get_or_insert_with(|| captured.unwrap_or(&captures[0]).to_owned());
+        }
+        instead.map(Err)
+    }
+}
+
+/// Most lines do not match, and captures are allocated before the search.
+fn captures<'a>(pattern: &Regex, text: &'a str) -> Option<regex::Captures<'a>> {
+    pattern.is_match(text).then(|| pattern.captures(text))?
+}
+
+/// What a ready pattern found.
+struct Hit {
+    address: Address,
+    times: i64,
+    is_early: bool,
+}
+
+/// An address that a rule found in a line.
+#[derive(Clone)]
+pub struct Match {
+    /// The index of the rule.
+    pub rule: usize,
+    /// The number of the line's record.
+    record: u64,
+    pub address: Address,
+    /// When the line was received, or written if it waited.
+    pub time: i64,
+    /// False if an alarm cannot rely on the time.
+    pub time_is_certain: bool,
+    pub amount: i64,
+}
+
+impl Match {
+    pub fn event<'a>(&self, rules: &'a [Rule]) -> LineEvent<'a> {
+        let Self { rule, record, address, time, amount, .. } = *self;
+        LineEvent { series: &rules[rule].series, address, amount, time, record }
+    }
+}
+
+/// Finds addresses in the lines of one log.
+#[derive(Default)]
+pub struct Matcher {
+    pub rules: Vec<Rule>,
+    /// By rule, since the last report.
+    pub found: Vec<Found>,
+    /// The rules, addresses and amounts of each host's last line: syslog daemons write only that it was repeated.
+    last: HashMap<Box<str>, Vec<(usize, Address, i64)>>,
+    last_host: String,
+    /// The rules, clients and processes whose next failure is counted already.
+    announced: HashSet<(usize, Address, u32)>,
+    forgeries: Forgeries,
+}
+
+impl Matcher {
+    pub fn new(rules: Vec<Rule>) -> Self {
+        Self { found: vec![Found::default(); rules.len()], rules, ..Self::default() }
+    }
+
+    /// Reads a line without counting it: the next ones may refer to it.
+    pub fn skip(&mut self, line: &str, time: i64) {
+        let found = self.found.clone();
+        self.line(line, 0, time, &mut Vec::new());
+        self.found = found;
+    }
+
+    /// Appends the addresses that the rules find in a line, which was received at `time`.
+    pub fn line(&mut self, text: &str, record: u64, time: i64, matches: &mut Vec<Match>) {
+        let line = Line::parse(text);
+        let may_be_forged = self.forgeries.may_include(&line, time);
+        self.found.iter_mut().for_each(|found| found.lines += 1);
+        let new = |(rule, address, amount)| Match { rule, record, address, time, time_is_certain: true, amount };
+        if let Some(times) = last_repeated(&line).filter(|_| !may_be_forged) {
+            let host = if line.host.is_empty() { &self.last_host } else { line.host };
+            let last = self.last.get(host).into_iter().flatten();
+            return matches.extend(last.map(|(rule, address, amount)| new((*rule, *address, amount * times))));
+        }
+        let repeated = repeated(&line);
+        let (line, times) = repeated.as_ref().map_or((line, 1), |(text, times)| (Line::parse(text), *times));
+        let mut hits = self.match_rules(&line, may_be_forged);
+        for (rule, address, amount) in &mut hits {
+            matches.extend((*amount > 0).then(|| new((*rule, *address, *amount * times))));
+            // A failure that was announced counts when it is repeated.
+            *amount = (*amount).max(1);
+        }
+        if self.last.len() >= MAX_REMEMBERED {
+            self.last.clear();
+        }
+        if !hits.is_empty() {
+            self.last.insert(line.host.into(), hits);
+        } else if !self.last.is_empty() {
+            self.last.remove(line.host);
+        }
+        line.host.clone_into(&mut self.last_host);
+    }
+
+    fn match_rules(&mut self, line: &Line<'_>, may_be_forged: bool) -> Vec<(usize, Address, i64)> {
+        let has_own = self.rules.iter().any(|rule| !rule.patterns.is_empty());
+        let (without_data, as_in_file) = if has_own { (line.without_data(), line.as_in_file()) } else { (None, None) };
+        let forms = [without_data.as_deref(), Some(line.text), as_in_file.as_deref()];
+        let mut hits = Vec::new();
+        for (index, (rule, found)) in self.rules.iter().zip(&mut self.found).enumerate() {
+            if let Some(Hit { address, times, is_early }) = rule.find_ready(line) {
+                found.matched += 1;
+                if may_be_forged {
+                    found.maybe_forged += 1;
+                    continue;
+                }
+                let process = (index, address, line.pid.parse().unwrap_or_default());
+                if is_early {
+                    if self.announced.len() >= MAX_REMEMBERED {
+                        self.announced.clear();
+                    }
+                    self.announced.insert(process);
+                } else if self.announced.remove(&process) {
+                    hits.push((index, address, 0));
+                    continue;
+                }
+                hits.push((index, address, times));
+            } else if let Some(result) = rule.find_own(&forms) {
+                found.matched += 1;
+                match result {
+                    Ok(address) => hits.push((index, address, 1)),
+                    Err(instead) => (found.without_address, found.example) = (found.without_address + 1, Some(instead)),
+                }
+            }
+        }
+        hits
+    }
+}
+
+/// The number in `last message repeated 5 times`, if that is the whole message.
+fn last_repeated(line: &Line<'_>) -> Option<i64> {
+    let rest = match line.program {
+        "" => line.message.strip_prefix("last ")?,
+        // Relays take the first word for a tag.
+        "last" => line.message,
+        _ => return None,
+    };
+    Some(rest.strip_prefix("message repeated ")?.trim_end().strip_suffix(" times")?.parse::<u32>().ok()?.into())
+}
+
+/// Turns `message repeated 5 times: [ TEXT]` into the line with that text, and the number. The words must be at the
+/// start of the message: elsewhere, a client may have chosen them as its name.
+fn repeated(line: &Line<'_>) -> Option<(String, i64)> {
+    let (before, rest) = line.message.trim_end().strip_suffix(']')?.split_once("message repeated ")?;
+    // A header of another form ends with the first colon.
+    let is_header = line.head().is_empty() && before.find(": ").is_some_and(|at| at + 2 == before.len());
+    let (times, text) = rest.split_once(" times: [").filter(|_| before.is_empty() || is_header)?;
+    Some(([line.head(), before, text.trim_start()].concat(), times.parse::<u32>().ok()?.into()))
+}

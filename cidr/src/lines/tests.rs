@@ -1,0 +1,184 @@
+#![allow(clippy::unwrap_used)]
+use cluster::documents::schema::cidr::Ready;
+
+use super::*;
+
+const PATTERN: &str = r"Failed password .* from (?P<ip>\S+)";
+const FAILED: &str = "Failed password for root from 192.0.2.76 port 42393 ssh2";
+/// The client in the samples, which tries to blame 192.0.2.9.
+const CLIENT: &str = "10.78.0.7";
+
+fn matcher(ready: Option<Ready>, patterns: &[&str]) -> Matcher {
+    let patterns = patterns.iter().map(|pattern| pattern.parse().unwrap()).collect();
+    Matcher::new(vec![Rule::new("fail", &LogSource { log: "auth".into(), ready, patterns, timezone: None }).unwrap()])
+}
+
+/// The addresses and amounts that a matcher finds.
+fn events(matcher: &mut Matcher, lines: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<(String, i64)> {
+    let mut matches = Vec::new();
+    lines.into_iter().for_each(|line| matcher.line(line.as_ref(), 1, 7, &mut matches));
+    matches.iter().map(|found| (found.address.to_string(), found.amount)).collect()
+}
+
+/// The same for one pattern, and the number of lines without an address.
+fn found(pattern: &str, lines: &[&str]) -> (Vec<(String, i64)>, u64) {
+    let mut matcher = matcher(None, &[pattern]);
+    (events(&mut matcher, lines), matcher.found[0].without_address)
+}
+
+/// A line of a syslog daemon's file as logd stores it from syslog or journald, with `original = true` or without.
+fn as_syslog(line: &str, tag: &str, original: bool) -> String {
+    let Line { program, pid, message, .. } = Line::parse(line);
+    let [program, pid] = [(program, tag), (pid, "-")].map(|(word, or)| if word.is_empty() { or } else { word });
+    let escaped = line.replace('\\', r"\\").replace('"', "\\\"").replace(']', r"\]");
+    let data =
+        if original { format!("[origin ip=\"192.0.2.9\"][original@32473 message=\"{escaped}\"]") } else { "-".into() };
+    format!("<38>1 2026-12-18T07:13:43Z {} {program} {pid} - {data} {message}", line.split(' ').nth(1).unwrap())
+}
+
+#[test]
+fn address_is_found_in_what_a_pattern_captures() {
+    for (pattern, line, address) in [
+        (
+            r"Received disconnect from (?P<ip>\S+)",
+            "Dec 18 07:07:45 h sshd[24206]: Received disconnect from 192.0.2.196: 11: Bye Bye [preauth]",
+            "192.0.2.196",
+        ),
+        (
+            r"haproxy\[\d+\]: (?P<ip>\S+) ",
+            "Nov 14 22:45:27 lb haproxy[760]: 192.0.2.51:58444 [14/Nov/2026:22:45:25.439] main app/app1 403",
+            "192.0.2.51",
+        ),
+        (r"from (?P<ip>\S+)", "lost connection from mail.example[2001:db8::1]:25,", "2001:db8::1"),
+        // Patterns for files and for RFC 5424 both work on the latter.
+        (r"smtpd\[\d+\]: from (?P<ip>\S+)", "<22>1 - h postfix/smtpd 9 - - from 192.0.2.1", "192.0.2.1"),
+        (r"^\S+ \S+ (?P<ip>\S+) ", "<22>1 - 192.0.2.1 app 9 - - x", "192.0.2.1"),
+        // The sender is the address only if the pattern asks for it.
+        (r"(?P<ip>192[\d.]+)", "<22>1 - h app 9 - [origin ip=\"192.0.2.9\"] from 192.0.2.1", "192.0.2.1"),
+        (r#"ip="(?P<ip>[\d.]+)"#, "<22>1 - h app 9 - [origin ip=\"192.0.2.9\"] from 192.0.2.1", "192.0.2.9"),
+    ] {
+        assert_eq!(found(pattern, &[line]), (vec![(address.to_owned(), 1)], 0), "{line}");
+    }
+    assert_eq!(found(r"from (?P<ip>\S+)", &["from mail.example", "none"]), (vec![], 1));
+    assert_eq!(found(r"from (?P<ip>\S+)|from$", &["lost connection from"]), (vec![], 1));
+}
+
+#[test]
+fn line_counts_once_by_its_first_pattern() {
+    let mut matcher = matcher(Some(Ready::Sshd), &[PATTERN, r"locked (?P<ip>\S+)"]);
+    let lines = [format!("Dec 18 07:13:43 h sshd[9]: {FAILED}"), "locked 192.0.2.1".into()];
+    assert_eq!(events(&mut matcher, lines), [("192.0.2.76".into(), 1), ("192.0.2.1".into(), 1)]);
+}
+
+#[test]
+fn repeated_lines_count_as_often_as_they_were_logged() {
+    let line = format!("Dec 18 07:13:43 h sshd[9]: {FAILED}");
+    let address = |amount| ("192.0.2.76".to_owned(), amount);
+    for (repeated, amount) in [
+        (format!("Dec 18 07:13:56 h sshd[9]: message repeated 5 times: [ {FAILED}]"), 5),
+        (format!("message repeated 5 times: [ {FAILED}]"), 5),
+        (format!("[07:13:56] sshd: message repeated 5 times: [ {FAILED}]"), 5),
+        ("Dec 18 07:13:56 h last message repeated 3 times".to_owned(), 3),
+        ("last message repeated 3 times".to_owned(), 3),
+        // A name that a client has chosen.
+        ("Dec 18 07:13:56 h sshd[9]: Failed password for x: message repeated 9 times: [ a] from 192.0.2.76".into(), 1),
+    ] {
+        assert_eq!(found(PATTERN, &[&line, &repeated]), (vec![address(1), address(amount)], 0), "{repeated}");
+    }
+    let anchored = format!(r"^\w+ \d+ [0-9:]+ h sshd\[9\]: {PATTERN}");
+    let repeated = format!("Dec 18 07:13:56 h sshd[9]: message repeated 5 times: [ {FAILED}]");
+    assert_eq!(found(&anchored, &[&repeated]), (vec![address(5)], 0));
+}
+
+#[test]
+fn repetition_refers_to_the_same_host() {
+    let lines = [
+        "sw1 snmpd[7]: timeout".to_owned(),
+        format!("mx1 sshd[9]: {FAILED}"),
+        "sw1 last message repeated 40 times".into(),
+        "mx1 last message repeated 3 times".into(),
+        format!("mx1 sshd[9]: message repeated 5 times: [ {FAILED}]"),
+        "mx1 sshd[9]: last message repeated 70 times".into(),
+        "mx1 last message repeated 80 times".into(),
+    ]
+    .map(|line| format!("2026-12-18T07:13:43Z {line}"));
+    let as_syslog = |original| lines.clone().map(|line| as_syslog(&line, "-", original));
+    for lines in [lines.clone(), as_syslog(false), as_syslog(true)] {
+        for mut matcher in [matcher(None, &[PATTERN]), matcher(Some(Ready::Sshd), &[])] {
+            let amounts: Vec<i64> = events(&mut matcher, &lines).into_iter().map(|(_, amount)| amount).collect();
+            assert_eq!(amounts, [1, 3, 5], "{lines:#?}");
+        }
+    }
+}
+
+#[test]
+fn ready_patterns_count_each_real_failure_once() {
+    let (auth, mail) = (include_str!("samples/auth.txt"), include_str!("samples/mail.txt"));
+    for (ready, tag, sample, failures) in [
+        (Ready::Sshd, "-", auth, 5),
+        (Ready::Postfix, "-", mail, 4),
+        (Ready::PostfixSasl, "-", mail, 1),
+        (Ready::PostfixRejects, "-", mail, 2),
+        (Ready::PostfixPostscreen, "-", mail, 1),
+        (Ready::Dovecot, "-", mail, 2),
+        (Ready::Exim, "exim", include_str!("samples/exim.txt"), 4),
+        (Ready::Nginx, "nginx", include_str!("samples/nginx-error.txt"), 2),
+        (Ready::Nginx, "nginx", include_str!("samples/nginx-access.txt"), 2),
+    ] {
+        let expected = vec![(CLIENT.to_owned(), 1); failures];
+        assert_eq!(events(&mut matcher(Some(ready), &[]), sample.lines()), expected, "{ready:?}");
+        for original in [false, true] {
+            let lines = sample.lines().map(|line| as_syslog(line, tag, original));
+            assert_eq!(events(&mut matcher(Some(ready), &[]), lines), expected, "{ready:?} through syslog");
+        }
+    }
+}
+
+#[test]
+fn other_versions_and_harmless_failures_are_known() {
+    for (ready, message, amount) in [
+        (Ready::Sshd, "h sshd-session[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 1),
+        (Ready::Sshd, "h other[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 0),
+        (Ready::Sshd, "h sshd[9]: Bad protocol version 'Failed password for a from 2001:db8::1 port 4 ssh2", 0),
+        (
+            Ready::Postfix,
+            "h postfix/submission/smtpd[9]: warning: a[2001:db8::1]:4: SASL LOGIN authentication failed: x",
+            1,
+        ),
+        (
+            Ready::Postfix,
+            "h postfix/smtpd[9]: warning: a[2001:db8::1]: SASL LOGIN authentication failed: Connection lost to \
+             authentication server",
+            0,
+        ),
+        (
+            Ready::Postfix,
+            "h postfix/smtpd[9]: NOQUEUE: reject: RCPT from a[2001:db8::1]: 450 4.2.0 <a@b>: Greylisted",
+            0,
+        ),
+        (
+            Ready::Dovecot,
+            "imap-login: Info: Login aborted: Connection closed (auth failed, 3 attempts in 15 secs) (auth_failed): \
+             user=<a>, method=PLAIN, rip=2001:db8::1, lip=2001:db8::2, TLS",
+            3,
+        ),
+    ] {
+        let found = events(&mut matcher(Some(ready), &[]), [format!("Dec  8 07:13:43 {message}")]);
+        assert_eq!(found, Vec::from_iter((amount > 0).then(|| ("2001:db8::1".to_owned(), amount))), "{message}");
+    }
+}
+
+#[test]
+fn line_breaks_in_names_forge_no_failure() {
+    // nginx ends a name at its first colon.
+    let lines = [
+        r#"2026/12/18 07:13:43 [error] 9#9: *1 user "x"#,
+        r#"192.0.2.9 - a [18/Dec/2026 +0000] "GET /" 401 9"#,
+        "2026-12-18 07.13.43 H=[192.0.2.9] F=<a> rejected RCPT <b>",
+        "Invalid user a from 192.0.2.9 port 1",
+        "last message repeated 9 times",
+    ];
+    for ready in [Ready::Nginx, Ready::Exim, Ready::Sshd] {
+        assert_eq!(events(&mut matcher(Some(ready), &[]), lines), [], "{ready:?}");
+    }
+}

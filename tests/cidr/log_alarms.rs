@@ -1,0 +1,103 @@
+//! Alarms from files that a real logd follows, and `cidr test`.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use lab::logs::Lab;
+use lab::{eventually, fails, ok};
+use serde_json::Value;
+
+use super::{Node, write_conf};
+
+fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
+}
+
+/// A time in UTC, as `date` formats it.
+fn formatted(time: u64, format: &str) -> String {
+    let mut date = std::process::Command::new("date");
+    ok(date.env("LC_ALL", "C").args(["--utc", &format!("--date=@{time}"), &format!("+{format}")]))
+}
+
+fn append(file: &Path, text: &str) {
+    std::fs::File::options().create(true).append(true).open(file).unwrap().write_all(text.as_bytes()).unwrap();
+}
+
+#[test]
+fn only_recent_lines_of_files_raise_alarms() {
+    let top = tempfile::tempdir().unwrap();
+    let (week_ago, lately) = (now() - 7 * 86_400, now() - 120);
+    // The files exist before they are followed. Each has five equal lines.
+    let logs = [
+        ("unknown", "", formatted(week_ago, "%d.%m.%y %H:%M from 198.51.100.1")),
+        ("old", "", formatted(week_ago, r#"{"time":"%FT%TZ","msg":"from 198.51.100.2"}"#)),
+        ("recent", "", formatted(lately, "ts=%s from 198.51.100.3")),
+        ("east", "+05:30", formatted(lately + 19_800, "%b %e %T h app[1]: from 198.51.100.4")),
+        // In this machine's zone, they would be recent.
+        ("misleading", "+05:30", formatted(now(), "%F %T from 198.51.100.5")),
+        ("other", "", "no address\n".into()),
+    ];
+    let (mut logd, mut cidr) = (String::new(), String::new());
+    for (name, zone, line) in &logs {
+        append(&top.path().join(name), &line.repeat(5));
+        logd += &format!("[log.{name}]\ninput = \"file:{}\"\n", top.path().join(name).display());
+        let zone = if zone.is_empty() { String::new() } else { format!("timezone = \"{zone}\"") };
+        cidr +=
+            &format!("[series.{name}]\nlog = \"{name}\"\npatterns = ['from (?P<ip>[0-9.]+)']\nalarm = {{}}\n{zone}\n");
+    }
+    let mut cluster = Lab::new(&["n1"], &logd);
+    cluster.start("n1");
+    let conf = write_conf(&top, &[("default/cidr.toml", &cidr), ("default/logd.toml", &logd)]);
+    let mut node = Node::new(top.path(), &conf, "n1");
+    std::os::unix::fs::symlink(cluster.path("n1/data/journal"), node.home.join("logs")).unwrap();
+    node.spawn();
+    let status = eventually("all lines are read", || {
+        Some(node.status()).filter(|status| logs.iter().all(|(name, ..)| status["logs"][name]["lines"] == 5))
+    });
+    assert_eq!(status["logs"]["unknown"]["age_unknown"], 5);
+    assert!(node.finding("never-matched").unwrap().starts_with("other has matched none of 5 lines"));
+    node.wait_for_blocks(&["198.51.100.3/32", "198.51.100.4/32"]);
+
+    // Lines that are written now need no time.
+    eventually("new lines block", || {
+        append(&top.path().join("unknown"), "from 198.51.100.6\n");
+        (node.blocked() == ["198.51.100.3/32", "198.51.100.4/32", "198.51.100.6/32"]).then_some(())
+    });
+}
+
+#[test]
+fn file_is_tried_without_changing_anything() {
+    let top = tempfile::tempdir().unwrap();
+    let settings =
+        "[series.ssh]\nuse = \"sshd\"\nlog = \"auth\"\nalarm.count = 2\n[blocked]\nnever = [\"192.0.2.0/24\"]\n";
+    let conf = write_conf(&top, &[("default/cidr.toml", settings)]);
+    let node = Node::start(top.path(), &conf, "n1");
+    let file = top.path().join("auth.log");
+    for (time, address) in [
+        ("01:00", "198.51.100.1"),
+        ("02:00", "198.51.100.1"),
+        ("02:01", "198.51.100.2"),
+        ("02:02", "198.51.100.2"),
+        ("02:03", "192.0.2.1"),
+        ("02:04", "192.0.2.1"),
+    ] {
+        append(
+            &file,
+            &format!("2024-05-06T{time}:00Z h sshd[9]: Failed password for a from {address} port 4 ssh2\nx\n"),
+        );
+    }
+    let file = file.to_str().unwrap();
+    let shown = ok(&mut node.cidr(&["test", "ssh", file]));
+    assert!(shown.contains("would block 198.51.100.2/32 until 2024-05-06T03:02:00Z: ssh: 2 within 10m\n"), "{shown}");
+    assert!(shown.ends_with("lines: 12, matched: 6, blocks: 1\n"), "{shown}");
+    assert_eq!(ok(&mut node.cidr(&["test", "ssh", file, "--conf", conf.to_str().unwrap()])), shown);
+    let ready: Value = serde_json::from_str(&ok(&mut node.cidr(&["test", "sshd", file, "--json"]))).unwrap();
+    assert_eq!((&ready["matched"], &ready["blocks"], &ready["events"][1]["line"]), (&6.into(), &0.into(), &3.into()));
+    assert!(fails(&mut node.cidr(&["test", "shs", file])).contains("has no series"));
+    assert!(fails(&mut node.cidr(&["test", "ssh", "/nonexistent"])).contains("cannot read /nonexistent"));
+    assert_eq!(
+        (ok(&mut node.cidr(&["count", "all in ssh"])), ok(&mut node.cidr(&["blocks"]))),
+        ("0\n".into(), "".into())
+    );
+}
