@@ -90,6 +90,9 @@ impl Settings {
     ) -> Result<Self, SettingsError> {
         let conf = snapshot.conf()?;
         let mut cidr: Cidr = conf.load()?;
+        // Before the lists are read, which changes the saved ones.
+        let sources = cidr.series.iter().filter_map(|(name, series)| Some((name, series.source.as_ref()?)));
+        let rules = sources.map(|(name, source)| Rule::new(name, source)).collect::<Result<_, _>>()?;
         let literal_base_dir = cidr.as_logger.base_dir.take();
         cidr.as_logger.base_dir = literal_base_dir.as_deref().map(|dir| expanded(dir, node, conf.subcluster()));
         let servers = if cidr.servers.is_empty() { vec![node.to_owned()] } else { cidr.servers.clone() };
@@ -118,8 +121,6 @@ impl Settings {
         let document = conf.document(DocumentKind::Cidr)?;
         let is_written = document.get(&KeyPath::keys(["maintain"])).is_some();
         let has_default_retention = cidr.maintain.retention.is_some() && !is_written;
-        let sources = cidr.series.iter().filter_map(|(name, series)| Some((name, series.source.as_ref()?)));
-        let rules = sources.map(|(name, source)| Rule::new(name, source)).collect::<Result<_, _>>()?;
         let neighbours = conf.cluster().nodes_of(conf.subcluster()).map(|node| node.name.clone());
         let Ports { ecconfigd, logd, duravip, cidr: own_port } = own.map(|own| own.ports).unwrap_or_default();
         Ok(Self {

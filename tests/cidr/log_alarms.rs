@@ -64,6 +64,13 @@ fn only_recent_lines_of_files_raise_alarms() {
         append(&top.path().join("unknown"), "from 198.51.100.6\n");
         (node.blocked() == ["198.51.100.3/32", "198.51.100.4/32", "198.51.100.6/32"]).then_some(())
     });
+
+    // Not so those that were written while logd was stopped.
+    cluster.stop("n1");
+    append(&top.path().join("other"), &"from 198.51.100.7\n".repeat(5));
+    cluster.start("n1");
+    eventually("their age is unknown", || (node.status()["logs"]["other"]["age_unknown"] == 5).then_some(()));
+    assert!(!ok(&mut node.cidr(&["blocks"])).contains("198.51.100.7"));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use cluster::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::firewall::{Firewall, Wanted};
-use crate::service::findings::{CODES, FIREWALL, NEVER_MATCHED};
+use crate::service::findings::{CODES, FIREWALL, LOG_UNREADABLE, NEVER_MATCHED};
 use crate::service::{Service, saved};
 use crate::settings::Settings;
 
@@ -17,7 +17,9 @@ use crate::settings::Settings;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the recent events are saved, and the file is written again in case it was removed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// After saving, the state is not saved for so many times what that took.
+/// Blocks and watched addresses that are saved within a few milliseconds.
+const SMALL_STATE: usize = 2_000;
+/// After saving, a larger state is not saved for so many times what that took.
 const SAVE_IDLE_FACTOR: u32 = 10;
 /// Changes that follow each other are handled together, after a pause as long as the work, up to this.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
@@ -63,35 +65,56 @@ async fn repeat<T: Send + 'static>(
     Some(state)
 }
 
-/// Keeps the saved state, the file and the list for lookups.
+/// Keeps the file and the list for lookups.
 pub async fn publish(service: Arc<Service>, stop: CancellationToken) {
-    let now = Instant::now();
-    let publisher = Publisher { saved: None, published: None, may_save: now, refresh: now };
-    repeat(service, stop, publisher, Publisher::step).await;
+    let step = |progress: &mut Progress, service: &Service| {
+        if progress.is_due(service) {
+            // First, so that a block that was seen survives a crash.
+            if !is_large(service) {
+                saved::save_alarms(service);
+            }
+            service.publish_blocks();
+        }
+    };
+    repeat(service, stop, Progress::new(), step).await;
 }
 
-struct Publisher {
-    /// Versions of the blocks.
-    saved: Option<u64>,
-    published: Option<u64>,
-    may_save: Instant,
+/// Saves a state that is too large to be saved before every block.
+pub async fn save_large_state(service: Arc<Service>, stop: CancellationToken) {
+    let step = |(progress, idle_until): &mut (Progress, Instant), service: &Service| {
+        let started = Instant::now();
+        if started >= *idle_until && is_large(service) && progress.is_due(service) {
+            saved::save_alarms(service);
+            *idle_until = Instant::now() + started.elapsed() * SAVE_IDLE_FACTOR;
+        }
+    };
+    repeat(service, stop, (Progress::new(), Instant::now()), step).await;
+}
+
+fn is_large(service: &Service) -> bool {
+    let usage = service.with_alarms(|alarms, _| alarms.usage());
+    usage.watched + usage.blocks > SMALL_STATE
+}
+
+/// The version of the blocks that a task has handled.
+struct Progress {
+    version: Option<u64>,
     refresh: Instant,
 }
 
-impl Publisher {
-    fn step(&mut self, service: &Service) {
-        let (version, started) = (Some(service.with_alarms(|alarms, now| alarms.version(now))), Instant::now());
-        if started >= self.refresh {
-            (self.saved, self.published, self.refresh) = (None, None, started + REFRESH_INTERVAL);
+impl Progress {
+    fn new() -> Self {
+        Self { version: None, refresh: Instant::now() }
+    }
+
+    /// True once after a change of the blocks, and every [`REFRESH_INTERVAL`].
+    fn is_due(&mut self, service: &Service) -> bool {
+        let (version, now) = (Some(service.with_alarms(|alarms, now| alarms.version(now))), Instant::now());
+        let is_due = std::mem::replace(&mut self.version, version) != version || now >= self.refresh;
+        if is_due {
+            self.refresh = now + REFRESH_INTERVAL;
         }
-        // First, so that a block that was seen survives a crash; but a large state must not delay every block.
-        if self.saved != version && started >= self.may_save {
-            saved::save_alarms(service);
-            (self.saved, self.may_save) = (version, Instant::now() + started.elapsed() * SAVE_IDLE_FACTOR);
-        }
-        if std::mem::replace(&mut self.published, version) != version {
-            service.publish_blocks();
-        }
+        is_due
     }
 }
 
@@ -143,10 +166,10 @@ pub async fn report_findings(service: Arc<Service>, stop: CancellationToken) {
         for code in CODES {
             let of_kind: Vec<_> = findings.iter().filter(|finding| finding.code == code).collect();
             service.metrics.set_findings(code, of_kind.len());
-            if of_kind.is_empty() {
+            // The readers of logs report their own, and every series begins without a match.
+            if of_kind.is_empty() || [LOG_UNREADABLE, NEVER_MATCHED].contains(&code) {
                 logged.remove(code);
-            // Every series begins without a match: `log_reports` logs those that stay so.
-            } else if logged.insert(code) && code != NEVER_MATCHED {
+            } else if logged.insert(code) {
                 of_kind.iter().for_each(|finding| tracing::warn!(code, "{}", finding.message));
             }
         }

@@ -130,6 +130,7 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
     shutdown.spawn(windows::sort_monitors(service.clone(), stop.clone()));
     shutdown.spawn(deliver::run(service.clone(), stop.clone()));
     shutdown.spawn(alarms::publish(service.clone(), stop.clone()));
+    shutdown.spawn(alarms::save_large_state(service.clone(), stop.clone()));
     shutdown.spawn(alarms::keep_firewall(service.clone(), stop.clone()));
     shutdown.spawn(alarms::report_findings(service.clone(), stop.clone()));
     shutdown.spawn(exchange::run(service.clone(), stop.clone()));

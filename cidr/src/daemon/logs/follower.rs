@@ -198,9 +198,9 @@ impl<'a> Follower<'a> {
                 }
             }
         }
-        matches
-            .iter()
-            .for_each(|found| self.matcher.found[found.rule].age_unknown += u64::from(!found.time_is_certain));
+        for found in matches.iter().filter(|found| !found.time_is_certain) {
+            self.matcher.found[found.rule].age_unknown += 1;
+        }
         Ok(())
     }
 
