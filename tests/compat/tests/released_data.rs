@@ -79,8 +79,12 @@ fn compare(then: &Answer<'_>, now: &Answer<'_>) -> Option<String> {
     if then.status != now.status {
         return Some(format!("the exit status was {}, and is {}\n{}", then.status, now.status, now.output));
     }
-    match (serde_json::from_str(&then.output), serde_json::from_str(&now.output)) {
-        (Ok(then), Ok(now)) => difference(&then, &now, ""),
+    // Some commands print an object in each line.
+    let values = |text: &str| serde_json::Deserializer::from_str(text).into_iter().collect::<Result<Vec<Value>, _>>();
+    match (values(&then.output), values(&now.output)) {
+        (Ok(then), Ok(now)) if then.len() == now.len() => {
+            then.iter().zip(&now).find_map(|(then, now)| difference(then, now, ""))
+        }
         _ => (then.output != now.output).then(|| format!("it was\n{}and is\n{}", then.output, now.output)),
     }
 }
