@@ -11,7 +11,7 @@ use super::logd::{Log, MASTER, Manager};
 use super::values::{Host, HostPort, ValueError, invalid, string_value};
 use crate::documents::location::{KeyPath, shortened};
 use crate::names;
-use crate::units::HumanDuration;
+use crate::units::{HumanDuration, HumanSize};
 
 /// A sink as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -24,6 +24,8 @@ pub struct RawSink {
     pub too_large: Option<TooLarge>,
     pub region: Option<String>,
     pub every: Option<HumanDuration>,
+    pub timeout: Option<HumanDuration>,
+    pub max_aside: Option<HumanSize>,
 }
 
 /// What happens to a line that is longer than the sink's limit.
@@ -63,10 +65,10 @@ impl SinkUrl {
     /// True if a key of the sink applies to this kind.
     fn takes(&self, key: &str) -> bool {
         match self {
-            Self::Nats(_) | Self::NatsTls(_) => matches!(key, "subject" | "too_large"),
+            Self::Nats(_) | Self::NatsTls(_) => matches!(key, "subject" | "too_large" | "max_aside"),
             Self::SyslogTls(_) => false,
-            Self::S3(_) => matches!(key, "region" | "every"),
-            Self::Otlp(_) => key == "too_large",
+            Self::S3(_) => matches!(key, "region" | "every" | "timeout" | "max_aside"),
+            Self::Otlp(_) => matches!(key, "too_large" | "timeout" | "max_aside"),
         }
     }
 }
@@ -179,6 +181,10 @@ pub struct Sink {
     pub region: String,
     /// How often an object store gets a new object.
     pub every: HumanDuration,
+    /// How long a request may make no progress; applies to S3 and OTLP only.
+    pub timeout: HumanDuration,
+    /// The limit of a file on the node with lines that the sink did not accept.
+    pub max_aside: HumanSize,
 }
 
 impl Sink {
@@ -231,6 +237,8 @@ pub(super) fn resolve_sinks(
             ("too_large", raw.too_large.is_some(), "NATS and OTLP"),
             ("region", raw.region.is_some(), "S3"),
             ("every", raw.every.is_some(), "S3"),
+            ("timeout", raw.timeout.is_some(), "S3 and OTLP"),
+            ("max_aside", raw.max_aside.is_some(), "NATS, S3 and OTLP"),
         ] {
             if is_set && !url.takes(key) {
                 check.refuse(&path.key(key), format!("{key} applies to {kinds} only"));
@@ -240,6 +248,11 @@ pub(super) fn resolve_sinks(
         if every < HumanDuration::from_secs(1) || every > HumanDuration::from_secs(86_400) {
             check.refuse(&path.key("every"), "every must be between 1s and 1d");
         }
+        let timeout = raw.timeout.unwrap_or(HumanDuration::from_secs(60));
+        if timeout < HumanDuration::from_secs(1) || timeout > HumanDuration::from_secs(3_600) {
+            check.refuse(&path.key("timeout"), "timeout must be between 1s and 1h");
+        }
+        let max_aside = raw.max_aside.unwrap_or(HumanSize::from_gib(1));
         let subject = raw.subject.unwrap_or_else(|| "logs.%{l}.%{n}".into());
         if !is_subject(&subject) {
             let message = "a subject is words of letters, digits, - and _ with dots between them, and %{l}, %{n}, %{s}";
@@ -247,7 +260,7 @@ pub(super) fn resolve_sinks(
         }
         let logs = raw.logs.unwrap_or_default().into_iter().collect();
         let (too_large, region) = (raw.too_large.unwrap_or_default(), raw.region.unwrap_or("us-east-1".into()));
-        sinks.insert(name, Sink { url, logs, subscriber, subject, too_large, region, every });
+        sinks.insert(name, Sink { url, logs, subscriber, subject, too_large, region, every, timeout, max_aside });
     }
     sinks
 }

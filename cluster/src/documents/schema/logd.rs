@@ -41,6 +41,9 @@ pub struct RawLog {
     pub mode: Option<JournalMode>,
     pub max_line: Option<HumanSize>,
     pub keep: Option<HumanDuration>,
+    pub retention: Option<HumanDuration>,
+    pub max_quiet: Option<HumanDuration>,
+    pub max_connections: Option<u32>,
 }
 
 /// What happens when a log reaches `max_backlog`.
@@ -128,6 +131,13 @@ pub struct Log {
     pub max_line: HumanSize,
     /// The retention of records in a journal without subscribers.
     pub keep: HumanDuration,
+    /// Replaces the managers' retention for the files of this log.
+    pub retention: Option<HumanDuration>,
+    /// How long a followed file may be quiet before its writer is no longer waited for: a renamed file is closed
+    /// then, and an unfinished line counts as complete.
+    pub max_quiet: HumanDuration,
+    /// The concurrent connections of each of its sockets.
+    pub max_connections: u32,
 }
 
 /// A node that aggregates the logs of others.
@@ -210,6 +220,7 @@ impl Schema for Logd {
             managers.insert(name, manager);
         }
         check_readers(&logs, &managers, context, check);
+        check_retentions(&logs, &managers, check);
         let sinks = resolve_sinks(raw.sinks.unwrap_or_default(), &logs, &managers, check);
         Self { logs, managers, sinks }
     }
@@ -232,6 +243,7 @@ fn resolve_logs(raw: BTreeMap<String, RawLog>, check: &mut Checker<'_>) -> BTree
         check_no_manager(&path, &raw, check);
         for (key, input) in [
             ("exclude", raw.exclude.as_ref().map(|_| "file:…")),
+            ("max_quiet", raw.max_quiet.map(|_| "file:…")),
             ("multiline", raw.multiline.as_ref().map(|_| "file:…, fifo:… or unix:…")),
             ("original", raw.original.map(|_| "syslog:…")),
         ] {
@@ -248,6 +260,14 @@ fn resolve_logs(raw: BTreeMap<String, RawLog>, check: &mut Checker<'_>) -> BTree
         if max_line < HumanSize::from_bytes(128) || max_line > HumanSize::from_mib(16) {
             check.refuse(&path.key("max_line"), "max_line must be between 128B and 16MiB");
         }
+        check_retention(raw.retention, &path, check);
+        let max_quiet = raw.max_quiet.unwrap_or(HumanDuration::from_days(1));
+        if max_quiet < HumanDuration::from_secs(5) {
+            check.refuse(&path.key("max_quiet"), "max_quiet must be at least 5s");
+        }
+        if raw.max_connections == Some(0) {
+            check.refuse(&path.key("max_connections"), "max_connections must be at least 1");
+        }
         logs.insert(
             name,
             Log {
@@ -262,10 +282,29 @@ fn resolve_logs(raw: BTreeMap<String, RawLog>, check: &mut Checker<'_>) -> BTree
                 mode: raw.mode.unwrap_or_default(),
                 max_line,
                 keep: raw.keep.unwrap_or(HumanDuration::from_days(1)),
+                retention: raw.retention,
+                max_quiet,
+                max_connections: raw.max_connections.unwrap_or(1_024),
             },
         );
     }
     logs
+}
+
+fn check_retention(retention: Option<HumanDuration>, path: &KeyPath, check: &mut Checker<'_>) {
+    if retention.is_some_and(|retention| retention < HumanDuration::from_secs(3_600)) {
+        check.refuse(&path.key("retention"), "retention must be at least 1h");
+    }
+}
+
+/// Files are removed as a whole, so a log with a retention of its own needs files of its own.
+fn check_retentions(logs: &BTreeMap<String, Log>, managers: &BTreeMap<String, Manager>, check: &mut Checker<'_>) {
+    let Some((mixing, _)) = managers.iter().find(|(_, manager)| !manager.logfile.has(&PathPiece::Log)) else { return };
+    for (name, _) in logs.iter().filter(|(_, log)| log.retention.is_some()) {
+        let message = format!("the manager {mixing} writes all logs to the same files, which have one retention");
+        let hint = format!("put %{{l}} into managers.{mixing}.logfile");
+        check.refuse_with_hint(&KeyPath::keys(["log", name]).key("retention"), message, hint);
+    }
 }
 
 /// Only managers write files of a manager.
@@ -310,9 +349,7 @@ fn resolve_manager(
     if raw.max_open == Some(0) {
         check.refuse(&path.key("max_open"), "max_open must be at least 1");
     }
-    if raw.retention.is_some_and(|retention| retention < HumanDuration::from_secs(3_600)) {
-        check.refuse(&path.key("retention"), "retention must be at least 1h");
-    }
+    check_retention(raw.retention, path, check);
     let mut nodes = BTreeMap::new();
     for (node, raw) in raw.node.unwrap_or_default() {
         let path = path.key("node").key(&node);

@@ -12,6 +12,11 @@ pub(super) const NEW_KEYS: &[NewKey] = &[
     NewKey { document: DocumentKind::Logd, path: &["log", "*", "original"], feature: Feature::LogInputKeys },
     NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "region"], feature: Feature::LogOutputs },
     NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "every"], feature: Feature::LogOutputs },
+    NewKey { document: DocumentKind::Logd, path: &["log", "*", "retention"], feature: Feature::LogRetention },
+    NewKey { document: DocumentKind::Logd, path: &["log", "*", "max_quiet"], feature: Feature::LogRetention },
+    NewKey { document: DocumentKind::Logd, path: &["log", "*", "max_connections"], feature: Feature::LogRetention },
+    NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "timeout"], feature: Feature::LogRetention },
+    NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "max_aside"], feature: Feature::LogRetention },
 ];
 
 /// New texts in the values of older keys of `logd.toml`.
