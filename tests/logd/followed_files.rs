@@ -1,7 +1,6 @@
 //! Followed files that are rotated, copied, compressed and truncated: every line arrives once, whether the
 //! daemon runs, is stopped or is killed.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek as _, Write as _};
 use std::ops::RangeInclusive;
@@ -10,13 +9,13 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use lab::logs::{Lab, text};
-use lab::{Random, eventually, faketime};
+use lab::{eventually, faketime};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 
 /// The `logd.toml` of logs that follow `{dir}/NAME/PATTERN`, with more keys for each.
-fn conf(logs: &[(&str, &str, &str)]) -> String {
+pub fn conf(logs: &[(&str, &str, &str)]) -> String {
     let log = |(name, pattern, keys): &(&str, &str, &str)| {
         format!("[log.{name}]\ninput = \"file:{{dir}}/{name}/{pattern}\"\n{keys}\n")
     };
@@ -24,17 +23,17 @@ fn conf(logs: &[(&str, &str, &str)]) -> String {
     format!("{logs}[managers.n1]\nlogfile = \"{{out}}/%{{l}}\"\n")
 }
 
-fn append(path: &Path, text: &str) {
+pub fn append(path: &Path, text: &str) {
     OpenOptions::new().append(true).create(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
 }
 
 /// The copy comes first, then the truncation, as in logrotate.
-fn copytruncate(path: &Path, copy: &Path) {
+pub fn copytruncate(path: &Path, copy: &Path) {
     fs::copy(path, copy).unwrap();
     OpenOptions::new().write(true).open(path).unwrap().set_len(0).unwrap();
 }
 
-fn compress(path: &Path) {
+pub fn compress(path: &Path) {
     assert!(Command::new("gzip").arg(path).status().unwrap().success());
 }
 
@@ -379,57 +378,6 @@ fn a_copy_that_is_being_made_is_no_missed_file() {
     expect(&lab, "app", &["1", "2", "3", "the last"]);
 }
 
-/// A service whose log is rotated in one way.
-struct Service {
-    name: &'static str,
-    rotations: u64,
-    lines: u64,
-}
-
-impl Service {
-    fn write(&mut self, lab: &Lab, lines: u64) {
-        let numbers = self.lines + 1..=self.lines + lines;
-        let text: String = numbers.map(|number| format!("{} {number}\n", self.name)).collect();
-        append(&lab.path(self.name).join("app.log"), &text);
-        self.lines += lines;
-    }
-
-    fn rotate(&mut self, lab: &Lab) {
-        let (dir, log) = (lab.path(self.name), lab.path(self.name).join("app.log"));
-        if !log.exists() {
-            return;
-        }
-        self.rotations += 1;
-        let numbered = |number: u64| dir.join(format!("app.log.{number}"));
-        match self.name {
-            "copytruncate" | "rename" | "compress" => {
-                for number in (1..self.rotations).rev() {
-                    for ending in ["", ".gz"] {
-                        let from = format!("{}{ending}", numbered(number).display());
-                        let _ = fs::rename(from, format!("{}{ending}", numbered(number + 1).display()));
-                    }
-                }
-                match self.name {
-                    "copytruncate" => copytruncate(&log, &numbered(1)),
-                    _ => fs::rename(&log, numbered(1)).unwrap(),
-                }
-                if self.name == "compress" {
-                    compress(&numbered(1));
-                }
-            }
-            "create" => {
-                fs::rename(&log, dir.join(format!("app.log-{}", 20_261_200 + self.rotations))).unwrap();
-                File::create(&log).unwrap();
-            }
-            _ => copytruncate(&log, &dir.join(format!("app-{}.log", 20_261_200 + self.rotations))),
-        }
-    }
-}
-
-fn steps() -> u64 {
-    lab::setting("EC_LOGD_ROTATIONS").unwrap_or(60)
-}
-
 /// A service that begins a file every day.
 #[test]
 fn dates_in_patterns_follow_the_day() {
@@ -475,66 +423,80 @@ fn dates_in_patterns_follow_the_day() {
     assert!(!lab.log("n1").contains("app-2001-01-01.log is longer"), "it was closed, not logd stopped");
 }
 
-/// One seed to repeat, or those that are always played.
-fn seeds() -> Vec<u64> {
-    let given = lab::setting("EC_LOGD_SEED");
-    given.map_or_else(|| (1..=4).collect(), |seed| vec![seed])
+/// Waits until logd has seen a file quiet for five seconds, which a last line without its break shows.
+fn wait_for_quiet(lab: &Lab) {
+    let before = lab.lines("clock").len();
+    append(&lab.path("clock/app.log"), if before == 0 { "tick" } else { "\ntick" });
+    eventually("a last line without its break", || (lab.lines("clock").len() > before).then_some(()));
 }
 
-/// The model is the list of lines that each service wrote.
 #[test]
-fn random_rotations_and_kills_lose_no_line() {
-    // They mostly wait.
-    std::thread::scope(|scope| {
-        for seed in seeds() {
-            scope.spawn(move || play(seed));
-        }
-    });
+fn writers_may_pause_for_long() {
+    let logs = [("clock", ""), ("worker", ""), ("open", ""), ("blocks", ""), ("brief", "max_quiet = \"5s\"")];
+    let mut lab = Lab::new(&["n1"], &conf(&logs.map(|(name, keys)| (name, "app.log", keys))));
+    for (name, _) in logs {
+        fs::create_dir(lab.path(name)).unwrap();
+        append(&lab.path(name).join("app.log"), if name == "clock" { "" } else { "first\n" });
+    }
+    lab.start("n1");
+    logs[1..].iter().for_each(|(name, _)| expect(&lab, name, &["first"]));
+    let open = |name: &str| OpenOptions::new().append(true).open(lab.path(name).join("app.log")).unwrap();
+    let (mut worker, mut buffered, mut brief) = (open("worker"), open("open"), open("brief"));
+    write!(buffered, "half").unwrap();
+    write!(brief, "never ended").unwrap();
+    let block = "x".repeat(4096);
+    append(&lab.path("blocks/app.log"), &block);
+    for name in ["worker", "brief"] {
+        fs::rename(lab.path(name).join("app.log"), lab.path(name).join("app.log.1")).unwrap();
+        append(&lab.path(name).join("app.log"), "new\n");
+    }
+    expect(&lab, "worker", &["first", "new"]);
+    wait_for_quiet(&lab);
+    wait_for_quiet(&lab);
+    writeln!(worker, "late").unwrap();
+    writeln!(buffered, " a line").unwrap();
+    append(&lab.path("blocks/app.log"), "y\n");
+    expect(&lab, "worker", &["first", "new", "late"]);
+    expect(&lab, "open", &["first", "half a line"]);
+    expect(&lab, "blocks", &["first", &format!("{block}y")]);
+    expect(&lab, "brief", &["first", "new", "never ended"]);
+    let is_open = |lab: &Lab, name: &str| {
+        let open = fs::read_dir(format!("/proc/{}/fd", lab.pid("n1"))).unwrap().flatten();
+        open.filter_map(|open| fs::read_link(open.path()).ok()).any(|to| to.to_string_lossy().contains(name))
+    };
+    eventually("the quiet file is closed", || (!is_open(&lab, "brief/app.log.1")).then_some(()));
+    // The renamed file is followed across a restart, and until it is deleted.
+    lab.stop("n1");
+    writeln!(worker, "while stopped").unwrap();
+    lab.start("n1");
+    expect(&lab, "worker", &["first", "new", "late", "while stopped"]);
+    fs::remove_file(lab.path("worker/app.log.1")).unwrap();
+    eventually("the deleted file is closed", || (!is_open(&lab, "worker/app.log.1")).then_some(()));
 }
 
-fn play(seed: u64) {
-    let names = ["rename", "copytruncate", "create", "dateext", "compress"];
-    let pattern = |name: &str| if name == "dateext" { "*.log" } else { "app.log" };
-    let mut lab = Lab::new(&["n1"], &conf(&names.map(|name| (name, pattern(name), ""))));
-    let mut services = names.map(|name| Service { name, rotations: 0, lines: 0 });
-    for service in &mut services {
-        fs::create_dir(lab.path(service.name)).unwrap();
-        service.write(&lab, 5);
+#[test]
+fn files_of_other_logs_are_no_rotated_copies() {
+    // Each log, and a file that has all its lines and one more.
+    let others = [("a", "b/app.log"), ("c", "c/app.info"), ("d", "d/app-2.log"), ("e", "e/tenant/app.log")];
+    let mut lab = Lab::new(&["n1"], &conf(&others.map(|(name, _)| (name, "app.log", ""))));
+    let start = |name: &str| format!("21:25:06 {name} starts\n").repeat(if name == "d" { 2 } else { 500 });
+    for (name, other) in others {
+        for path in [lab.path(name).join("app.log"), lab.path(other)] {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            append(&path, &start(name));
+        }
     }
-    let mut random = Random(seed);
     lab.start("n1");
-    for name in names {
-        eventually("the first lines", || (lab.lines(name).len() >= 5).then_some(()));
+    others.iter().for_each(|(name, _)| expect(&lab, name, &start(name).lines().collect::<Vec<_>>()));
+    lab.stop("n1");
+    for (name, other) in others {
+        fs::write(lab.path(name).join("app.log"), "next\n").unwrap();
+        append(&lab.path(other), "private\n");
     }
-    for _ in 0..steps() {
-        let service = &mut services[usize::try_from(random.below(5)).unwrap()];
-        match random.below(8) {
-            0..4 => service.write(&lab, 1 + random.below(2_000)),
-            4 | 5 => service.rotate(&lab),
-            6 if lab.is_running("n1") => lab.kill("n1"),
-            6 => lab.start("n1"),
-            _ => std::thread::sleep(Duration::from_millis(random.below(50))),
-        }
+    lab.start("n1");
+    for (name, _) in others {
+        expect(&lab, name, &start(name).lines().chain(["next"]).collect::<Vec<_>>());
     }
-    if !lab.is_running("n1") {
-        lab.start("n1");
-    }
-    for service in &mut services {
-        service.write(&lab, 1);
-        let done = || (lab.lines(service.name).len() as u64 >= service.lines).then_some(());
-        eventually(&format!("{} lines of {}", service.lines, service.name), done);
-    }
-    for service in &services {
-        let mut counts: BTreeMap<u64, u32> = BTreeMap::new();
-        for line in lab.lines(service.name) {
-            // Lines of another service count as number 0.
-            let number = line.strip_prefix(service.name).and_then(|number| number.trim_start().parse().ok());
-            *counts.entry(number.unwrap_or(0)).or_default() += 1;
-        }
-        let counted = (1..=service.lines).map(|number| (number, counts.get(&number).copied().unwrap_or_default()));
-        let wrong: Vec<_> = counted.filter(|(_, count)| *count != 1).take(5).collect();
-        let run = format!("EC_LOGD_SEED={seed} EC_LOGD_ROTATIONS={}: {}", steps(), service.name);
-        assert!(wrong.is_empty(), "{run}: these lines are there so many times: {wrong:?}");
-        assert_eq!(counts.len() as u64, service.lines, "{run}");
-    }
+    let logs = text(&lab.run("n1", &["logs"]));
+    assert_eq!(logs.matches("may be missing").count(), others.len(), "{logs}");
 }

@@ -22,6 +22,7 @@ mod random_faults;
 mod random_kills;
 mod reload;
 mod restored_journals;
+mod rotation_model;
 mod rsyslog_sink;
 mod rsyslog_source;
 mod shared_directory;

@@ -1,17 +1,48 @@
-//! Binding sockets: retries, and removal of stale ones.
+//! Listening sockets: retries of binding, removal of stale ones, and the limit of connections.
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Feed;
 
 /// The interval of attempts to bind a socket.
 const RETRY: Duration = Duration::from_secs(1);
-/// Concurrent connections of one input; each has a buffer of 64 KiB. Further ones wait in the kernel's accept
-/// queue.
-pub(super) const MAX_CONNECTIONS: usize = 1024;
+
+/// The connections of one socket; each has a buffer of 64 KiB. Beyond `max_connections`, further ones wait in the
+/// kernel's accept queue instead of being refused.
+pub(super) struct Connections<'a> {
+    feed: &'a Feed,
+    what: &'a str,
+    permits: Arc<Semaphore>,
+}
+
+impl<'a> Connections<'a> {
+    pub(super) fn new(feed: &'a Feed, what: &'a str) -> Self {
+        Self { feed, what, permits: Arc::new(Semaphore::new(feed.max_connections.min(Semaphore::MAX_PERMITS))) }
+    }
+
+    /// Waits until another connection may be accepted. Meanwhile that is a problem of the log.
+    pub(super) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+            return Some(permit);
+        }
+        let (log, about) = (&self.feed.log, format!("connections:{}", self.what));
+        log.counters.connection_limits.fetch_add(1, Ordering::Relaxed);
+        let (what, most) = (self.what, self.feed.max_connections);
+        let message =
+            format!("{what} is full with {most} connections, and further senders wait: raise max_connections");
+        log.problems.begin(&about, message);
+        let permit = self.permits.clone().acquire_owned().await.ok();
+        log.problems.end(&about);
+        permit
+    }
+}
 
 /// Calls `bind` until it succeeds; `None` if the input is stopped first.
 pub(super) async fn until_bound<T>(feed: &Feed, what: &str, bind: impl Fn() -> io::Result<T>) -> Option<T> {

@@ -4,6 +4,7 @@
 //! `input` in `logd.toml` adds another source. What each source guarantees until a line is in the journal is
 //! in docs/logs.md; from the journal on, every line is delivered exactly once.
 
+mod drops;
 pub mod entries;
 mod fifo;
 mod file;
@@ -17,6 +18,7 @@ pub mod unix;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use cluster::documents::schema::logd::{FilePattern, Input, Log as Settings, Multiline};
 use cluster::identity::ReloadingIdentity;
@@ -66,13 +68,18 @@ pub(crate) struct Feed {
     pub(crate) exclude: Vec<FilePattern>,
     /// Add the sender and the original message to syslog lines.
     pub(crate) original: bool,
+    /// How long the writer of a followed file is waited for.
+    pub(crate) max_quiet: Duration,
+    pub(crate) max_connections: usize,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
 }
 
 /// True if inputs with the old settings can go on running with the new ones.
 pub fn same_inputs(old: &Settings, new: &Settings) -> bool {
-    let of = |settings: &Settings| (settings.input.clone(), settings.max_line, settings.original);
+    let of = |settings: &Settings| {
+        (settings.input.clone(), settings.max_line, settings.original, settings.max_quiet, settings.max_connections)
+    };
     of(old) == of(new) && old.exclude == new.exclude && old.multiline == new.multiline
 }
 
@@ -86,6 +93,8 @@ pub fn start(log: &Arc<Log>, settings: &Settings, context: &Context) -> Running 
         multiline: settings.multiline.clone(),
         exclude: settings.exclude.clone(),
         original: settings.original,
+        max_quiet: settings.max_quiet.get(),
+        max_connections: usize::try_from(settings.max_connections).unwrap_or(usize::MAX),
         stop: stop.clone(),
         tasks: tasks.clone(),
     };

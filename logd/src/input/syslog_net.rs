@@ -2,7 +2,7 @@
 //!
 //! None of these has acknowledgements: what is in a socket's buffer when the daemon dies is lost. Over TCP
 //! and TLS a full journal blocks senders (backpressure); datagrams that arrive meanwhile are dropped by the
-//! kernel. If a sender closes its side of a connection and waits, the other side is closed once everything it
+//! kernel, and counted. If a sender closes its side of a connection and waits, the other side is closed once everything it
 //! sent was accepted (with `mode = "safe"`: is on disk). logd's own sinks rely on this.
 
 use std::io;
@@ -15,13 +15,12 @@ use cluster::identity::ReloadingIdentity;
 use logd_journal::Batch;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UdpSocket, UnixDatagram};
-use tokio::sync::Semaphore;
+use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixDatagram};
 use tokio_rustls::TlsAcceptor;
 
 use super::lines::one_line;
 use super::syslog::{Frames, Source, line_of};
-use super::{Feed, listen};
+use super::{Feed, drops, listen};
 use crate::log::Receipt;
 use crate::path::now_us;
 
@@ -95,6 +94,7 @@ pub(super) fn start_udp(feed: &Feed, address: SocketAddr) {
             Ok(socket)
         };
         let Some(socket) = listen::until_bound(&feed, &what, bind).await else { return };
+        drops::watch(&feed, &socket, address.is_ipv6(), what);
         let mut messages = Messages::new(&feed);
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
@@ -169,12 +169,10 @@ pub(super) fn start_tcp(feed: &Feed, address: SocketAddr, tls: Option<TlsAccepto
             TcpListener::from_std(listener)
         };
         let Some(listener) = listen::until_bound(&feed, &what, bind).await else { return };
-        // The permit is taken before accepting: further connections wait in the kernel instead of being
-        // refused.
-        let permits = Arc::new(Semaphore::new(listen::MAX_CONNECTIONS));
+        let connections = listen::Connections::new(&feed, &what);
         loop {
             let accepting = async {
-                let permit = permits.clone().acquire_owned().await.ok()?;
+                let permit = connections.permit().await?;
                 Some((listener.accept().await, permit))
             };
             let Some(Some((accepted, permit))) = feed.stop.run_until_cancelled(accepting).await else { break };
@@ -182,6 +180,7 @@ pub(super) fn start_tcp(feed: &Feed, address: SocketAddr, tls: Option<TlsAccepto
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
+            keep_alive(&stream);
             let (connection_feed, tls) = (feed.clone(), tls.clone());
             feed.spawn(async move {
                 let host = from.ip().to_canonical().to_string();
@@ -197,6 +196,14 @@ pub(super) fn start_tcp(feed: &Feed, address: SocketAddr, tls: Option<TlsAccepto
             });
         }
     });
+}
+
+/// Ends the connection of a sender that vanished within two minutes. logd never writes to it, so nothing else would.
+fn keep_alive(stream: &TcpStream) {
+    let _ = setsockopt(stream, sockopt::KeepAlive, &true);
+    let _ = setsockopt(stream, sockopt::TcpKeepIdle, &60);
+    let _ = setsockopt(stream, sockopt::TcpKeepInterval, &10);
+    let _ = setsockopt(stream, sockopt::TcpKeepCount, &6);
 }
 
 async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, feed: &Feed, host: &str) {

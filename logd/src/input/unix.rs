@@ -21,7 +21,7 @@ use logd_journal::Batch;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::entries::{ENTRY_QUIET, Entries};
@@ -31,6 +31,8 @@ use crate::log::Receipt;
 use crate::log::SourcePosition;
 use crate::path::now_us;
 
+/// The size of the table of clients at which those without a connection are removed.
+const MAX_CLIENTS: usize = 2048;
 /// The size of a read: a few hundred usual lines, which become one chunk for the log's writer.
 const READ_BYTES: usize = 64 << 10;
 /// Chunks of one connection that may wait for their acknowledgement. At the limit, reading pauses
@@ -59,7 +61,7 @@ impl Clients {
     fn get(&self, id: &str) -> Arc<Client> {
         let mut table = locked(&self.0);
         // Clients without a connection need no entry.
-        if table.len() >= 2 * listen::MAX_CONNECTIONS {
+        if table.len() >= MAX_CLIENTS {
             table.retain(|_, client| Arc::strong_count(client) > 1);
         }
         Arc::clone(table.entry(id.into()).or_default())
@@ -77,12 +79,10 @@ pub(super) fn start(feed: &Feed, path: PathBuf, clients: Clients) {
             Ok(listener)
         };
         let Some(listener) = listen::until_bound(&feed, &what, bind).await else { return };
-        // The permit is taken before accepting: further connections wait in the kernel instead of being
-        // refused.
-        let permits = Arc::new(Semaphore::new(listen::MAX_CONNECTIONS));
+        let connections = listen::Connections::new(&feed, &what);
         loop {
             let accepting = async {
-                let permit = permits.clone().acquire_owned().await.ok()?;
+                let permit = connections.permit().await?;
                 Some((listener.accept().await, permit))
             };
             let Some(Some((accepted, permit))) = feed.stop.run_until_cancelled(accepting).await else { break };

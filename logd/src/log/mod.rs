@@ -55,6 +55,10 @@ pub struct Counters {
     pub repeated_lines: AtomicU64,
     /// Lines dropped unread at `max_backlog`.
     pub dropped_lines: AtomicU64,
+    /// Syslog datagrams that the kernel dropped.
+    pub dropped_datagrams: AtomicU64,
+    /// How often a socket reached `max_connections`.
+    pub connection_limits: AtomicU64,
     /// The disk is full.
     pub full: AtomicBool,
     /// Writers are blocked at `max_backlog`.

@@ -12,6 +12,8 @@ use crate::path::{now_us, rfc3339_local};
 
 /// How long a possible loss is shown.
 const LOSS_SHOWN_US: u64 = 24 * 3_600 * 1_000_000;
+/// The interval at which a loss that goes on is logged.
+const LOSS_LOGGED_US: u64 = 60 * 1_000_000;
 /// Possible losses that are shown; the daemon's log has all.
 const MAX_LOSSES: usize = 20;
 /// Problems of one log, so that a directory with thousands of unreadable files is not one list of them.
@@ -27,8 +29,17 @@ pub struct Problems {
 struct State {
     /// By what they concern.
     current: BTreeMap<String, String>,
-    /// With their times.
-    losses: VecDeque<(u64, String)>,
+    losses: VecDeque<Loss>,
+}
+
+#[derive(Debug)]
+struct Loss {
+    time_us: u64,
+    /// Identifies a loss that goes on; otherwise empty.
+    about: String,
+    message: String,
+    /// When the daemon's log had it last.
+    logged_us: u64,
 }
 
 impl Problems {
@@ -68,21 +79,36 @@ impl Problems {
 
     /// Records that lines may be missing.
     pub fn may_be_missing(&self, message: impl Into<String>) {
-        let message = message.into();
-        tracing::warn!(log = self.log, "{message}");
-        let mut state = self.state();
-        state.losses.push_back((now_us(), message));
+        self.may_be_missing_of("", message);
+    }
+
+    /// The same for a loss that goes on, which `about` identifies. Its newest message replaces the former one.
+    pub fn may_be_missing_of(&self, about: &str, message: impl Into<String>) {
+        let (message, time_us, mut state) = (message.into(), now_us(), self.state());
+        let former = state.losses.iter().position(|loss| !about.is_empty() && loss.about == about);
+        let logged_us = former.and_then(|at| state.losses.remove(at)).map(|former| former.logged_us);
+        let logged_us = logged_us.filter(|logged_us| time_us.abs_diff(*logged_us) < LOSS_LOGGED_US);
+        if logged_us.is_none() {
+            tracing::warn!(log = self.log, "{message}");
+        }
+        state.losses.push_back(Loss { time_us, about: about.into(), message, logged_us: logged_us.unwrap_or(time_us) });
         if state.losses.len() > MAX_LOSSES {
             state.losses.pop_front();
         }
+    }
+
+    /// The number of possible losses of the last day that are shown.
+    pub fn recent_losses(&self) -> usize {
+        let since = now_us().saturating_sub(LOSS_SHOWN_US);
+        self.state().losses.iter().filter(|loss| loss.time_us >= since).count()
     }
 
     /// The current problems and the possible losses of the last day.
     pub fn list(&self) -> Vec<String> {
         let state = self.state();
         let since = now_us().saturating_sub(LOSS_SHOWN_US);
-        let losses = state.losses.iter().filter(|(time_us, _)| *time_us >= since);
-        let losses = losses.map(|(time_us, message)| format!("{}: {message}", &rfc3339_local(*time_us)[..19]));
+        let losses = state.losses.iter().filter(|loss| loss.time_us >= since);
+        let losses = losses.map(|loss| format!("{}: {}", &rfc3339_local(loss.time_us)[..19], loss.message));
         state.current.values().cloned().chain(losses).collect()
     }
 

@@ -11,6 +11,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 use super::Tailer;
 use super::position::Inode;
 use super::tailed::TailedFile;
+use super::writer::Writer;
 
 /// The interval at which the pattern is matched and every file checked without an event: network file systems
 /// report no events of other machines.
@@ -27,6 +28,8 @@ pub(super) struct Watch {
     by_descriptor: HashMap<WatchDescriptor, PathBuf>,
     /// Some directory could not be watched.
     incomplete: bool,
+    /// The writers of files that had events in the last round, and are not followed yet.
+    writers: HashMap<PathBuf, Writer>,
 }
 
 impl Tailer {
@@ -37,11 +40,18 @@ impl Tailer {
         let Ok(inotify) = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC) else { return };
         let flags = AddWatchFlags::IN_MODIFY
             | AddWatchFlags::IN_OPEN
+            | AddWatchFlags::IN_CLOSE_WRITE
             | AddWatchFlags::IN_CREATE
             | AddWatchFlags::IN_MOVED_TO
             | AddWatchFlags::IN_MOVED_FROM
             | AddWatchFlags::IN_DELETE;
-        let mut watch = Watch { inotify, dirs: Vec::new(), by_descriptor: HashMap::new(), incomplete: false };
+        let mut watch = Watch {
+            inotify,
+            dirs: Vec::new(),
+            by_descriptor: HashMap::new(),
+            incomplete: false,
+            writers: HashMap::new(),
+        };
         for dir in &dirs {
             match watch.inotify.add_watch(dir, flags) {
                 Ok(descriptor) => drop(watch.by_descriptor.insert(descriptor, dir.clone())),
@@ -54,6 +64,11 @@ impl Tailer {
         self.files.values_mut().for_each(|file| file.active = true);
     }
 
+    /// What events have shown of the writer of a file before it was found.
+    pub(super) fn writer_of_new(&self, path: &Path) -> Writer {
+        self.watch.as_ref().and_then(|watch| watch.writers.get(path).copied()).unwrap_or_default()
+    }
+
     pub(super) fn check_interval(&self) -> Duration {
         let watched = self.watch.as_ref().is_some_and(|watch| !watch.incomplete);
         if watched { CHECK_INTERVAL } else { UNWATCHED_INTERVAL }
@@ -61,7 +76,9 @@ impl Tailer {
 
     /// Waits for an event, for the next thing that is due, or for the end of the input.
     pub(super) fn wait(&self) {
-        let soon = |file: &TailedFile| file.is_suspicious() || file.renamed.is_some() || file.has_open_entry();
+        let soon = |file: &TailedFile| {
+            file.is_suspicious() || file.is_just_renamed() || (file.has_open_entry() && !file.has_incomplete_line())
+        };
         let timeout = match self.files.values().any(soon) {
             true => SHORT_WAIT,
             false => self.check_interval(),
@@ -76,28 +93,37 @@ impl Tailer {
 
     /// Marks the files that have events; true if file names changed.
     pub(super) fn notice_events(&mut self) -> bool {
-        let Some(watch) = &self.watch else { return false };
+        let Some(watch) = &mut self.watch else { return false };
+        watch.writers.clear();
         let mut changed = false;
         let mut events = Vec::new();
         while let Ok(read) = watch.inotify.read_events() {
             for event in read {
                 let written = event.mask.contains(AddWatchFlags::IN_MODIFY);
                 let opened = event.mask.contains(AddWatchFlags::IN_OPEN);
-                changed |= !written && !opened;
+                let closed = event.mask.contains(AddWatchFlags::IN_CLOSE_WRITE);
+                changed |= !written && !opened && !closed;
                 let dir = watch.by_descriptor.get(&event.wd);
-                if let (Some(dir), Some(name), true) = (dir, event.name, written || opened) {
-                    events.push((dir.join(name), opened, written));
+                let (Some(dir), Some(name)) = (dir, event.name) else { continue };
+                let path = dir.join(name);
+                if written || closed {
+                    watch.writers.insert(path.clone(), if closed { Writer::Closed } else { Writer::Open });
+                }
+                if written || opened || closed {
+                    events.push((path, opened, written));
                 }
             }
         }
         if events.is_empty() {
             return changed;
         }
-        let by_path: HashMap<&Path, Inode> = self
-            .files
-            .iter()
-            .flat_map(|(inode, file)| [(file.path.as_path(), *inode), (file.real_path.as_path(), *inode)])
-            .collect();
+        // The former name of a renamed file belongs to its successor, which therefore comes last.
+        let (renamed, named): (Vec<_>, Vec<_>) = self.files.iter().partition(|(_, file)| file.renamed.is_some());
+        let renamed = renamed.into_iter().map(|(inode, file)| (file.real_path.as_path(), *inode));
+        let named = named.into_iter().flat_map(|(inode, file)| [(&*file.real_path, *inode), (&*file.path, *inode)]);
+        let by_path: HashMap<&Path, Inode> = renamed.chain(named).collect();
+        let writers = watch.writers.iter().filter_map(|(path, writer)| Some((*by_path.get(path.as_path())?, *writer)));
+        let writers: Vec<(Inode, Writer)> = writers.collect();
         // It may be one that was closed because it was complete. Other logs in the directory are no reason to
         // match the pattern.
         let may_be_closed =
@@ -111,6 +137,9 @@ impl Tailer {
             if let Some(file) = self.files.get_mut(&inode) {
                 file.notice(opened, written);
             }
+        }
+        for (inode, writer) in writers {
+            self.files.entry(inode).and_modify(|file| file.writer = writer);
         }
         changed
     }

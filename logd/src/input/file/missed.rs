@@ -16,9 +16,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use logd_journal::Batch;
 
+use super::generations::rank_by_name;
 use super::nearby::{Candidate, Nearby, without_links};
 use super::position::{COPY_BYTES, Inode, Mark, Position, State, inode_of, read_up_to};
 use super::rotated::{Text, is_numbered_like, is_rotated_name};
+use super::tailed::birth_of;
 use super::{QUIET_PERIOD, TailedFile, Tailer};
 use crate::log::{Closed, FILE_KEY, SOURCE_EXPIRY, SourcePosition};
 use crate::path::now_us;
@@ -39,6 +41,12 @@ impl Rotated {
     pub(super) fn found(path: &Path, file: &Candidate) -> Self {
         let dir = file.path.parent().unwrap_or(Path::new("/")).into();
         Self { path: path.into(), dir, name: file.path.file_name().map(OsStr::to_owned), changed: file.changed }
+    }
+
+    /// A file that was renamed while the daemon was stopped. Late lines may have made it newer than its successors.
+    pub(super) fn renamed(stored: &Position, file: &Candidate) -> Self {
+        let born = file.file.metadata().ok().and_then(|found| birth_of(&found)).unwrap_or_default();
+        Self { changed: born.max((stored.modified_s, 0)).min(file.changed), ..Self::found(&stored.path, file) }
     }
 
     /// A text that is not found, so that later ones are expected beside the original.
@@ -90,6 +98,22 @@ impl Unread {
     }
 }
 
+/// True if a file begins with all of a text. The first lines are not enough: every generation may have them.
+fn is_start_of(mut text: Text, file: &File) -> bool {
+    let (mut buffer, mut offset) = (vec![0; 64 << 10], 0);
+    loop {
+        // An archive that is being written ends with an error.
+        let read = text.read(&mut buffer).unwrap_or_default();
+        if read == 0 {
+            return offset > 0;
+        }
+        if !read_up_to(file, offset, read as u64).is_ok_and(|own| own == buffer[..read]) {
+            return false;
+        }
+        offset += read as u64;
+    }
+}
+
 /// The mark of a file's first bytes, and its time.
 fn start_of(file: &File) -> io::Result<(Mark, (i64, i64))> {
     let found = file.metadata()?;
@@ -103,10 +127,7 @@ impl Tailer {
             return Ok(());
         }
         // A renamed file may be compressed already. Its archive is recognized by what was read of the file.
-        let renamed = self.files.iter().filter(|(_, file)| file.renamed.is_some()).map(|(inode, _)| *inode);
-        for inode in renamed.collect::<Vec<_>>() {
-            while !self.feed.stop.is_cancelled() && self.read(inode)? {}
-        }
+        self.read_to_end(&self.ranked(|file| file.renamed.is_some()))?;
         // The second search finds what was being compressed during the first.
         for _ in 0..2 {
             self.wait_for_acks(0)?;
@@ -179,8 +200,11 @@ impl Tailer {
             };
             !stored.iter().any(is_finished) && !self.is_followed_text(path, file) && !is_known_text(file)
         });
-        missed.sort_by_key(|file| file.changed);
+        // Late lines change the time of a file, and an archive is created long after its text.
+        let born = |file: &Candidate| birth_of(&file.file.metadata().ok().filter(|_| file.compression.is_none())?);
+        missed.sort_by_cached_key(|file| (born(file).unwrap_or(file.changed), rank_by_name(&file.path)));
         for file in missed {
+            self.catch_up(path, born(&file).unwrap_or(file.changed))?;
             tracing::info!(log = self.feed.log.name(), path = %file.path.display(), "reading a file that was rotated before it was noticed");
             if file.compression.is_none() {
                 // A program may still write to it.
@@ -188,8 +212,9 @@ impl Tailer {
                 let position = self.files.get_mut(&file.inode).map(|file| file.position(State::Open));
                 let positions: Vec<(Inode, Position)> = position.map(|at| (file.inode, at)).into_iter().collect();
                 self.store(Batch::new(), &positions)?;
+                self.read_to_end(&[file.inode])?;
             } else if let Some(text) = Text::behind(&file, &Mark::default()) {
-                self.drain(text, file.inode, path, file.changed.0)?;
+                self.drain(text, file.inode, path, file.changed)?;
                 self.finish_copy(&file, path)?;
             }
         }
@@ -199,15 +224,8 @@ impl Tailer {
     /// True if a file is a copy or an archive of one that is followed under a name, of which nothing may be read
     /// yet.
     fn is_followed_text(&self, path: &Path, found: &Candidate) -> bool {
-        let Some(mut text) = Text::behind(found, &Mark::default()) else { return false };
-        let mut start = vec![0; usize::try_from(COPY_BYTES).unwrap_or_default()];
-        let read = text.read(&mut start).unwrap_or_default();
-        let is_same = |file: &TailedFile| {
-            let own = read_up_to(&file.file, 0, COPY_BYTES).unwrap_or_default();
-            let common = own.len().min(read);
-            common > 0 && own[..common] == start[..common]
-        };
-        self.files.values().filter(|file| file.original_path == path).any(is_same)
+        let mut followed = self.files.values().filter(|file| file.original_path == path);
+        followed.any(|file| Text::behind(found, &Mark::default()).is_some_and(|text| is_start_of(text, &file.file)))
     }
 
     pub(super) fn follow_renamed(&mut self, original: &Path, found: &Candidate, mark: Mark) {

@@ -6,11 +6,15 @@
 //! renamed, copied and compressed files ([`recovery`]). If it is not found, the log says what may be missing.
 //!
 //! A copy of a followed file that matches the pattern, too, is not read as another log, and compressed files
-//! are not read as text.
+//! are not read as text. A renamed file stays open for old workers, until it is deleted or has been quiet for
+//! `max_quiet`. [`generations`] has the order of reading.
 
 mod dates;
+mod drain;
 mod edited;
 mod events;
+mod generations;
+mod kinship;
 mod missed;
 mod nearby;
 mod pattern;
@@ -18,6 +22,7 @@ mod position;
 mod recovery;
 mod rotated;
 mod tailed;
+mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -32,11 +37,12 @@ use cluster::sync::blocking;
 use logd_journal::Batch;
 
 use super::Feed;
-use super::entries::ENTRY_QUIET;
+use super::lines::Encoding;
 use crate::log::{Closed, Receipt};
 use crate::path::{Names, now_us};
 use dates::Dates;
 use events::Watch;
+use generations::{Rest, store_rest};
 use missed::Rotated;
 use pattern::Pattern;
 use position::{Inode, Mark, Position, Repeated, State, key_of};
@@ -48,8 +54,8 @@ use tailed::{Look, Splitting, TailedFile};
 const READ_BYTES: usize = 128 << 10;
 /// Chunks that may wait for their acknowledgement.
 const MAX_UNACKNOWLEDGED: usize = 4;
-/// How long a renamed file must be quiet before it is closed: processes that have it open continue to write
-/// for a while. As long, a last line waits for its line break.
+/// How long a deleted file must be quiet before it is closed: processes that have it open continue to write
+/// for a while. At least as long, a last line waits for its line break.
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// The interval at which the positions of files that are gone are removed.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -94,6 +100,8 @@ struct Tailer {
     lost: Vec<Generation>,
     /// Files that were renamed since the last search for later ones.
     rotated: Vec<Rotated>,
+    /// The ends of rotated texts, by the name under which the next text will appear.
+    rests: BTreeMap<PathBuf, Rest>,
     /// Some file has matched the pattern, and since when none does.
     matched_once: bool,
     nothing_since: Option<Instant>,
@@ -117,6 +125,7 @@ impl Tailer {
             complete: BTreeMap::new(),
             lost: Vec::new(),
             rotated: Vec::new(),
+            rests: BTreeMap::new(),
             matched_once: false,
             nothing_since: None,
             unacknowledged: Vec::new(),
@@ -129,6 +138,7 @@ impl Tailer {
     fn run(&mut self) -> Result<(), Closed> {
         let stored = self.stored_positions();
         self.dates.continue_behind(&stored);
+        self.load_rests();
         let created = self.find_files();
         self.resume(&stored)?;
         // Not before the missed texts are read: after a crash, they are searched behind the newest known one.
@@ -202,6 +212,7 @@ impl Tailer {
                 Some(known) => {
                     known.active |= known.has_changed(&metadata);
                     if known.path != path {
+                        known.real_path = nearby::without_links(&path);
                         known.former_path = Some(std::mem::replace(&mut known.path, path));
                     }
                 }
@@ -221,13 +232,14 @@ impl Tailer {
         self.complete.retain(|inode, _| matched.contains(inode) && !self.files.contains_key(inode));
         for (inode, file) in &mut self.files {
             match (matched.contains(inode), file.renamed) {
-                (true, _) => file.renamed = None,
+                (true, _) => (file.renamed, file.is_over) = (None, false),
                 (false, None) => {
                     file.renamed = Some(Instant::now());
                     self.rotated.push(Rotated::followed(file));
                 }
                 (false, Some(_)) => {}
             }
+            file.check_renamed(self.feed.max_quiet);
         }
         let real_dirs = self.files.values().filter_map(|file| file.real_path.parent().map(Path::to_path_buf));
         let mut dirs: Vec<PathBuf> = found.dirs.into_iter().chain(real_dirs).collect();
@@ -308,7 +320,8 @@ impl Tailer {
             }
         };
         tracing::debug!(log = self.feed.log.name(), path = %path.display(), offset = mark.position, "following");
-        let file = TailedFile::new(path.into(), file, mark, self.splitting.clone())?;
+        let mut file = TailedFile::new(path.into(), file, mark, self.splitting.clone())?;
+        file.writer = self.writer_of_new(path);
         // After a truncation in between, it would take the new text for the known one.
         if !mark.is_in(&file.file) {
             return self.open(inode, path);
@@ -325,21 +338,22 @@ impl Tailer {
         self.store(Batch::new(), &positions)
     }
 
-    /// Reads one chunk of every active file; renamed files first, because their lines are older. New ones wait
-    /// until the others are read, because only then it is clear whether they are copies. True if there is more
-    /// to read.
+    /// Reads one chunk of every active file, unless an earlier generation has more. New ones wait until the others
+    /// are read, because only then it is clear whether they are copies. True if there is more to read.
     fn read_all(&mut self) -> Result<bool, Closed> {
-        let active =
-            self.files.iter().filter(|(_, file)| file.active || file.renamed.is_some() || file.is_suspicious());
-        let rank = |file: &TailedFile| (file.is_new, file.renamed.is_none());
-        let mut order: Vec<((bool, bool), Inode)> = active.map(|(inode, file)| (rank(file), *inode)).collect();
-        order.sort_unstable();
-        let mut more = false;
-        for ((is_new, _), inode) in order {
+        let (mut more, mut behind) = (false, Vec::new());
+        for inode in self.ranked(|file| file.active || file.is_just_renamed() || file.is_suspicious()) {
+            let Some(file) = self.files.get(&inode) else { continue };
             // Others may always have more.
-            let may_wait = || self.files.get(&inode).is_some_and(|file| file.grown.elapsed() < COPY_PERIOD);
-            if !(is_new && more && may_wait()) {
-                more |= self.read(inode)?;
+            let may_be_copy = file.is_new && more && file.grown.elapsed() < COPY_PERIOD;
+            let mut earlier = behind.iter().filter_map(|inode| self.files.get(inode));
+            if may_be_copy || earlier.any(|earlier| earlier.precedes(file)) {
+                continue;
+            }
+            let has_read = self.read(inode)?;
+            more |= has_read;
+            if has_read && self.files.get(&inode).is_some_and(TailedFile::is_behind) {
+                behind.push(inode);
             }
         }
         Ok(more)
@@ -366,6 +380,12 @@ impl Tailer {
         if file.may_have_missed_texts() {
             return Ok(true);
         }
+        let mut rest = Vec::new();
+        if let (Look::Data(range), false) = (&look, file.has_text) {
+            let (path, encoding) = (file.original_path.clone(), Encoding::of_mark(&self.buffer[range.clone()]).0);
+            rest = self.begin_generation(&path, encoding)?;
+        }
+        let Some(file) = self.files.get_mut(&inode) else { return Ok(false) };
         let (mut batch, now) = (Batch::new(), now_us());
         let counts = match look {
             Look::Nothing => {
@@ -379,7 +399,7 @@ impl Tailer {
             Look::Data(range) => {
                 // Lines of the usual 200 bytes grow by an eighth as records.
                 batch.reserve(range.len() + range.len() / 8);
-                file.take(&self.buffer[range], |entry| self.feed.push(&mut batch, now, entry))
+                file.take(rest, &self.buffer[range], |entry| self.feed.push(&mut batch, now, entry))
             }
             Look::Blank(end) => {
                 let counts = file.finish(|entry| self.feed.push(&mut batch, now, entry));
@@ -393,13 +413,22 @@ impl Tailer {
     }
 
     /// Writes entries of a file with the position behind them.
-    fn send(&mut self, batch: Batch, inode: Inode, state: State) -> Result<(), Closed> {
-        let Some(file) = self.files.get_mut(&inode) else { return Ok(()) };
+    fn send(&mut self, mut batch: Batch, inode: Inode, state: State) -> Result<(), Closed> {
         if batch.is_empty() && state == State::Open {
             return Ok(());
         }
-        let position = file.position(state);
-        self.store(batch, &[(inode, position)])
+        let position = self.position_for(&mut batch, inode, state);
+        self.store(batch, position.as_slice())
+    }
+
+    /// The position of a file behind the entries of a batch. If the file began with the rest of another one, the
+    /// batch gets what is left of that.
+    fn position_for(&mut self, batch: &mut Batch, inode: Inode, state: State) -> Option<(Inode, Position)> {
+        let file = self.files.get_mut(&inode)?;
+        if let Some(left) = file.rest_to_store() {
+            store_rest(batch, &file.original_path, &left);
+        }
+        Some((inode, file.position(state)))
     }
 
     /// Writes entries and positions atomically.
@@ -421,31 +450,6 @@ impl Tailer {
     fn wait_for_acks(&mut self, most: usize) -> Result<(), Closed> {
         while self.unacknowledged.len() > most {
             self.unacknowledged.remove(0).wait_blocking()?;
-        }
-        Ok(())
-    }
-
-    /// Emits what has waited long enough for its end, and closes renamed files that have been quiet.
-    fn finish_quiet(&mut self) -> Result<(), Closed> {
-        let is_due = |file: &&TailedFile| {
-            let quiet = file.grown.elapsed();
-            (file.has_open_entry() && quiet >= ENTRY_QUIET)
-                || (file.has_incomplete_line() && quiet >= QUIET_PERIOD)
-                || file.renamed.is_some_and(|renamed| renamed.elapsed() >= QUIET_PERIOD && quiet >= QUIET_PERIOD)
-        };
-        let due = self.files.iter().filter(|(_, file)| is_due(file)).map(|(inode, _)| *inode);
-        for inode in due.collect::<Vec<_>>() {
-            let Some(file) = self.files.get_mut(&inode) else { continue };
-            let (mut batch, now) = (Batch::new(), now_us());
-            let is_quiet = file.grown.elapsed() >= QUIET_PERIOD;
-            let entry = |entry: &[u8]| self.feed.push(&mut batch, now, entry);
-            let counts = if is_quiet { file.finish(entry) } else { file.finish_entry(entry) };
-            let ended = is_quiet && file.renamed.is_some_and(|renamed| renamed.elapsed() >= QUIET_PERIOD);
-            self.feed.count_truncated(counts.truncated);
-            self.send(batch, inode, if ended { State::Finished } else { State::Open })?;
-            if ended {
-                self.files.remove(&inode);
-            }
         }
         Ok(())
     }

@@ -10,6 +10,7 @@
 //! The position in a text stays stored under its original inode until its rest and everything that came after
 //! it are read, so that a crash in between repeats the search and not the lines.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,13 +19,15 @@ use std::time::Instant;
 
 use logd_journal::Batch;
 
+use super::generations::store_rest;
+use super::kinship::{Kinship, by_directory};
 use super::missed::{Rotated, Unread};
 use super::nearby::{Candidate, Nearby, Range};
-use super::position::{COPY_BYTES, KNOWN_BYTES, MARK_BYTES, Mark, Position, State, inode_of, of_archive, read_up_to};
-use super::rotated::{Text, is_renamed, is_rotated_name};
-use super::{COPY_PERIOD, Inode, READ_BYTES, TailedFile, Tailer};
-use crate::input::lines::Encoding;
-use crate::log::Closed;
+use super::position::{COPY_BYTES, MARK_BYTES, Mark, Position, State, inode_of, key_of, of_archive, read_up_to};
+use super::rotated::{Text, is_rotated_name};
+use super::tailed::birth_of;
+use super::{COPY_PERIOD, Inode, TailedFile, Tailer};
+use crate::log::{Closed, SourcePosition};
 use crate::path::{now_us, rfc3339_local};
 
 /// A text that was read in part, and is not in its file any more.
@@ -34,6 +37,8 @@ pub(super) struct Generation {
     path: PathBuf,
     /// Positions in it, the newest last.
     marks: Vec<Mark>,
+    /// The end of what was read, by which a text is recognized of which nothing was emitted.
+    seen: Mark,
     modified_s: i64,
     /// The state that an earlier run stored; `None` for a file that was followed until now.
     stored: Option<State>,
@@ -42,12 +47,30 @@ pub(super) struct Generation {
 impl Generation {
     pub(super) fn stored(inode: Inode, position: Position) -> Self {
         let Position { mark, state, path, modified_s } = position;
-        Self { inode, path, marks: vec![mark], modified_s, stored: Some(state) }
+        Self { inode, path, marks: vec![mark], seen: mark, modified_s, stored: Some(state) }
     }
 
     fn newest(&self) -> Mark {
         self.marks.last().copied().unwrap_or_default()
     }
+
+    /// The text of a file behind the newest position that it has.
+    fn text_in(&self, file: &Candidate) -> Option<Text> {
+        if self.newest().is_empty() {
+            Text::behind(file, &self.seen)?;
+            return Text::behind(file, &Mark::default());
+        }
+        self.marks.iter().rev().filter(|mark| !mark.is_empty()).find_map(|mark| Text::behind(file, mark))
+    }
+}
+
+/// The copy of a text.
+struct Found {
+    copy: Candidate,
+    /// The last bytes of it that were read.
+    last_lines: Vec<u8>,
+    /// False if it was made before the last read, and has nothing more.
+    has_rest: bool,
 }
 
 impl Tailer {
@@ -78,16 +101,19 @@ impl Tailer {
             for (inode, position) in texts {
                 // The first release read compressed files that match the pattern as text.
                 match files.iter().find(|file| file.inode == inode || file.inode == of_archive(inode)) {
-                    Some(file) if self.resume_renamed(position, file) => known.push(Rotated::found(path, file)),
+                    Some(file) if self.resume_renamed(inode, position, file) => {
+                        known.push(Rotated::renamed(position, file));
+                    }
                     _ if position.state == State::Finished => known.push(Rotated::not_found(path, position.modified_s)),
                     _ => self.lost.push(Generation::stored(inode, position.clone())),
                 }
             }
         }
         let recent = if self.lost.is_empty() { Vec::new() } else { self.recent_lines() };
+        self.lost.sort_by_key(|lost| lost.modified_s);
         for lost in std::mem::take(&mut self.lost) {
             known.push(match self.read_rest(&lost, &recent)? {
-                Some(copy) => Rotated::found(&lost.path, &copy),
+                Some(found) => Rotated::found(&lost.path, &found.copy),
                 None => Rotated::not_found(&lost.path, lost.modified_s),
             });
             self.lost.push(lost);
@@ -128,14 +154,26 @@ impl Tailer {
         let Some(file) = self.files.get_mut(&inode) else { return Ok(()) };
         let Position { path, modified_s, .. } = file.position(State::Open);
         let (marks, was_behind) = (file.marks.iter().copied().collect(), file.was_behind);
-        let lost = Generation { inode, path, marks, modified_s, stored: None };
+        let lost = Generation { inode, path, marks, seen: file.seen(), modified_s, stored: None };
+        // The copy is read from its start then, and continues the same rest.
+        let rest = file.rest_left().to_vec();
+        let began_with_rest = !rest.is_empty();
+        if began_with_rest {
+            self.return_rest(&lost.path, rest);
+        }
         let copy = self.read_rest(&lost, &[])?;
         let Some(mut file) = self.files.remove(&inode) else { return Ok(()) };
         let (path, log, mut batch) = (file.path.clone(), &self.feed.log, Batch::new());
-        if copy.is_none() {
+        if !copy.as_ref().is_some_and(|found| found.has_rest) {
             // What is known of its last line.
             let now = now_us();
             file.finish(|entry| self.feed.push(&mut batch, now, entry));
+            if began_with_rest {
+                self.rests.remove(&lost.path);
+                store_rest(&mut batch, &lost.path, b"");
+            }
+        }
+        if copy.is_none() {
             match was_behind {
                 true => log
                     .problems
@@ -149,13 +187,13 @@ impl Tailer {
         // If this fails, the file is opened again by its name.
         if let Ok(mut again) = TailedFile::new(path, file.file, Mark::default(), self.splitting.clone()) {
             (again.renamed, again.is_new, again.original_path) = (file.renamed, false, file.original_path);
-            again.unread = Some(unread);
+            (again.unread, again.writer) = (Some(unread), file.writer);
             self.files.insert(inode, again);
         }
         let position = Position::new(Mark::default(), State::Open, lost.path.clone(), modified_s);
         self.store(batch, &[(inode, position)])?;
         match copy {
-            Some(copy) => self.read_missed_behind(vec![Rotated::found(&lost.path, &copy)]),
+            Some(found) => self.read_missed_behind(vec![Rotated::found(&lost.path, &found.copy)]),
             None => Ok(()),
         }
     }
@@ -209,7 +247,7 @@ impl Tailer {
 
     /// Follows a file that was renamed while the daemon was stopped, unless it was read to its end. False if its inode
     /// has another text.
-    fn resume_renamed(&mut self, stored: &Position, found: &Candidate) -> bool {
+    fn resume_renamed(&mut self, inode: Inode, stored: &Position, found: &Candidate) -> bool {
         let is_text = found.compression.is_none();
         // Without any text, the inode may have become that of any other file, also of another service.
         let is_same = match stored.mark.is_empty() {
@@ -217,7 +255,7 @@ impl Tailer {
                 let [name, rotated] = [&stored.path, &found.path].map(|path| path.file_name().unwrap_or_default());
                 is_rotated_name(name, rotated) && is_below(&found.path, &stored.path) && is_text
             }
-            false => stored.mark.is_in(&found.file),
+            false => stored.mark.is_in(&found.file) && !self.is_reused(inode, stored, found),
         };
         if is_same && is_text && (stored.state != State::Finished || found.bytes > stored.mark.position) {
             self.follow_renamed(&stored.path, found, stored.mark);
@@ -225,10 +263,25 @@ impl Tailer {
         is_same
     }
 
+    /// True if a file with the inode and the first lines of a stored text is another one, which got the inode later.
+    fn is_reused(&self, inode: Inode, stored: &Position, found: &Candidate) -> bool {
+        let used = self.feed.log.journal().metadata(&key_of(inode)).and_then(|value| SourcePosition::parse(&value));
+        let used_s = used.and_then(|used| i64::try_from(used.last_used_s).ok()).unwrap_or(i64::MAX);
+        match found.file.metadata().ok().and_then(|found| birth_of(&found)) {
+            // A file server's clock may be ahead, but then so is the time of the text.
+            Some((born_s, _)) if born_s > used_s.max(stored.modified_s) => true,
+            Some((born_s, _)) if born_s < stored.modified_s => false,
+            _ => {
+                let originals = Nearby::around(&stored.path, Range::Directory).originals;
+                originals.iter().all(|original| by_directory(&found.path, original) == Kinship::Foreign)
+            }
+        }
+    }
+
     /// Reads the rest of a text from a copy of it, which is returned. Without one, the `recent` lines of the journal
     /// show whether a text of an earlier run was edited.
-    fn read_rest(&mut self, lost: &Generation, recent: &[u8]) -> Result<Option<Candidate>, Closed> {
-        if lost.newest().is_empty() {
+    fn read_rest(&mut self, lost: &Generation, recent: &[u8]) -> Result<Option<Found>, Closed> {
+        if lost.seen.is_empty() {
             return Ok(None);
         }
         // The second search finds what was being compressed during the first.
@@ -236,16 +289,15 @@ impl Tailer {
         if found.is_none() {
             found = self.search_rest(lost)?;
         }
-        let (copy, last_lines) = found.unzip();
         if lost.stored != Some(State::Open) {
-            return Ok(copy);
+            return Ok(found);
         }
         // The position has moved if the copy had more lines.
         self.wait_for_acks(0)?;
         let mark = self.stored_position(lost.inode).map_or(lost.newest(), |position| position.mark);
-        let known = last_lines.as_deref().unwrap_or(recent);
-        let was_edited = self.skip_edited_while_stopped(&lost.path, mark, known, copy.is_some())?;
-        if copy.is_none() && !was_edited && !self.dates.is_complete(lost.modified_s) {
+        let known = found.as_ref().map_or(recent, |found| &found.last_lines);
+        let was_edited = self.skip_edited_while_stopped(&lost.path, mark, known, found.is_some())?;
+        if found.is_none() && !was_edited && !self.dates.is_complete(lost.modified_s) {
             let since = rfc3339_local(u64::try_from(lost.modified_s).unwrap_or_default() * 1_000_000);
             self.feed.log.problems.may_be_missing(format!(
                 "{} was rotated or truncated while logd was stopped, and the rest of its old text was not found: \
@@ -254,11 +306,10 @@ impl Tailer {
                 &since[..19]
             ));
         }
-        Ok(copy)
+        Ok(found)
     }
 
-    /// Returns the copy, and the last bytes of it that were read.
-    fn search_rest(&mut self, lost: &Generation) -> Result<Option<(Candidate, Vec<u8>)>, Closed> {
+    fn search_rest(&mut self, lost: &Generation) -> Result<Option<Found>, Closed> {
         let range = if lost.stored.is_some() { Range::Neighbours } else { Range::Directory };
         let nearby = Nearby::around(&lost.path, range);
         let names = nearby.names();
@@ -277,31 +328,51 @@ impl Tailer {
         // The text that replaced this one may begin with the same lines. Only an archive that was read in part has its
         // position under its own inode.
         candidates.retain(|candidate| candidate.inode != lost.inode || candidate.compression.is_some());
-        candidates.sort_by_key(|candidate| std::cmp::Reverse(candidate.changed));
+        let kinship = |candidate: &Candidate| Kinship::of(&candidate.path, &nearby.originals);
+        let is_apart =
+            |candidate: &Candidate| !nearby.originals.iter().any(|original| is_below(&candidate.path, original));
+        candidates
+            .sort_by_cached_key(|candidate| (kinship(candidate), is_apart(candidate), Reverse(candidate.changed)));
         for candidate in candidates {
-            let mut marks = lost.marks.iter().rev().filter(|mark| !mark.is_empty());
-            let Some(text) = marks.find_map(|mark| Text::behind(&candidate, mark)) else { continue };
+            let kinship = kinship(&candidate);
+            if kinship == Kinship::Foreign && !self.files.contains_key(&candidate.inode) {
+                continue;
+            }
+            let Some(mut text) = lost.text_in(&candidate) else { continue };
             // Without the bytes before the position, any file with the same header has this text.
             if !lost.newest().is_exact() && !text.begins_with_time() {
                 continue;
             }
-            // Another service may have begun its log with the same few words.
-            let is_near = || nearby.originals.iter().any(|original| is_below(&candidate.path, original));
-            let is_named = || names.iter().any(|name| is_renamed(name, &candidate.path));
-            let is_same = text.is_distinctive() || (is_near() && is_named());
-            if !is_same {
+            // Another service may have begun its log with the same lines.
+            let is_explained = kinship == Kinship::Rotated && (text.is_distinctive() || !is_apart(&candidate));
+            if !is_explained && !text.is_unique() {
+                let is_read_anyway = self.files.contains_key(&candidate.inode);
+                if lost.stored.is_none() && !is_read_anyway && text.read(&mut [0]).is_ok_and(|read| read > 0) {
+                    self.report_doubt(lost, &candidate);
+                }
                 continue;
             }
             tracing::info!(log = self.feed.log.name(), path = %lost.path.display(), copy = %candidate.path.display(), "the rest of a rotated file is in its copy");
-            // A copy that was made before the last read has nothing more.
-            let last_lines = match text.position == lost.newest().position {
-                true => self.drain(text, lost.inode, &lost.path, candidate.changed.0)?,
-                false => text.tail,
+            let has_rest = text.position == lost.newest().position;
+            let last_lines = if has_rest {
+                self.catch_up(&lost.path, candidate.changed)?;
+                self.drain(text, lost.inode, &lost.path, candidate.changed)?
+            } else {
+                text.tail
             };
             self.finish_copy(&candidate, &lost.path)?;
-            return Ok(Some((candidate, last_lines)));
+            return Ok(Some(Found { copy: candidate, last_lines, has_rest }));
         }
         Ok(None)
+    }
+
+    fn report_doubt(&self, lost: &Generation, candidate: &Candidate) {
+        let (path, other) = (lost.path.display(), candidate.path.display());
+        let message = format!(
+            "{path} was truncated, and lines may be missing: {other} begins like it, but is not read, because it may \
+             be another service's log"
+        );
+        self.feed.log.problems.may_be_missing_of(&format!("copy:{path}"), message);
     }
 
     /// Stores that a copy is read to its end.
@@ -336,52 +407,6 @@ impl Tailer {
         });
         let positions: Vec<(Inode, Position)> = lost.collect();
         self.store(Batch::new(), &positions)
-    }
-
-    /// Reads a text to its end, and stores the position under the inode of the original. Returns its last bytes.
-    pub(super) fn drain(
-        &mut self,
-        mut text: Text,
-        inode: Inode,
-        path: &Path,
-        modified_s: i64,
-    ) -> Result<Vec<u8>, Closed> {
-        let (encoding, mark_bytes) = Encoding::of_mark(&text.head);
-        let mut entries = self.splitting.from(encoding, &text.tail);
-        let mut base = text.position;
-        // The bytes before the position, and those of incomplete entries.
-        let (mut window, mut start) = (std::mem::take(&mut text.tail), text.position);
-        start -= window.len() as u64;
-        let mut buffer = vec![0; READ_BYTES];
-        loop {
-            if self.feed.stop.is_cancelled() {
-                return Err(Closed);
-            }
-            let read = text.read(&mut buffer).unwrap_or_else(|error| {
-                let message = format!("a rotated file of {} is damaged: {error}", path.display());
-                self.feed.log.problems.may_be_missing(message);
-                0
-            });
-            let skipped = if base == 0 { mark_bytes.min(read) } else { 0 };
-            base += skipped as u64;
-            let (mut batch, now) = (Batch::new(), now_us());
-            let entry = |entry: &[u8]| self.feed.push(&mut batch, now, entry);
-            let counts = if read == 0 { entries.finish(entry) } else { entries.feed(&buffer[skipped..read], entry) };
-            self.feed.count_truncated(counts.truncated);
-            window.extend_from_slice(&buffer[..read]);
-            let position = base + entries.emitted_bytes();
-            let before = usize::try_from(position - start).unwrap_or_default().min(window.len());
-            if !batch.is_empty() {
-                let mark = Mark::new(position, &text.head, &window[..before]);
-                self.store(batch, &[(inode, Position::new(mark, State::Open, path.into(), modified_s))])?;
-            }
-            let unused = before.saturating_sub(KNOWN_BYTES);
-            window.drain(..unused);
-            start += unused as u64;
-            if read == 0 {
-                return Ok(window);
-            }
-        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Recognizes what became of a file that was rotated: renamed, copied or compressed.
 //!
-//! Only content decides whether a file continues another one ([`Mark`]). Names decide only about files that
-//! came and went completely while the daemon was stopped: these have no known content, so they need a name that
+//! A file continues another one if it has its content ([`Mark`]), and is of the same log (`kinship`). Files that
+//! came and went completely while the daemon was stopped have no known content, so they need a name that
 //! logrotate and its relatives make of the original one, and a time after the last read.
 
 use std::ffi::OsStr;
@@ -11,10 +11,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use super::nearby::Candidate;
-use super::position::{COPY_BYTES, KNOWN_BYTES, MARK_BYTES, Mark, has_time, last_bytes, read_up_to};
+use super::position::{
+    COPY_BYTES, KNOWN_BYTES, MARK_BYTES, Mark, has_lines_with_times, has_time, last_bytes, read_up_to,
+};
 
 /// A number in a file's name with fewer digits is no date.
-const DATE_DIGITS: usize = 6;
+pub(super) const DATE_DIGITS: usize = 6;
 
 /// The programs and formats that compress rotated files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,9 +96,14 @@ impl Text {
         mark.fits(&head, last_bytes(&tail)).then_some(Self { position, head, tail, reader })
     }
 
-    /// True if no other text has the same bytes up to the position.
+    /// True if no other text of the same log has the same bytes up to the position.
     pub(super) fn is_distinctive(&self) -> bool {
         self.position >= COPY_BYTES || self.begins_with_time() || has_time(last_bytes(&self.tail))
+    }
+
+    /// True if the text before the position is more than any greeting: long, and with times in its last lines.
+    pub(super) fn is_unique(&self) -> bool {
+        self.position >= COPY_BYTES && has_lines_with_times(&self.tail[self.tail.len().saturating_sub(2048)..])
     }
 
     /// True if there is a time in the first bytes before the position.
@@ -160,19 +167,6 @@ pub(super) fn stem(path: &Path) -> String {
     name[..end].to_owned()
 }
 
-/// True if a file has a name that was made of `name`, by rotation or with an ending such as `.old`. The name
-/// may be that of a rotated file, too, whose number has changed.
-pub(super) fn is_renamed(name: &OsStr, path: &Path) -> bool {
-    let found = path.file_name().unwrap_or_default().to_string_lossy();
-    let name = name.to_string_lossy();
-    let without_number = name.trim_end_matches(|c: char| c.is_ascii_digit());
-    let original = if without_number == name { None } else { without_number.strip_suffix(['.', '-', '_']) };
-    [Some(&*name), original].into_iter().flatten().any(|name| {
-        let has_ending = found.len() > name.len() && found.starts_with(name);
-        !name.is_empty() && (has_ending || is_rotated_name(OsStr::new(name), OsStr::new(&*found)))
-    })
-}
-
 /// True if two names differ only in numbers and compression, as those of the rotated files of `path` do. Numbers
 /// in the name of the log itself are not theirs: `app2.log` is another program's log, and so may `app-2.log` be
 /// beside `app-20261218.log`.
@@ -190,7 +184,7 @@ pub(super) fn is_numbered_like(path: &Path, known: &OsStr, other: &OsStr) -> boo
     known.is_some() && known == other
 }
 
-fn without_compression(name: &str) -> &str {
+pub(super) fn without_compression(name: &str) -> &str {
     let plain = FORMATS.iter().find_map(|(_, extension, _)| name.strip_suffix(extension)?.strip_suffix('.'));
     plain.unwrap_or(name)
 }
@@ -245,10 +239,6 @@ mod tests {
             let mark = Mark::of(&found.file, position).unwrap();
             assert_eq!(Text::behind(&found, &mark).unwrap().is_distinctive(), expected, "{text:?}");
         }
-        let renamed = |name: &str| is_renamed(OsStr::new("app.log"), &dir.path().join(name));
-        assert!(renamed("app.log.old") && renamed("app-20261218.log.gz"));
-        assert!(!renamed("app.log") && !renamed("app-error.log"));
-        assert!(is_renamed(OsStr::new("app.log.1"), Path::new("/app.log.2.gz")));
     }
 
     #[test]

@@ -11,16 +11,18 @@ use std::ops::Range;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use nix::unistd::{Whence, lseek};
 
 use super::QUIET_PERIOD;
+use super::generations::MAX_REST_BYTES;
 use super::missed::Unread;
 use super::nearby::without_links;
 use super::position::{
     COPY_BYTES, MARK_BYTES, Mark, Position, State, has_lines_with_times, last_bytes, read_into, read_up_to,
 };
+use super::writer::Writer;
 use crate::input::entries::Entries;
 use crate::input::lines::{Counts, Encoding};
 use cluster::documents::schema::logd::Multiline;
@@ -61,7 +63,7 @@ pub(super) struct TailedFile {
     /// Its name, and the one before.
     pub(super) path: PathBuf,
     pub(super) former_path: Option<PathBuf>,
-    /// The same without links.
+    /// Where it is, without links.
     pub(super) real_path: PathBuf,
     pub(super) file: File,
     splitting: Splitting,
@@ -69,6 +71,19 @@ pub(super) struct TailedFile {
     encoding: Encoding,
     /// Where `entries` began.
     base: u64,
+    /// The rest of the former generation, which `entries` got before the first byte, …
+    rest: Vec<u8>,
+    /// … and whether the journal still has some of it.
+    is_rest_stored: bool,
+    /// Some text was read, by this run or an earlier one.
+    pub(super) has_text: bool,
+    /// When it was created; where the file system does not say, its time when it was opened.
+    pub(super) born: (i64, i64),
+    pub(super) writer: Writer,
+    /// By how much its length changed last.
+    growth: u64,
+    /// It was renamed, and nothing more is expected.
+    pub(super) is_over: bool,
     /// The end of what was read.
     pub(super) offset: u64,
     /// The length at the last look.
@@ -149,6 +164,13 @@ impl TailedFile {
             splitting,
             encoding,
             base: mark.position,
+            rest: Vec::new(),
+            is_rest_stored: false,
+            has_text: !mark.is_empty(),
+            born: birth_of(&found).unwrap_or((found.mtime(), found.mtime_nsec())),
+            writer: Writer::Unknown,
+            growth: 0,
+            is_over: false,
             offset: mark.position,
             length: mark.position,
             head,
@@ -178,6 +200,40 @@ impl TailedFile {
         self.active |= written;
     }
 
+    /// Finds out where a renamed file is now, and whether it is over: deleted, which compression does, too, or quiet.
+    pub(super) fn check_renamed(&mut self, max_quiet: Duration) {
+        let Some(renamed) = self.renamed else { return };
+        let quiet = renamed.elapsed().min(self.grown.elapsed());
+        let found = self.file.metadata().ok();
+        self.active |= found.as_ref().is_none_or(|found| self.has_changed(found));
+        let found = found.filter(|found| found.nlink() > 0);
+        if let (Some(_), Ok(name)) = (&found, std::fs::read_link(self.open_path())) {
+            self.real_path = name;
+        }
+        // A rename changes this time, and it survives a restart of the daemon.
+        let is_gone_or_old = found.is_none_or(|found| age_of(found.ctime()) >= max_quiet);
+        self.is_over = quiet >= max_quiet || (quiet >= QUIET_PERIOD && is_gone_or_old);
+    }
+
+    /// True while a renamed file may have events that were not noticed under its new name.
+    pub(super) fn is_just_renamed(&self) -> bool {
+        self.renamed.is_some_and(|renamed| renamed.elapsed() < QUIET_PERIOD)
+    }
+
+    pub(super) fn is_quiet_for(&self, time: Duration) -> bool {
+        self.grown.elapsed() >= time || age_of(self.modified.0) >= time
+    }
+
+    /// True if the last look found more than was read.
+    pub(super) fn is_behind(&self) -> bool {
+        self.offset < self.length
+    }
+
+    /// True if the rest of its unfinished line may still be written.
+    pub(super) fn may_continue_line(&self) -> bool {
+        self.writer.may_continue(self.length, self.growth)
+    }
+
     /// True if the file may differ from what the last look found. Network file systems report no events.
     pub(super) fn has_changed(&self, found: &Metadata) -> bool {
         found.len() != self.length || (found.mtime(), found.mtime_nsec()) != self.modified || self.unreadable.is_some()
@@ -203,6 +259,9 @@ impl TailedFile {
             return Ok(Look::Nothing);
         }
         self.was_behind = self.length > self.offset;
+        if found.len() != self.length {
+            self.growth = found.len().saturating_sub(self.length);
+        }
         self.length = found.len();
         let modified = (found.mtime(), found.mtime_nsec());
         if self.length < self.offset {
@@ -290,7 +349,37 @@ impl TailedFile {
 
     /// The end of the last entry that was emitted.
     pub(super) fn emitted(&self) -> u64 {
-        self.base + self.entries.emitted_bytes()
+        self.base + self.entries.emitted_bytes().saturating_sub(self.rest.len() as u64)
+    }
+
+    /// What is not emitted yet of the former generation's rest.
+    pub(super) fn rest_left(&self) -> &[u8] {
+        let emitted = usize::try_from(self.entries.emitted_bytes()).unwrap_or(usize::MAX);
+        self.rest.get(emitted..).unwrap_or_default()
+    }
+
+    /// The same, if the journal has to be updated with it.
+    pub(super) fn rest_to_store(&mut self) -> Option<Vec<u8>> {
+        let left = self.is_rest_stored.then(|| self.rest_left().to_vec())?;
+        self.is_rest_stored = !left.is_empty();
+        Some(left)
+    }
+
+    /// Gives away the bytes that wait, for the next generation; they count as emitted. `None` if they cannot be kept.
+    pub(super) fn give_rest(&mut self) -> Option<Vec<u8>> {
+        let waiting = &self.tail[self.tail.len().checked_sub(self.waiting())?..];
+        let rest = [self.rest_left(), waiting].concat();
+        if self.encoding != Encoding::Utf8 || rest.len() > MAX_REST_BYTES {
+            return None;
+        }
+        self.entries.finish(|_| {});
+        self.is_rest_stored = false;
+        Some(rest)
+    }
+
+    /// The mark behind all that was read, emitted or not.
+    pub(super) fn seen(&self) -> Mark {
+        Mark::new(self.offset, &self.head, &self.tail)
     }
 
     /// The position behind the last entry that was emitted, to be stored.
@@ -348,8 +437,8 @@ impl TailedFile {
         None
     }
 
-    /// Takes new bytes and emits the complete entries.
-    pub(super) fn take(&mut self, data: &[u8], entry: impl FnMut(&[u8])) -> Counts {
+    /// Takes new bytes and emits the complete entries. The first bytes continue the `rest` of the former generation.
+    pub(super) fn take(&mut self, rest: Vec<u8>, data: &[u8], mut entry: impl FnMut(&[u8])) -> Counts {
         let mut text = data;
         if self.offset == 0 {
             let (encoding, mark_bytes) = Encoding::of_mark(data);
@@ -358,13 +447,17 @@ impl TailedFile {
             self.base = mark_bytes as u64;
             text = &data[mark_bytes..];
         }
+        if !rest.is_empty() {
+            self.entries.feed(&rest, &mut entry);
+            (self.rest, self.is_rest_stored) = (rest, true);
+        }
         let wanted = MARK_BYTES.saturating_sub(self.head.len()).min(data.len());
         if self.head.len() as u64 == self.offset {
             self.head.extend_from_slice(&data[..wanted]);
         }
         self.offset += data.len() as u64;
         self.grown = Instant::now();
-        self.is_new = false;
+        (self.is_new, self.has_text, self.is_over) = (false, true, false);
         let counts = self.entries.feed(text, entry);
         let for_mark = self.waiting().min(self.splitting.max_line_bytes).saturating_add(MARK_BYTES);
         let kept = usize::try_from(COPY_BYTES).unwrap_or(usize::MAX).max(for_mark);
@@ -380,11 +473,6 @@ impl TailedFile {
         self.entries.finish(entry)
     }
 
-    /// Emits the lines that wait for others of their entry.
-    pub(super) fn finish_entry(&mut self, entry: impl FnMut(&[u8])) -> Counts {
-        self.entries.finish_entry(entry)
-    }
-
     pub(super) fn has_open_entry(&self) -> bool {
         self.entries.has_open_entry()
     }
@@ -395,7 +483,7 @@ impl TailedFile {
 
     /// Continues at an offset behind bytes without text. Everything before it was emitted.
     pub(super) fn skip_to(&mut self, offset: u64) {
-        (self.base, self.offset) = (offset, offset);
+        (self.base, self.offset, self.rest) = (offset, offset, Vec::new());
         self.entries = self.splitting.from(self.encoding, b"");
         let before = offset.min(COPY_BYTES);
         self.tail = read_up_to(&self.file, offset - before, before).unwrap_or_default();
@@ -425,6 +513,18 @@ impl TailedFile {
     }
 }
 
+/// When a file was created, if its file system says so.
+pub(super) fn birth_of(found: &Metadata) -> Option<(i64, i64)> {
+    let since = found.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    Some((i64::try_from(since.as_secs()).ok()?, since.subsec_nanos().into()))
+}
+
+/// The age of a time in whole seconds, which may be up to a second later.
+fn age_of(time_s: i64) -> Duration {
+    let time = Duration::from_secs(u64::try_from(time_s).unwrap_or_default() + 1);
+    UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(time)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt as _;
@@ -439,7 +539,7 @@ mod tests {
             let splitting = Splitting { max_line_bytes: 64 << 10, multiline: None };
             let empty = tempfile::tempfile().unwrap();
             let mut file = TailedFile::new("app.log".into(), empty, Mark::default(), splitting).unwrap();
-            file.take(text.as_bytes(), |_| {});
+            file.take(Vec::new(), text.as_bytes(), |_| {});
             assert_eq!(file.mark(), Mark::new(lines.len() as u64, lines.as_bytes(), lines.as_bytes()));
         }
     }

@@ -4,8 +4,9 @@
 //! `/dev/log`, and what devices make of it) are converted, so that priority, time zone and year are present
 //! and readers have one format to parse.
 //!
-//! A word is taken for the host name only behind a time that was understood. In all other messages the host is
-//! the sender's address and the text is unchanged, so that no guess replaces what the sender wrote. With
+//! A word is taken for the host name only behind a time that was understood, and a plain word only before a tag. In
+//! all other messages the host is the sender's address and the text is unchanged, so that no guess replaces what the
+//! sender wrote. The address also replaces a name that every machine has, such as `localhost`. With
 //! `original = true` every line also names the sender and, if it was converted, the original message.
 
 mod frames;
@@ -46,6 +47,7 @@ pub(super) fn line_of(message: &[u8], source: Source<'_>, out: &mut Vec<u8>) {
         None => (NO_PRIORITY, message),
     };
     let Header { time, host, sequence, rest } = header(rest, source);
+    let host = if names_no_machine(host.as_bytes()) { source.host } else { host };
     let (app, process, text) = tag(rest);
     out.extend_from_slice(format!("<{priority}>1 {time} {host} {app} {process} - ").as_bytes());
     let before = out.len();
@@ -82,14 +84,16 @@ fn priority(message: &[u8]) -> Option<(u16, &[u8])> {
     (number < 192).then_some((number, &rest[end + 1..]))
 }
 
-/// Copies a message that has the format of RFC 5424. Only a time that breaks its rules is corrected.
+/// Copies a message that has the format of RFC 5424. Only a time that breaks its rules and a host that names no
+/// machine are corrected.
 fn new_format(priority: u16, rest: &[u8], message: &[u8], source: Source<'_>, out: &mut Vec<u8>) -> Option<()> {
     let fields = rest.strip_prefix(b"1 ")?;
     let mut words = fields.splitn(6, |byte| *byte == b' ');
     let time = words.next()?;
-    let data = words.nth(4).filter(|data| matches!(data.first(), Some(b'-' | b'[')))?;
+    let host = words.next()?;
+    let data = words.nth(3).filter(|data| matches!(data.first(), Some(b'-' | b'[')))?;
     let valid = time == b"-" || std::str::from_utf8(time).is_ok_and(is_rfc3339);
-    if valid && !source.original {
+    if valid && !source.original && !names_no_machine(host) {
         out.extend_from_slice(message);
         return Some(());
     }
@@ -97,14 +101,22 @@ fn new_format(priority: u16, rest: &[u8], message: &[u8], source: Source<'_>, ou
         true => String::from_utf8_lossy(time).into_owned(),
         false => stamp::parse(time, source.now_us).filter(|stamp| stamp.rest.is_empty())?.time,
     };
-    out.extend_from_slice(format!("<{priority}>1 {corrected}").as_bytes());
-    out.extend_from_slice(&fields[time.len()..fields.len() - data.len()]);
+    out.extend_from_slice(format!("<{priority}>1 {corrected} ").as_bytes());
+    out.extend_from_slice(if names_no_machine(host) { source.host.as_bytes() } else { host });
+    out.extend_from_slice(&fields[time.len() + 1 + host.len()..fields.len() - data.len()]);
     if source.original {
         push_element(out, "origin", "ip", source.host.as_bytes());
     }
     let replaces_nil = source.original && data.first() == Some(&b'-');
     out.extend_from_slice(&data[usize::from(replaces_nil)..]);
     Some(())
+}
+
+/// True for what senders write that do not know their name.
+fn names_no_machine(host: &[u8]) -> bool {
+    const NAMES: [&str; 9] =
+        ["", "-", "localhost", "localhost.localdomain", "(none)", "127.0.0.1", "::1", "0.0.0.0", "::"];
+    NAMES.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(host))
 }
 
 fn is_rfc3339(text: &str) -> bool {
@@ -186,9 +198,19 @@ fn host(rest: &[u8]) -> Option<(&str, &[u8])> {
         return None;
     }
     let end = rest.iter().position(|byte| *byte == b' ')?;
-    let (host, after) = (host_word(&rest[..end])?, &rest[end + 1..]);
+    let (word, after) = (&rest[..end], &rest[end + 1..]);
+    if names_no_machine(word) && !word.is_empty() && tag(after).0 != "-" {
+        return Some((header_word(word)?, after));
+    }
+    let host = host_word(word)?;
     // Cisco's firewalls write `HOST : `.
-    Some((host, after.strip_prefix(b": ").unwrap_or(after)))
+    if let Some(after) = after.strip_prefix(b": ") {
+        return Some((host, after));
+    }
+    // Letters alone may be the first word of a sentence. Syslog daemons write their own messages without a tag.
+    let is_of_daemon = || [&b"last message repeated "[..], b"-- MARK --"].iter().any(|start| after.starts_with(start));
+    let is_name = !word.iter().all(u8::is_ascii_alphabetic) || names_no_machine(word);
+    (is_name || tag(after).0 != "-" || is_of_daemon()).then_some((host, after))
 }
 
 /// A name or an address. With a colon at its end, it is the tag of a program.

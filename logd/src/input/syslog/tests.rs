@@ -104,6 +104,20 @@ const FORMS: &str = r#"
     2026-12-18T21:25:06 10.0.0.9 host7 - - - app: a host with a colon cannot be known from a tag
 <134>Dec 18 21:25:06 host7 /usr/sbin/cron[99]: path tag
     2026-12-18T21:25:06 host7 /usr/sbin/cron 99 - - path tag
+<38>Dec 18 21:25:06 Connection from 192.0.2.7 closed
+    2026-12-18T21:25:06 10.0.0.9 - - - - Connection from 192.0.2.7 closed
+<38>Dec 18 21:25:06 relay sshd[9]: letters before a tag
+    2026-12-18T21:25:06 relay sshd 9 - - letters before a tag
+<38>Dec 18 21:25:06 relay last message repeated 3 times
+    2026-12-18T21:25:06 relay - - - - last message repeated 3 times
+<38>Dec 18 21:25:06 localhost.localdomain app: a name of every machine
+    2026-12-18T21:25:06 10.0.0.9 app - - - a name of every machine
+<38>Dec 18 21:25:06 (none) kernel: no name yet
+    2026-12-18T21:25:06 10.0.0.9 kernel - - - no name yet
+<165>1 2026-12-18T21:25:06Z - app - - [x@1 a="b"] new form, no host
+    2026-12-18T21:25:06Z 10.0.0.9 app - - [x@1 a="b"] new form, no host
+<165>1 2026-12-18T21:25:06Z LOCALHOST app 7 - - new form, useless host
+    2026-12-18T21:25:06Z 10.0.0.9 app 7 - - new form, useless host
 <999>a b
     now 10.0.0.9 - - - - <999>a b
 no priority at all here
