@@ -1,6 +1,6 @@
 //! A receiver of OpenTelemetry logs, made of the official Python package, as a sink.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::process::Command;
@@ -96,18 +96,17 @@ fn opentelemetry_receives_lines_and_refused_ones_are_kept() {
         lines.filter(|line| line.starts_with(prefix)).collect()
     };
     check_at_least_once(&texts("one "), &BTreeMap::from([("one".into(), 700)]));
-    // The newest line may also come early: it shows whether the receiver refuses everything.
-    let others: BTreeSet<String> = texts("other ").into_iter().collect();
-    assert_eq!(others, [1, 2, 3].map(|number| format!("other {number}")).into());
-    assert!(texts(&long).len() >= 2);
+    assert_eq!(texts("other "), [1, 2, 3].map(|number| format!("other {number}")));
+    assert_eq!(texts(&long).len(), 2);
     let syslog = rows.iter().find(|row| row["line"].as_str().unwrap().starts_with("<34>1")).unwrap();
     assert_eq!(
         (&syslog["severity"], &syslog["host.name"], &syslog["service.name"]),
         (&18.into(), &"n1".into(), &"a".into())
     );
     assert!(syslog["id"].as_str().unwrap().len() > 30, "{syslog}");
-    let kept = fs::read_to_string(lab.path("n1/data/aside/otel/a")).unwrap();
-    assert!(kept.lines().all(|line| line.ends_with(" poison")) && kept.lines().count() >= 6, "{kept}");
+    assert_eq!(syslog["service.instance.id"], "n1");
+    let kept = ["a", "a.partial"].map(|name| fs::read_to_string(lab.path("n1/data/aside/otel").join(name)));
+    assert_eq!(kept.into_iter().flatten().collect::<String>().matches(" poison\n").count(), 6);
     assert!(!text(&lab.run("n1", &["logs"])).contains("waits"), "{}", text(&lab.run("n1", &["logs"])));
     lab.stop("n1");
 }

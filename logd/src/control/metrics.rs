@@ -107,6 +107,12 @@ fn journals(scrape: &mut Scrape, status: &[LogStatus], logs: &[Arc<Log>]) {
     scrape.add(Counter, "logd_lines", "Lines written to the journal", written);
     let repeated = of_own(&|log| log.counters.repeated_lines.load(Relaxed));
     scrape.add(Counter, "logd_repeated_lines", "Lines that a client sent again", repeated);
+    let dropped = of_own(&|log| log.counters.dropped_datagrams.load(Relaxed));
+    scrape.add(Counter, "logd_dropped_datagrams", "Syslog datagrams that the kernel dropped", dropped);
+    let limits = of_own(&|log| log.counters.connection_limits.load(Relaxed));
+    scrape.add(Counter, "logd_connection_limit_reached", "Times that a socket had max_connections", limits);
+    let losses = of_own(&|log| log.problems.recent_losses() as u64);
+    scrape.add(Gauge, "logd_possible_losses", "Reports of the last day that lines may be missing", losses);
     scrape.add(Counter, "logd_syncs", "Syncs of the journal", of_own(&|log| log.journal().stats().syncs().0));
     let mut lag = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for log in status {
@@ -148,7 +154,18 @@ fn sinks(scrape: &mut Scrape, sinks: &AllSinkMetrics) {
     let confirmed = each(&|metrics| metrics.confirmed.load(Relaxed));
     scrape.add(Counter, "logd_sink_records", "Records that a sink has confirmed", confirmed);
     let oversized = each(&|metrics| metrics.oversized.load(Relaxed));
-    scrape.add(Counter, "logd_sink_aside_records", "Records too long for a sink, put into a file", oversized);
+    scrape.add(
+        Counter,
+        "logd_sink_aside_records",
+        "Records too long for a sink or refused, put into a file",
+        oversized,
+    );
+    let aside_bytes = each(&|metrics| metrics.aside_bytes.load(Relaxed));
+    scrape.add(Gauge, "logd_sink_aside_bytes", "Size of these files", aside_bytes);
+    let refused = each(&|metrics| metrics.refused.load(Relaxed));
+    scrape.add(Counter, "logd_sink_refused_records", "Records that a sink has refused", refused);
+    let lost = each(&|metrics| metrics.lost.load(Relaxed));
+    scrape.add(Counter, "logd_sink_lost_records", "Refused records that could not be put into a file", lost);
     let failures = each(&|metrics| metrics.failures.load(Relaxed));
     scrape.add(Counter, "logd_sink_failures", "Connections to a sink that failed or broke", failures);
     let waiting = each(&|metrics| metrics.waiting.load(Relaxed).into());

@@ -11,8 +11,7 @@ use cluster::sync::blocking;
 use logd_journal::{Item, JournalError, Reader};
 use tokio_util::sync::CancellationToken;
 
-use super::syslog::TlsEnds;
-use super::{Context, Message, Sent, SinkConnection, SinkError, SinkMetrics, open, oversized};
+use super::{Context, Delivery, Learned, Message, Sent, SinkConnection, SinkError, SinkMetrics, open};
 use crate::log::Log;
 use crate::path::Names;
 
@@ -23,6 +22,8 @@ const BATCH_BYTES: usize = 256 << 10;
 const BATCH_RECORDS: usize = 1024;
 /// The backoff between attempts to reach a sink.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_secs(10);
+/// Attempts to store an object before it is made again from the journal, with the sink's present credentials.
+const OBJECT_ATTEMPTS: u32 = 8;
 /// The longest time between two reads.
 const READ_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -32,8 +33,7 @@ pub(super) struct Feed {
     pub(super) log: Arc<Log>,
     pub(super) context: Context,
     pub(super) metrics: Arc<SinkMetrics>,
-    /// What earlier connections showed about the receiver.
-    pub(super) tls_ends: Arc<TlsEnds>,
+    pub(super) learned: Learned,
     pub(super) stop: CancellationToken,
 }
 
@@ -47,41 +47,66 @@ struct Progress {
     since: Instant,
 }
 
+impl Progress {
+    /// Counts the first records of a list as sent, and removes them from it.
+    fn pass(&mut self, rest: &mut &[Message], count: usize) {
+        let (passed, behind) = rest.split_at(count.min(rest.len()));
+        self.unconfirmed += passed.len() as u64;
+        self.sent = passed.last().map_or(self.sent, |last| last.sequence + 1);
+        *rest = behind;
+    }
+}
+
+/// The failures since the last confirmation.
+struct Failures {
+    backoff: Backoff,
+    /// The last one that was logged.
+    reported: String,
+}
+
 impl Feed {
     pub(super) async fn run(self) {
-        let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
-        let mut reported = String::new();
+        tokio::select! {
+            () = self.stop.cancelled() => {}
+            () = self.watch_aside() => {}
+            () = self.send_forever() => {}
+        }
+        self.log.problems.end_others(&self.about(""), &[]);
+    }
+
+    /// Returns when the log is closed.
+    async fn send_forever(&self) {
+        let mut failures = Failures { backoff: Backoff::new(BACKOFF.start, BACKOFF.end), reported: String::new() };
         let mut batch_records = BATCH_RECORDS;
-        loop {
-            let sending = self.send(&mut backoff, batch_records);
-            let Some(result) = self.stop.run_until_cancelled(sending).await else { return };
-            let Err(error) = result else { return };
+        while let Err(error) = self.send(&mut failures, batch_records).await {
             // Retry an oversized line alone, or the lines behind it would be sent with each attempt.
-            batch_records = if matches!(error, SinkError::TooLarge(_)) { 1 } else { BATCH_RECORDS };
-            self.metrics.failures.fetch_add(1, Ordering::Relaxed);
-            self.metrics.waiting.store(true, Ordering::Relaxed);
-            let message = cluster::error::Chain(&error).to_string();
-            if message != reported {
-                tracing::warn!(
-                    sink = self.sink,
-                    log = self.log.name(),
-                    error = message,
-                    "the records of this sink wait"
-                );
-                reported = message;
-            }
-            if self.stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
-                return;
-            }
+            let is_oversized = matches!(error, SinkError::TooLarge(_) | SinkError::StoreOversized { .. });
+            batch_records = if is_oversized { 1 } else { BATCH_RECORDS };
+            self.pause_after(&error, &mut failures).await;
         }
     }
 
+    /// Reports a failure, and waits for the backoff or as long as the sink has asked.
+    async fn pause_after(&self, error: &SinkError, failures: &mut Failures) {
+        self.metrics.failures.fetch_add(1, Ordering::Relaxed);
+        self.metrics.waiting.store(true, Ordering::Relaxed);
+        let message = cluster::error::Chain(error).to_string();
+        if message != failures.reported {
+            tracing::warn!(sink = self.sink, log = self.log.name(), error = message, "the records of this sink wait");
+            failures.reported = message;
+        }
+        tokio::time::sleep(failures.backoff.next_delay().max(error.retry_after())).await;
+    }
+
     /// Connects and sends until an error occurs. Returns `Ok` when the log is closed.
-    async fn send(&self, backoff: &mut Backoff, mut batch_records: usize) -> Result<(), SinkError> {
+    async fn send(&self, failures: &mut Failures, mut batch_records: usize) -> Result<(), SinkError> {
         let mut connection = self.open().await?;
         let mut reader = self.log.journal().subscriber_reader(&self.settings.subscriber)?;
         let mut synced = self.log.synced();
         let mut progress = Progress { sent: reader.position().next, unconfirmed: 0, since: Instant::now() };
+        // The records of an object that failed have waited for their interval already.
+        let backlog_end = *synced.borrow();
+        let is_repeated = |failures: &Failures| failures.backoff.failures() > 0;
         loop {
             let messages;
             (reader, messages) = self.read(reader, batch_records).await?;
@@ -104,16 +129,20 @@ impl Feed {
                 if progress.unconfirmed == 0 {
                     progress.since = Instant::now();
                 }
-                self.send_messages(&mut *connection, &messages, &mut progress).await?;
+                let sent = self.send_messages(&mut *connection, &messages, &mut progress, failures).await;
+                if sent.is_err() && connection.delivery() == Delivery::Requests && progress.unconfirmed > 0 {
+                    self.confirm(&mut *connection, &mut progress, failures).await?;
+                }
+                sent?;
                 progress.sent = next;
                 batch_records = BATCH_RECORDS;
             }
             // Confirm after a fixed interval, even if records arrive continuously: this limits what a failure
             // repeats.
             let due = progress.since + connection.confirm_every();
-            if due <= Instant::now() {
-                self.confirm(&mut *connection, &mut progress).await?;
-                backoff.reset();
+            let is_overdue = connection.delivery() == Delivery::Objects && is_repeated(failures) && next >= backlog_end;
+            if due <= Instant::now() || is_overdue {
+                self.confirm(&mut *connection, &mut progress, failures).await?;
             } else if messages.is_empty() {
                 tokio::select! {
                     arrived = synced.wait_for(|synced| *synced > next) => if arrived.is_err() { return Ok(()) },
@@ -124,60 +153,81 @@ impl Feed {
         }
     }
 
-    /// Sends records. An oversized one is stored on the node, or, with `too_large = "wait"`, ends the
-    /// connection after everything before it is confirmed.
+    /// Sends records. Those that the sink does not accept are saved on the node. With `too_large = "wait"`, an
+    /// oversized one ends the connection after everything before it is confirmed.
     async fn send_messages(
         &self,
         connection: &mut dyn SinkConnection,
         messages: &[Message],
         progress: &mut Progress,
+        failures: &mut Failures,
     ) -> Result<(), SinkError> {
         let mut rest = messages;
         while !rest.is_empty() {
-            let Sent::Before { count, reason } = connection.send(rest).await? else {
-                progress.unconfirmed += rest.len() as u64;
-                return Ok(());
-            };
-            let (before, behind) = rest.split_at(count);
-            progress.unconfirmed += before.len() as u64;
-            let Some((too_large, behind)) = behind.split_first() else { return Ok(()) };
-            progress.sent = too_large.sequence;
-            if self.settings.too_large == TooLarge::Wait {
-                self.confirm(connection, progress).await?;
-                return Err(SinkError::TooLarge(reason));
+            match connection.send(rest).await? {
+                Sent::All => {
+                    progress.pass(&mut rest, usize::MAX);
+                    return Ok(());
+                }
+                Sent::Part { count } => progress.pass(&mut rest, count),
+                Sent::Refused { count, refused, reason } => {
+                    self.save_refused(&rest[..count], refused, &reason).await;
+                    progress.pass(&mut rest, count);
+                    progress.unconfirmed -= refused as u64;
+                }
+                Sent::Before { count, reason } => {
+                    progress.pass(&mut rest, count);
+                    let Some(too_large) = rest.first() else { return Ok(()) };
+                    progress.sent = too_large.sequence;
+                    if self.settings.too_large == TooLarge::Wait {
+                        self.checkpoint(connection, progress).await?;
+                        return Err(SinkError::TooLarge(reason));
+                    }
+                    if progress.unconfirmed > 0 {
+                        // Or a failure to save it would repeat the records before it with each attempt.
+                        self.confirm(connection, progress, failures).await?;
+                    }
+                    self.save_oversized(too_large, &reason).await?;
+                    progress.pass(&mut rest, 1);
+                }
             }
-            self.store_oversized(too_large, &reason).await?;
-            progress.unconfirmed += 1;
-            progress.sent = too_large.sequence + 1;
-            // Or a failure behind it would store it again with each attempt.
-            self.confirm(connection, progress).await?;
-            rest = behind;
+            // Or a failure behind them would send or save these records again.
+            self.confirm(connection, progress, failures).await?;
         }
-        Ok(())
-    }
-
-    async fn store_oversized(&self, message: &Message, reason: &str) -> Result<(), SinkError> {
-        let path = oversized::path_of(&self.context.data, &self.sink, self.log.name());
-        let (file, copy) = (path.clone(), message.clone());
-        let done = blocking(move || oversized::append(&file, &copy)).await;
-        done.and_then(|stored| stored).map_err(|source| SinkError::StoreOversized { path: path.clone(), source })?;
-        self.metrics.oversized.fetch_add(1, Ordering::Relaxed);
-        let (sink, log, bytes) = (&self.sink, self.log.name(), message.payload.len());
-        tracing::error!(sink, log, bytes, reason, path = %path.display(), "a line is too long for the sink and stored on this node");
         Ok(())
     }
 
     async fn open(&self) -> Result<Box<dyn SinkConnection>, SinkError> {
         let names = Names { log: self.log.name().into(), ..self.context.names.clone() };
-        open(&self.sink, &self.settings, &names, &self.context, &self.tls_ends).await
+        open(&self.sink, &self.settings, &names, &self.context, &self.learned).await
     }
 
-    async fn confirm(&self, connection: &mut dyn SinkConnection, progress: &mut Progress) -> Result<(), SinkError> {
+    /// Has the sink confirm what was sent. An object that it does not take is offered again at once, with a backoff.
+    async fn confirm(
+        &self,
+        connection: &mut dyn SinkConnection,
+        progress: &mut Progress,
+        failures: &mut Failures,
+    ) -> Result<(), SinkError> {
+        let mut attempts = if connection.delivery() == Delivery::Objects { OBJECT_ATTEMPTS } else { 1 };
+        while let Err(error) = self.checkpoint(connection, progress).await {
+            attempts -= 1;
+            if attempts == 0 || !error.is_transient() {
+                return Err(error);
+            }
+            self.pause_after(&error, failures).await;
+        }
+        failures.backoff.reset();
+        Ok(())
+    }
+
+    async fn checkpoint(&self, connection: &mut dyn SinkConnection, progress: &mut Progress) -> Result<(), SinkError> {
         connection.confirm().await?;
         let (log, subscriber, next) = (self.log.clone(), self.settings.subscriber.clone(), progress.sent);
         blocking(move || log.journal().checkpoint(&subscriber, next).map(drop)).await??;
         self.metrics.confirmed.fetch_add(std::mem::take(&mut progress.unconfirmed), Ordering::Relaxed);
         self.metrics.waiting.store(false, Ordering::Relaxed);
+        progress.since = Instant::now();
         Ok(())
     }
 

@@ -2,17 +2,30 @@
 //! the sink has a CA of its own, and the node's certificate is not presented.
 
 use std::io::Write as _;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use cluster::documents::schema::logd::HttpUrl;
+use cluster::sync::locked;
+use http::header::{CONTENT_LENGTH, RETRY_AFTER};
+use http::{HeaderMap, StatusCode};
 use rustls_platform_verifier::Verifier;
+use tokio::time::Instant;
 
 use super::SinkError;
 use super::connect::{CONNECT_TIMEOUT, Connector};
 
-/// The timeout of a request, from its first byte to the last byte of the response.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pieces in which a body is handed to the connection. Each one that it takes is progress.
+const PIECE_BYTES: usize = 32 << 10;
+/// What the buffers of both kernels may hold of a body, …
+const BUFFERED_BYTES: usize = 8 << 20;
+/// … and the rate at which they are assumed to drain, which cannot be observed.
+const DRAIN_BYTES_PER_S: f64 = 64_000.0;
+/// The part of a response that is read.
+const ANSWER_BYTES: usize = 1 << 20;
+/// A longer `Retry-After` is taken for a mistake of the receiver or its clock.
+const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 /// The longest part of an error response that is reported.
 const MESSAGE_CHARS: usize = 300;
 
@@ -20,7 +33,6 @@ pub(super) async fn client(url: &HttpUrl, connector: &Connector<'_>) -> Result<r
     let builder = reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(REQUEST_TIMEOUT)
         .user_agent(format!("eccluster/{}", env!("CARGO_PKG_VERSION")));
     let tls = match connector.ca().await? {
         Some(ca) => cluster::identity::tls::client_config(&ca, None).map_err(|error| tls_error(&error))?,
@@ -51,16 +63,88 @@ fn tls_error(error: &dyn std::error::Error) -> SinkError {
     SinkError::Tls(cluster::error::Chain(error).to_string())
 }
 
-/// The error of a response that is not a success.
-pub(super) async fn refusal(response: reqwest::Response, message: impl FnOnce(&[u8]) -> String) -> SinkError {
-    let status = response.status();
-    let body = response.bytes().await.unwrap_or_default();
-    let message: String = message(&body).chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS).collect();
-    SinkError::Http { status, message }
+/// The response to a request.
+pub(super) struct Answer {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Vec<u8>,
+}
+
+/// Sends a request. It may take any time, but fails once it has made no progress for `timeout`.
+pub(super) async fn send(
+    request: reqwest::RequestBuilder,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Answer, SinkError> {
+    let (length, deadline) = (body.len(), Arc::new(Mutex::new(Instant::now() + timeout)));
+    let progress = Arc::clone(&deadline);
+    let pieces = (0..length).step_by(PIECE_BYTES).map(move |start| {
+        let draining = Duration::from_secs_f64(start.min(BUFFERED_BYTES) as f64 / DRAIN_BYTES_PER_S);
+        *locked(&progress) = Instant::now() + timeout + draining;
+        Ok::<_, std::convert::Infallible>(body.slice(start..length.min(start + PIECE_BYTES)))
+    });
+    let body = reqwest::Body::wrap_stream(futures::stream::iter(pieces));
+    let mut sending = std::pin::pin!(request.header(CONTENT_LENGTH, length).body(body).send());
+    let mut response = loop {
+        let until = *locked(&deadline);
+        match tokio::time::timeout_at(until, &mut sending).await {
+            Ok(response) => break response.map_err(SinkError::request)?,
+            Err(_) if *locked(&deadline) <= until => return Err(SinkError::Timeout),
+            Err(_) => {}
+        }
+    };
+    let (status, headers, mut body) = (response.status(), response.headers().clone(), Vec::new());
+    let reading = async {
+        while let Some(piece) = response.chunk().await?.filter(|_| body.len() < ANSWER_BYTES) {
+            body.extend_from_slice(&piece);
+        }
+        Ok(())
+    };
+    let read = tokio::time::timeout(timeout, reading).await;
+    // The status of a refusal counts without its message.
+    if status.is_success() {
+        read.map_err(|_| SinkError::Timeout)?.map_err(SinkError::request)?;
+    }
+    Ok(Answer { status, headers, body })
+}
+
+impl Answer {
+    /// The error of a response that is not a success.
+    pub(super) fn refusal(&self, message: impl FnOnce(&[u8]) -> String) -> SinkError {
+        let retry_after = self.headers.get(RETRY_AFTER).and_then(|value| pause_of(value.to_str().ok()?));
+        SinkError::Http { status: self.status, message: shown(&message(&self.body)), retry_after }
+    }
+}
+
+/// A receiver's text as it is logged.
+pub(super) fn shown(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS).collect()
+}
+
+/// The value of `Retry-After`: seconds, or a date.
+fn pause_of(text: &str) -> Option<Duration> {
+    let until = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text.trim()).ok();
+    let pause = match text.trim().parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => until()?.duration_since(jiff::Timestamp::now()).try_into().ok()?,
+    };
+    Some(pause.min(LONGEST_PAUSE))
 }
 
 pub(super) fn gzip(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(bytes)?;
     encoder.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_are_seconds_or_dates() {
+        assert_eq!(pause_of(" 90"), Some(Duration::from_secs(90)));
+        assert_eq!(pause_of("Fri, 31 Dec 2100 23:59:59 GMT"), Some(LONGEST_PAUSE));
+        assert_eq!([pause_of("Sun, 06 Nov 1994 08:49:37 GMT"), pause_of("soon")], [None, None]);
+    }
 }

@@ -7,13 +7,15 @@
 //!
 //! A kind of sink implements [`SinkConnection`]: it accepts records and periodically confirms all of them.
 
+mod aside;
 mod connect;
 mod feed;
 mod http;
 mod nats;
 mod nkey;
 mod otlp;
-mod oversized;
+mod otlp_messages;
+mod refusals;
 mod s3;
 mod syslog;
 
@@ -65,12 +67,28 @@ trait SinkConnection: Send {
         false
     }
 
+    /// When the sink gets what was sent.
+    fn delivery(&self) -> Delivery {
+        Delivery::Stream
+    }
+
     /// The interval of confirmations. Where they are expensive, this is also the amount of records that a
     /// failure repeats.
     fn confirm_every(&self) -> Duration;
 
     /// Serves an idle connection and returns when it breaks. May be dropped at any time without consequences.
     fn idle(&mut self) -> BoxFuture<'_, SinkError>;
+}
+
+/// When a sink gets records, which decides what follows a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// Some time before the confirmation. What is not confirmed is sent again.
+    Stream,
+    /// With each `send`, whose success is final: it is not sent again after a later failure.
+    Requests,
+    /// With the confirmation, which can be repeated after a failure.
+    Objects,
 }
 
 /// The outcome of sending records.
@@ -81,6 +99,17 @@ enum Sent {
     /// behind it must be sent again.
     Before {
         count: usize,
+        reason: String,
+    },
+    /// `count` records were sent, and are to be confirmed before those behind them are sent.
+    Part {
+        count: usize,
+    },
+    /// The sink has answered the first `count` records, and refused `refused` of them without naming them. None of
+    /// them may be sent again.
+    Refused {
+        count: usize,
+        refused: usize,
         reason: String,
     },
 }
@@ -96,7 +125,7 @@ enum SinkError {
     #[error("it refused a record: {0}")]
     Refused(String),
     #[error("it answered {status}: {message}")]
-    Http { status: ::http::StatusCode, message: String },
+    Http { status: ::http::StatusCode, message: String, retry_after: Option<Duration> },
     #[error("a request failed")]
     Request(#[source] reqwest::Error),
     #[error("it ended the connection without ending TLS, as some receivers always do: its lines are sent once more")]
@@ -118,6 +147,22 @@ enum SinkError {
 }
 
 impl SinkError {
+    /// True if the same request may succeed in a moment.
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::Http { status, .. } => status.is_server_error() || matches!(status.as_u16(), 408 | 429),
+            other => matches!(other, Self::Request(_) | Self::Timeout),
+        }
+    }
+
+    /// How long the sink wants no request.
+    fn retry_after(&self) -> Duration {
+        match self {
+            Self::Http { retry_after, .. } => retry_after.unwrap_or_default(),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// URLs are left out: they may contain signatures.
     fn request(error: reqwest::Error) -> Self {
         Self::Request(error.without_url())
@@ -130,7 +175,7 @@ pub struct Context {
     pub names: Names,
     /// The node's certificate, for sinks that require one. Its CA is trusted if the sink has none of its own.
     pub identity: Option<Arc<ReloadingIdentity>>,
-    /// The daemon's data directory, where oversized lines are stored.
+    /// The daemon's data directory, where refused lines are saved.
     pub data: PathBuf,
     /// The directory with each sink's node-local files: `NAME` with credentials, `NAME.ca.pem`. They are not
     /// in the configuration, so that committers cannot read secrets.
@@ -144,8 +189,14 @@ pub struct SinkMetrics {
     pub confirmed: AtomicU64,
     /// Connections and batches that failed.
     pub failures: AtomicU64,
-    /// Oversized records that are stored on the node.
+    /// Records that were too long or refused, and are saved on the node.
     pub oversized: AtomicU64,
+    /// Records that the sink refused.
+    pub refused: AtomicU64,
+    /// Those of them that could not be saved.
+    pub lost: AtomicU64,
+    /// The size of the files with saved records.
+    pub aside_bytes: AtomicU64,
     /// Records wait for a sink that is unreachable or refuses them.
     pub waiting: AtomicBool,
 }
@@ -164,6 +215,13 @@ impl SinkMetrics {
 
 /// The metrics of every sink and log.
 pub type AllSinkMetrics = Vec<((String, String), Arc<SinkMetrics>)>;
+
+/// What earlier connections have shown about a receiver.
+#[derive(Default)]
+struct Learned {
+    tls_ends: Arc<syslog::TlsEnds>,
+    object_limits: Arc<s3::Limits>,
+}
 
 /// Sink and log.
 type Pair = (String, String);
@@ -211,7 +269,7 @@ impl Sinks {
                 log,
                 context: context.clone(),
                 metrics: metrics.clone(),
-                tls_ends: Arc::default(),
+                learned: Learned::default(),
                 stop: stop.clone(),
             };
             self.tasks.spawn(feed.run());
@@ -248,7 +306,7 @@ async fn open(
     settings: &Settings,
     names: &Names,
     context: &Context,
-    tls_ends: &Arc<syslog::TlsEnds>,
+    learned: &Learned,
 ) -> Result<Box<dyn SinkConnection>, SinkError> {
     let connector = connect::Connector { sink, secrets: &context.secrets, identity: context.identity.as_ref() };
     match &settings.url {
@@ -257,10 +315,13 @@ async fn open(
             Ok(Box::new(nats::Nats::connect(address, true, &connector, settings, names).await?))
         }
         SinkUrl::SyslogTls(address) => {
-            Ok(Box::new(syslog::Syslog::connect(address, &connector, names, tls_ends.clone()).await?))
+            Ok(Box::new(syslog::Syslog::connect(address, &connector, names, learned.tls_ends.clone()).await?))
         }
-        SinkUrl::S3(url) => Ok(Box::new(s3::ObjectStore::open(url, &connector, settings, names).await?)),
-        SinkUrl::Otlp(url) => Ok(Box::new(otlp::Otlp::open(url, &connector, names).await?)),
+        SinkUrl::S3(url) => {
+            let limits = learned.object_limits.clone();
+            Ok(Box::new(s3::ObjectStore::open(url, &connector, settings, names, limits).await?))
+        }
+        SinkUrl::Otlp(url) => Ok(Box::new(otlp::Otlp::open(url, &connector, settings, names).await?)),
     }
 }
 

@@ -1,121 +1,128 @@
 //! OpenTelemetry's protocol (OTLP) over HTTP, with protobuf, which every receiver understands.
 //!
-//! The response to a request is the confirmation of its records. A receiver that refuses some of them does
-//! not name them, so they are found by sending parts of the request. The attribute `log.record.uid` of a
-//! record is its id, by which duplicates can be recognised.
+//! The response to a request is the confirmation of its records. The specification forbids sending a request again
+//! that was refused as bad data or accepted in part, and the receiver does not name the records that it refused: all
+//! of that request are saved aside. Other errors, such as a wrong key, say nothing about the records, which wait.
+//! The attribute `log.record.uid` of a record is its id, by which duplicates can be recognised.
 
-use std::ops::Range;
 use std::time::Duration;
 
-use cluster::documents::schema::logd::HttpUrl;
+use cluster::documents::schema::logd::{HttpUrl, Sink as Settings};
 use cluster::sync::blocking;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use prost::Message as _;
+use serde_json::Value;
 
 use super::connect::Connector;
-use super::{Message, Sent, SinkConnection, SinkError, http as requests};
+use super::http::{self as requests, Answer};
+use super::otlp_messages::{
+    AnyValue, ExportRequest, ExportResponse, KeyValue, LogRecord, PartialSuccess, Resource, ResourceLogs, ScopeLogs,
+    Status, any_value,
+};
+use super::{Delivery, Message, Sent, SinkConnection, SinkError};
 use crate::path::Names;
 
 /// The path where receivers take logs, if the address has none.
 const PATH: &str = "v1/logs";
 /// Every request is confirmed; a confirmation only adds a checkpoint, which costs the node two syncs.
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
-/// If so many records are refused one by one and none is accepted, the newest one shows whether the receiver
-/// refuses everything.
-const MAX_REFUSED: usize = 3;
 
 pub(super) struct Otlp {
     http: reqwest::Client,
     url: String,
     headers: HeaderMap,
     names: Names,
-}
-
-/// What became of a request.
-enum Outcome {
-    Accepted,
-    /// Some records were refused, the others accepted.
-    Partial,
-    /// All records were refused, maybe because of one.
-    Refused(String),
-    /// The request was too long.
-    TooLarge(String),
+    timeout: Duration,
+    /// The records of a request: halved when one was too long, and doubled again after a success.
+    max_records: usize,
 }
 
 impl Otlp {
-    pub(super) async fn open(url: &HttpUrl, connector: &Connector<'_>, names: &Names) -> Result<Self, SinkError> {
+    pub(super) async fn open(
+        url: &HttpUrl,
+        connector: &Connector<'_>,
+        settings: &Settings,
+        names: &Names,
+    ) -> Result<Self, SinkError> {
         let path = if url.path.is_empty() { PATH } else { &url.path };
         let address = HttpUrl { path: path.into(), ..url.clone() }.to_string();
         let headers = parse_headers(&connector.credentials().await?.unwrap_or_default())?;
-        let http = requests::client(url, connector).await?;
-        Ok(Self { http, url: address, headers, names: names.clone() })
+        let (http, timeout) = (requests::client(url, connector).await?, settings.timeout.get());
+        Ok(Self { http, url: address, headers, names: names.clone(), timeout, max_records: usize::MAX })
     }
 
-    /// Sends records up to the first one that the receiver refuses for its content.
-    async fn export_all(&self, messages: &[Message]) -> Result<Sent, SinkError> {
-        let mut parts: Vec<Range<usize>> = std::iter::once(0..messages.len()).collect();
-        let (mut accepted, mut refusals) = (false, 0);
-        let mut first: Option<(usize, String)> = None;
-        while let Some(part) = parts.pop() {
-            let outcome = self.export(&messages[part.clone()]).await?;
-            accepted |= matches!(outcome, Outcome::Accepted | Outcome::Partial);
-            match outcome {
-                Outcome::Accepted => {}
-                Outcome::Partial | Outcome::Refused(_) | Outcome::TooLarge(_) if part.len() > 1 => {
-                    let middle = part.start + part.len() / 2;
-                    parts.extend([middle..part.end, part.start..middle]);
+    /// Sends as many of the records as the receiver takes in one request.
+    async fn export(&mut self, messages: &[Message]) -> Result<Sent, SinkError> {
+        loop {
+            let count = messages.len().min(self.max_records);
+            let answer = self.post(&messages[..count]).await?;
+            let reason = || answer.refusal(message_of).to_string();
+            match answer.status {
+                StatusCode::PAYLOAD_TOO_LARGE if count > 1 => self.max_records = count / 2,
+                StatusCode::PAYLOAD_TOO_LARGE => return Ok(Sent::Before { count: 0, reason: reason() }),
+                StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => {
+                    return Ok(Sent::Refused { count, refused: count, reason: reason() });
                 }
-                Outcome::TooLarge(reason) if first.is_none() => {
-                    return Ok(Sent::Before { count: part.start, reason });
+                status if status.is_success() => {
+                    self.max_records = self.max_records.saturating_mul(2);
+                    let partial = partial_success(&answer).ok_or_else(|| no_confirmation(&answer))?;
+                    let refused = usize::try_from(partial.rejected_log_records).unwrap_or_default().min(count);
+                    return Ok(match refused {
+                        0 if count == messages.len() => Sent::All,
+                        0 => Sent::Part { count },
+                        _ => Sent::Refused { count, refused, reason: requests::shown(&partial.error_message) },
+                    });
                 }
-                Outcome::Refused(reason) | Outcome::TooLarge(reason) => {
-                    first.get_or_insert((part.start, reason));
-                    refusals += 1;
-                }
-                Outcome::Partial => {}
-            }
-            if accepted && let Some((count, reason)) = first.take() {
-                return Ok(Sent::Before { count, reason });
-            }
-            if refusals == MAX_REFUSED {
-                parts = std::iter::once(messages.len() - 1..messages.len()).collect();
-            } else if refusals > MAX_REFUSED {
-                break;
+                _ => return Err(answer.refusal(message_of)),
             }
         }
-        first.map_or(Ok(Sent::All), |(_, reason)| Err(SinkError::Refused(reason)))
     }
 
-    async fn export(&self, messages: &[Message]) -> Result<Outcome, SinkError> {
-        let (names, messages, count) = (self.names.clone(), messages.to_vec(), messages.len());
+    async fn post(&self, messages: &[Message]) -> Result<Answer, SinkError> {
+        let (names, messages) = (self.names.clone(), messages.to_vec());
         let body = blocking(move || requests::gzip(&request(&names, &messages).encode_to_vec())).await??;
-        let request = self.http.post(&self.url).headers(self.headers.clone()).body(body);
-        let request = request.header("content-type", "application/x-protobuf").header("content-encoding", "gzip");
-        let response = request.send().await.map_err(SinkError::request)?;
-        match response.status() {
-            StatusCode::PAYLOAD_TOO_LARGE => Ok(Outcome::TooLarge(reason_of(response).await)),
-            StatusCode::BAD_REQUEST => Ok(Outcome::Refused(reason_of(response).await)),
-            status if status.is_success() => {
-                let body = response.bytes().await.map_err(SinkError::request)?;
-                let partial = ExportResponse::decode(body).ok().and_then(|response| response.partial_success);
-                let refused = partial.as_ref().map_or(0, |partial| partial.rejected_log_records);
-                Ok(match partial {
-                    Some(partial) if usize::try_from(refused).is_ok_and(|refused| refused >= count) => {
-                        Outcome::Refused(partial.error_message)
-                    }
-                    _ if refused > 0 => Outcome::Partial,
-                    _ => Outcome::Accepted,
-                })
-            }
-            _ => Err(requests::refusal(response, message_of).await),
-        }
+        let request = self.http.post(&self.url).headers(self.headers.clone());
+        let request = request.header(CONTENT_TYPE, "application/x-protobuf").header("content-encoding", "gzip");
+        requests::send(request, body.into(), self.timeout).await
     }
 }
 
-async fn reason_of(response: reqwest::Response) -> String {
-    requests::refusal(response, message_of).await.to_string()
+/// What a successful response says about refused records. `None` if it is no answer of OTLP, but for example the
+/// login page of a proxy.
+fn partial_success(answer: &Answer) -> Option<PartialSuccess> {
+    if answer.body.trim_ascii().is_empty() {
+        return Some(PartialSuccess::default());
+    }
+    // Some receivers answer in JSON, whatever the request was.
+    if let Ok(Value::Object(fields)) = serde_json::from_slice(&answer.body) {
+        let field = |object: &Value, names: [&str; 2]| names.iter().find_map(|name| object.get(name).cloned());
+        let is_empty = fields.is_empty();
+        let partial = field(&Value::Object(fields), ["partialSuccess", "partial_success"]);
+        let partial = partial.or(is_empty.then_some(Value::Null))?;
+        let rejected = field(&partial, ["rejectedLogRecords", "rejected_log_records"]).unwrap_or_default();
+        let message = field(&partial, ["errorMessage", "error_message"]).unwrap_or_default();
+        return Some(PartialSuccess {
+            rejected_log_records: rejected.as_i64().or_else(|| rejected.as_str()?.parse().ok()).unwrap_or_default(),
+            error_message: message.as_str().unwrap_or_default().into(),
+        });
+    }
+    // Protobuf skips unknown fields, so some texts can be decoded, too.
+    let response = ExportResponse::decode(&answer.body[..]).ok()?;
+    let is_declared = content_type(answer).contains("protobuf");
+    let is_exact = response.encoded_len() == answer.body.len();
+    (is_declared || is_exact).then(|| response.partial_success.unwrap_or_default())
+}
+
+fn content_type(answer: &Answer) -> &str {
+    answer.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("no type")
+}
+
+/// The body is left out: a login page may have tokens.
+fn no_confirmation(answer: &Answer) -> SinkError {
+    answer.refusal(|_| format!("the body ({}) is no answer of OTLP; check the url", content_type(answer)))
 }
 
 /// The message of a `google.rpc.Status`, or the text of another body.
@@ -140,8 +147,13 @@ fn parse_headers(text: &str) -> Result<HeaderMap, SinkError> {
 }
 
 fn request(names: &Names, messages: &[Message]) -> ExportRequest {
-    let resource =
-        [("service.name", &names.log), ("host.name", &names.node), ("eccluster.subcluster", &names.subcluster)];
+    // Receivers such as Loki keep one stream per instance, and refuse lines that are far behind its newest one.
+    let resource = [
+        ("service.name", &names.log),
+        ("service.instance.id", &names.node),
+        ("host.name", &names.node),
+        ("eccluster.subcluster", &names.subcluster),
+    ];
     let records = messages.iter().map(|message| {
         let time_unix_nano = message.time_us.saturating_mul(1000);
         let body = match std::str::from_utf8(&message.payload) {
@@ -173,11 +185,15 @@ fn severity_of(line: &[u8]) -> i32 {
 
 impl SinkConnection for Otlp {
     fn send<'a>(&'a mut self, messages: &'a [Message]) -> BoxFuture<'a, Result<Sent, SinkError>> {
-        self.export_all(messages).boxed()
+        self.export(messages).boxed()
     }
 
     fn confirm(&mut self) -> BoxFuture<'_, Result<(), SinkError>> {
         std::future::ready(Ok(())).boxed()
+    }
+
+    fn delivery(&self) -> Delivery {
+        Delivery::Requests
     }
 
     fn confirm_every(&self) -> Duration {
@@ -190,105 +206,25 @@ impl SinkConnection for Otlp {
     }
 }
 
-// The messages of opentelemetry/proto/collector/logs/v1, as far as they are used here.
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ExportRequest {
-    #[prost(message, repeated, tag = "1")]
-    resource_logs: Vec<ResourceLogs>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ResourceLogs {
-    #[prost(message, optional, tag = "1")]
-    resource: Option<Resource>,
-    #[prost(message, repeated, tag = "2")]
-    scope_logs: Vec<ScopeLogs>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Resource {
-    #[prost(message, repeated, tag = "1")]
-    attributes: Vec<KeyValue>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ScopeLogs {
-    #[prost(message, repeated, tag = "2")]
-    log_records: Vec<LogRecord>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct LogRecord {
-    #[prost(fixed64, tag = "1")]
-    time_unix_nano: u64,
-    #[prost(int32, tag = "2")]
-    severity_number: i32,
-    #[prost(message, optional, tag = "5")]
-    body: Option<AnyValue>,
-    #[prost(message, repeated, tag = "6")]
-    attributes: Vec<KeyValue>,
-    #[prost(fixed64, tag = "11")]
-    observed_time_unix_nano: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct KeyValue {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(message, optional, tag = "2")]
-    value: Option<AnyValue>,
-}
-
-impl KeyValue {
-    fn text(key: &str, value: &str) -> Self {
-        let value = AnyValue { value: Some(any_value::Value::Text(value.to_owned())) };
-        Self { key: key.to_owned(), value: Some(value) }
-    }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct AnyValue {
-    #[prost(oneof = "any_value::Value", tags = "1, 7")]
-    value: Option<any_value::Value>,
-}
-
-mod any_value {
-    #[derive(Clone, PartialEq, prost::Oneof)]
-    pub(super) enum Value {
-        #[prost(string, tag = "1")]
-        Text(String),
-        #[prost(bytes = "vec", tag = "7")]
-        Bytes(Vec<u8>),
-    }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ExportResponse {
-    #[prost(message, optional, tag = "1")]
-    partial_success: Option<PartialSuccess>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct PartialSuccess {
-    #[prost(int64, tag = "1")]
-    rejected_log_records: i64,
-    #[prost(string, tag = "2")]
-    error_message: String,
-}
-
-/// `google.rpc.Status`, the body of errors.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Status {
-    #[prost(int32, tag = "1")]
-    code: i32,
-    #[prost(string, tag = "2")]
-    message: String,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_answers_of_otlp_confirm() {
+        let refused = |body: &[u8]| {
+            let answer = Answer { status: StatusCode::OK, headers: HeaderMap::new(), body: body.into() };
+            partial_success(&answer).map(|partial| partial.rejected_log_records)
+        };
+        for accepted in [&b""[..], b"\x0a\x00", b"{}", br#"{"partialSuccess":{}}"#] {
+            assert_eq!(refused(accepted), Some(0), "{accepted:?}");
+        }
+        assert_eq!(refused(b"\x0a\x02\x08\x07"), Some(7));
+        assert_eq!(refused(br#"{"partialSuccess":{"rejectedLogRecords":"7"}}"#), Some(7));
+        for other in [&b"<html>"[..], b"OK", b"hi", br#"{"error":"log in"}"#] {
+            assert_eq!(refused(other), None, "{other:?}");
+        }
+    }
 
     #[test]
     fn headers_and_severities_are_parsed() {
