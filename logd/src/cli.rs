@@ -7,7 +7,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use cluster::command_line::{self, Failure};
 use cluster::telemetry::{self, TelemetryOptions};
 
-use crate::commands::{check_mount, consume, logs, read, send, subscriber};
+use crate::commands::{check_mount, consume, grep, logs, read, send, subscriber, trace};
 use crate::daemon::Run;
 
 /// Durable logs: journals on every node, aggregated files on managers.
@@ -36,7 +36,8 @@ enum Command {
     Logs(logs::Logs),
     Cat(read::Cat),
     Tail(read::Tail),
-    Grep(read::Grep),
+    Grep(grep::Grep),
+    Trace(trace::Trace),
     Read(consume::Read),
     #[command(subcommand)]
     Subscriber(subscriber::Subscriber),
@@ -65,9 +66,14 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
         _ => telemetry::init_command(&cli.telemetry),
     };
     logging.map_err(|error| Failure::of(&error).usage())?;
+    if matches!(
+        cli.command,
+        Command::Run(_) | Command::Cat(_) | Command::Tail(_) | Command::Grep(_) | Command::Trace(_)
+    ) {
+        raise_file_limit();
+    }
     let mut builder = match &cli.command {
         Command::Run(_) => {
-            raise_file_limit();
             crate::memory::limit_heaps();
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             // Processing lines is cheap; more threads would only cost memory.
@@ -86,6 +92,7 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Cat(command) => runtime.block_on(command.run(json)),
         Command::Tail(command) => runtime.block_on(command.run(json)),
         Command::Grep(command) => runtime.block_on(command.run(json)),
+        Command::Trace(command) => runtime.block_on(command.run(json)),
         Command::Read(command) => runtime.block_on(command.run(json)),
         Command::Subscriber(command) => runtime.block_on(command.run(json)),
         Command::Metrics => runtime.block_on(logs::metrics()),
@@ -96,7 +103,7 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
     outcome
 }
 
-/// Raises the limit of open files: a manager has a file per log and node open, and the usual soft limit is
+/// Raises the limit of open files: a manager or a search has a file per log and node open, and the usual soft limit is
 /// far below the hard one.
 fn raise_file_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};

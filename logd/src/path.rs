@@ -92,6 +92,11 @@ pub fn now_us() -> u64 {
 
 /// A regular expression for the paths of a pattern, with the names as groups `l`, `n` and `s`.
 pub fn as_regex(pattern: &PathPattern) -> Option<regex::Regex> {
+    as_regex_of_log(pattern, None)
+}
+
+/// The same, for the paths of one log if it is given.
+pub(crate) fn as_regex_of_log(pattern: &PathPattern, log: Option<&str>) -> Option<regex::Regex> {
     let mut text = String::from("^");
     let mut seen = String::new();
     for piece in pattern.pieces() {
@@ -100,7 +105,10 @@ pub fn as_regex(pattern: &PathPattern) -> Option<regex::Regex> {
             // These conversions can contain slashes.
             PathPiece::Time(_, 'D' | 'x' | 'c') => text.push_str(".*?"),
             PathPiece::Time(..) => text.push_str("[^/]*?"),
-            PathPiece::Log => group(&mut text, &mut seen, 'l'),
+            PathPiece::Log => match log {
+                Some(log) => text.push_str(&regex::escape(log)),
+                None => group(&mut text, &mut seen, 'l'),
+            },
             PathPiece::Node => group(&mut text, &mut seen, 'n'),
             PathPiece::Subcluster => group(&mut text, &mut seen, 's'),
             PathPiece::Manager => text.push_str("[^/]+?"),

@@ -59,6 +59,10 @@ fn only_managers_can_page_and_follow_logs() {
     let (_, page) = get("/logs/mainlog/lines?node=n2&grep=%5Etwo%201&limit=5");
     assert_eq!(texts(&page), ["two 1", "two 10", "two 11", "two 12", "two 13"]);
     assert!(page["more"].is_string(), "{page}");
+    let more = page["more"].as_str().unwrap().replace('+', "%2B");
+    let (_, page) = get(&format!("/logs/mainlog/lines?node=n2&grep=%5Etwo%201&limit=2&since={more}"));
+    assert_eq!(texts(&page), ["two 14", "two 15"]);
+    assert_eq!(texts(&get("/logs/mainlog/lines?grep=two%201&word").1), ["two 1"]);
     assert!(texts(&get("/logs/mainlog/lines?until=1h").1).is_empty());
     let (status, problem) = get("/logs/mainlog/lines?limit=0");
     assert_eq!((status.as_str(), &problem["code"]), ("400", &"request".into()));
@@ -79,6 +83,8 @@ fn only_managers_can_page_and_follow_logs() {
     assert_eq!(response(&mut curl_as(None, "/logs")).0, "401");
     assert_eq!(response(&mut curl_as(Some("n1"), "/logs/mainlog/lines")).0, "403", "n1 is no manager");
     assert_eq!(response(&mut curl_as(None, "/healthz")).0, "200");
+    assert_eq!(response(curl_as(Some("m1"), "/logs").arg("--no-alpn")).0, "200");
+    assert_eq!(response(curl_as(None, "/logs").arg("--no-alpn")).0, "401");
     let metrics = curl_as(None, "/metrics").output().unwrap();
     assert!(String::from_utf8_lossy(&metrics.stdout).contains("logd_manager_lines_total{} 80"), "{metrics:?}");
 

@@ -26,6 +26,7 @@ mod restored_journals;
 mod rotation_model;
 mod rsyslog_sink;
 mod rsyslog_source;
+mod search;
 mod shared_directory;
 mod syslog_limits;
 mod unread_subscribers;

@@ -2,11 +2,15 @@
 
 pub mod check_mount;
 pub mod consume;
+pub mod grep;
 pub mod logs;
 mod print_lines;
 pub mod read;
+mod remote;
+mod select;
 pub mod send;
 pub mod subscriber;
+pub mod trace;
 
 use std::io::Write as _;
 

@@ -29,6 +29,8 @@ pub(super) struct LineFormat {
     pub(super) long: bool,
     /// The aggregated file before each line.
     pub(super) file: bool,
+    /// The log before each line.
+    pub(super) log: bool,
     color: bool,
     /// Control characters are made visible: a line must not be able to change what a terminal shows.
     visible: bool,
@@ -46,7 +48,15 @@ impl LineFormat {
             Color::Always => true,
             Color::Never => false,
         };
-        Self { json, long: false, file: false, color: color && !json, visible: is_terminal, highlight: None }
+        Self {
+            json,
+            long: false,
+            file: false,
+            log: false,
+            color: color && !json,
+            visible: is_terminal,
+            highlight: None,
+        }
     }
 
     /// Replaces the content of `out` by the line. `context`: it did not match by itself.
@@ -61,6 +71,9 @@ impl LineFormat {
             if self.file {
                 value["file"] = line.file.display().to_string().into();
             }
+            if self.log {
+                value["log"] = line.log.into();
+            }
             if context {
                 value["context"] = true.into();
             }
@@ -68,6 +81,10 @@ impl LineFormat {
         } else {
             if self.file {
                 self.colored(FILE, |out| out.extend_from_slice(line.file.display().to_string().as_bytes()), out);
+                out.extend_from_slice(b": ");
+            }
+            if self.log && !line.log.is_empty() {
+                self.colored(FILE, |out| out.extend_from_slice(line.log.as_bytes()), out);
                 out.extend_from_slice(b": ");
             }
             if self.long {
@@ -146,12 +163,18 @@ mod tests {
             json: false,
             long: true,
             file: true,
+            log: false,
             color: false,
             visible: true,
             highlight: Regex::new("e+").ok(),
         };
-        let line =
-            Line { time_us: 0, node: "n1", file: Path::new("/f"), text: b"a\tb\x1b[2J\x7f\xc3\xa4\xff feet\xc2\x9b" };
+        let line = Line {
+            time_us: 0,
+            log: "a",
+            node: "n1",
+            file: Path::new("/f"),
+            text: b"a\tb\x1b[2J\x7f\xc3\xa4\xff feet\xc2\x9b",
+        };
         let mut out = Vec::new();
         format.render(line, false, &mut out);
         let text = String::from_utf8(out.clone()).unwrap();

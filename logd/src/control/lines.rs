@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::{Control, arguments, to_json};
 use crate::read::known::check_names;
 use crate::read::page::{PAGE_LINES, Row, Search, Selection};
+use crate::read::position::Cursor;
 use crate::read::times::{Moment, TimeError};
 use crate::read::{Filter, OwnedLine, files, newest};
 
@@ -95,6 +96,7 @@ impl Control {
         let wrong_time = |error: TimeError| Failure::new(error.to_string()).code("usage");
         let since = time(args.since.as_ref()).map_err(wrong_time)?;
         let until = time(args.until.as_ref()).map_err(wrong_time)?;
+        let cursor = args.since.as_deref().and_then(Cursor::parse);
         let filter = Filter {
             log: args.log,
             nodes: args.node.into_iter().collect(),
@@ -102,7 +104,7 @@ impl Control {
             since_us: since.map(|since| since.us),
             until_us: until.map(|until| until.after(since)),
         };
-        if let (Some(begin), Some(end)) = (filter.since_us, filter.until_us)
+        if let (Some(begin), Some(end)) = (filter.since_us.filter(|_| cursor.is_none()), filter.until_us)
             && end <= begin
         {
             // The console names a beginning if its user does not.
@@ -118,6 +120,7 @@ impl Control {
             let selection = Selection::new(filter, count, Some(search));
             let mut selection = selection.map_err(|error| Failure::new(error.to_string()).code("usage"))?;
             (selection.context, selection.newest) = (args.context, args.newest);
+            selection.continue_at(cursor);
             selection.page(&pattern).map_err(|error| Failure::of(&error))
         });
         let page = page.await??;

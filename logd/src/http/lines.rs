@@ -16,7 +16,9 @@ use percent_encoding::percent_decode_str;
 use super::App;
 use crate::read::Filter;
 use crate::read::known::{Files, check_names};
-use crate::read::page::{PAGE_LINES, Search, Selection};
+use crate::read::matcher::Options;
+use crate::read::page::{PAGE_LINES, Selection};
+use crate::read::position::Cursor;
 use crate::read::times::Moment;
 
 /// The parameters of a request.
@@ -31,10 +33,10 @@ impl Query {
     }
 
     /// Parses the query: `node`, `subcluster` (both repeatable), `since`, `until`, `limit`, `grep`,
-    /// `ignore_case`, `invert`.
+    /// `ignore_case`, `invert`, `word`, `fixed`.
     fn parse(log: String, query: Option<&str>) -> Result<Self, HttpError> {
         let mut filter = Filter { log, ..Filter::default() };
-        let mut limit = PAGE_LINES.0;
+        let (mut limit, mut cursor) = (PAGE_LINES.0, None);
         let mut regex_options = BTreeMap::new();
         for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             let (key, value) = part.split_once('=').unwrap_or((part, ""));
@@ -47,25 +49,26 @@ impl Query {
             match key {
                 "node" => filter.nodes.push(value),
                 "subcluster" => filter.subclusters.push(value),
-                "since" => filter.since_us = Some(time(&value)?),
+                "since" => (filter.since_us, cursor) = (Some(time(&value)?), Cursor::parse(&value)),
                 "until" => filter.until_us = Some(time(&value)?),
                 "limit" => {
                     let parsed = value.parse().ok().filter(|limit| (1..=PAGE_LINES.1).contains(limit));
                     limit = parsed
                         .ok_or_else(|| HttpError::bad_request(format!("limit is between 1 and {}", PAGE_LINES.1)))?;
                 }
-                "grep" | "ignore_case" | "invert" => drop(regex_options.insert(key, value)),
+                "grep" | "ignore_case" | "invert" | "word" | "fixed" => drop(regex_options.insert(key, value)),
                 _ => return Err(HttpError::bad_request(format!("there is no parameter {key}"))),
             }
         }
         let is = |key: &str| regex_options.get(key).is_some_and(|value| value != "false");
-        let search = regex_options.get("grep").map(|regex| Search {
-            regex,
-            ignore_case: is("ignore_case"),
-            invert: is("invert"),
-        });
-        let selection = Selection::new(filter, limit, search);
-        selection.map(Self).map_err(|error| HttpError::bad_request(error.to_string()))
+        let options =
+            Options { ignore_case: is("ignore_case"), invert: is("invert"), word: is("word"), fixed: is("fixed") };
+        let refusal = |error: regex::Error| HttpError::bad_request(error.to_string());
+        let mut selection = Selection::new(filter, limit, None).map_err(refusal)?;
+        let matcher = regex_options.get("grep").map(|pattern| Selection::matcher(pattern, options));
+        selection.matcher = matcher.transpose().map_err(refusal)?;
+        selection.continue_at(cursor);
+        Ok(Self(selection))
     }
 }
 
@@ -126,6 +129,8 @@ mod tests {
             of("node=n1&node=n2&since=2026-01-01T00:00:00Z&limit=5&grep=a%2Bb+c&ignore_case&invert=false").unwrap();
         assert_eq!((query.0.filter.nodes.len(), query.0.limit), (2, 5));
         assert!(query.0.matches(b"xAAB C") && !query.0.matches(b"ab"));
+        let word = of("grep=a.b&word&fixed").unwrap().0;
+        assert!(word.matches(b"(a.b)") && !word.matches(b"a.bc") && !word.matches(b"axb"));
         assert!(of("").unwrap().0.matches(b"anything"));
         for invalid in ["limit=0", "limit=10001", "since=soon", "grep=(", "grep=%zz", "grep=%f", "nodes=n1"] {
             assert!(of(invalid).is_err(), "{invalid}");

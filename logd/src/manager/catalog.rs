@@ -1,13 +1,15 @@
 //! The aggregated files on disk: found by the pattern of their names, and opened whether they are compressed
 //! or not.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Read};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use cluster::documents::schema::logd::PathPattern;
 use regex::Regex;
 
+use super::scope::{Layout, Scope};
 use crate::path::{Names, as_regex, root};
 
 /// The extensions of compressed files.
@@ -42,18 +44,57 @@ impl AggregatedFile {
     pub fn plain_name(&self) -> &Path {
         if self.compressed.is_some() { &self.plain } else { &self.path }
     }
+
+    /// The file under its present name: it may have been compressed since it was found.
+    pub fn present(&self) -> io::Result<(Self, Metadata)> {
+        let missing = match std::fs::metadata(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.compressed.is_none() => error,
+            found => return Ok((self.clone(), found?)),
+        };
+        let compressed = |extension: &'static str| {
+            let path = with_extension(&self.path, extension);
+            let found = std::fs::metadata(&path).ok()?;
+            Some((Self { path, compressed: Some(extension), ..self.clone() }, found))
+        };
+        COMPRESSED_EXTENSIONS.into_iter().find_map(compressed).ok_or(missing)
+    }
 }
 
 /// All files whose names a pattern can produce, sorted by path.
 pub fn find(pattern: &PathPattern) -> Vec<AggregatedFile> {
-    let Some(regex) = as_regex(pattern) else { return Vec::new() };
+    find_in(pattern, &Scope::default())
+}
+
+/// The same within a scope. Directories outside of it are not listed.
+pub fn find_in(pattern: &PathPattern, scope: &Scope<'_>) -> Vec<AggregatedFile> {
     let mut found = Vec::new();
-    walk(&root(pattern), 0, &mut |path| {
-        let Some((plain, names, compressed)) = parse(&regex, path) else { return };
-        found.push(AggregatedFile { path: path.into(), plain, names, compressed });
+    let _ = visit(pattern, scope, &mut |file| {
+        found.push(file);
+        ControlFlow::Continue(())
     });
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
+}
+
+/// True if a scope has a file.
+pub fn has_any(pattern: &PathPattern, scope: &Scope<'_>) -> bool {
+    visit(pattern, scope, &mut |_| ControlFlow::Break(())).is_break()
+}
+
+fn visit(
+    pattern: &PathPattern,
+    scope: &Scope<'_>,
+    each: &mut dyn FnMut(AggregatedFile) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    let Some(regex) = as_regex(pattern) else { return ControlFlow::Continue(()) };
+    let layout = Layout::new(pattern);
+    let may_have = |path: &Path| path.to_str().is_some_and(|path| layout.may_have(path, scope));
+    walk(&root(pattern), 0, &may_have, &mut |path| match parse(&regex, path) {
+        Some((plain, names, compressed)) if scope.has(&names) && may_have(&plain) => {
+            each(AggregatedFile { path: path.into(), plain, names, compressed })
+        }
+        _ => ControlFlow::Continue(()),
+    })
 }
 
 /// The names in the path of a file, if the pattern of `regex` can produce it.
@@ -71,23 +112,34 @@ fn parse(regex: &Regex, path: &Path) -> Option<(PathBuf, Names, Option<&'static 
     Some((plain.into(), Names { log: group("l"), node: group("n"), subcluster: group("s") }, compressed))
 }
 
-fn walk(dir: &Path, depth: usize, each: &mut impl FnMut(&Path)) {
-    let Ok(entries) = std::fs::read_dir(dir) else { return };
-    for entry in entries.flatten() {
+fn walk(
+    dir: &Path,
+    depth: usize,
+    may_have: &dyn Fn(&Path) -> bool,
+    each: &mut dyn FnMut(&Path) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() && depth < MAX_DEPTH => walk(&entry.path(), depth + 1, each),
-            Ok(kind) if kind.is_file() && !hidden => each(&entry.path()),
+            Ok(kind) if kind.is_dir() && depth < MAX_DEPTH && may_have(&entry.path()) => {
+                walk(&entry.path(), depth + 1, may_have, each)?;
+            }
+            Ok(kind) if kind.is_file() && !hidden => each(&entry.path())?,
             _ => {}
         }
     }
+    ControlFlow::Continue(())
 }
 
 /// Opens a file for reading and decompresses it if necessary.
 pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
-    let file = File::open(path)?;
+    decompressed(File::open(path)?, path)
+}
+
+/// The text of a file that was opened under this path.
+pub(super) fn decompressed(file: File, path: &Path) -> io::Result<Box<dyn Read>> {
     Ok(match path.extension().and_then(|ending| ending.to_str()) {
-        Some("gz") => Box::new(flate2::read::GzDecoder::new(file)),
+        Some("gz") => Box::new(flate2::read::MultiGzDecoder::new(file)),
         Some("zst") => Box::new(zstd::stream::read::Decoder::new(file)?),
         _ => Box::new(file),
     })

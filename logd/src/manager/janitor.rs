@@ -1,35 +1,43 @@
-//! Compresses finished files, and removes expired ones.
+//! Compresses and indexes finished files, and removes expired ones.
 //!
 //! It processes only files whose names the pattern can produce. A file is finished when the pattern produces
 //! another name now and did so a grace period ago, and neither the writer nor another manager owns it. A kill
 //! leaves nothing that the next run does not repeat.
 
-use std::collections::HashMap;
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant, SystemTime};
 
 use cluster::documents::schema::logd::{Compression, PathPattern};
 use cluster::sync::blocking;
+use regex::Regex;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::{AggregatedFile, find, with_extension};
+use super::catalog::{AggregatedFile, find};
 use super::files::Claims;
+use super::index::timeline::Timeline;
+use super::index::{self, build};
 use super::ownership::{Ownership, Stem};
 use super::time_index;
-use crate::path::{has_time, now_us, render};
+use crate::path::{as_regex_of_log, has_time, now_us, render};
 
-/// The interval of runs.
+/// The interval of runs. It is also the time that one run spends on missing indexes, so that an old archive
+/// delays no compression, and takes half of a core at most.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// When the first missing indexes are made. Compression waits for the interval: nodes may have lines for old files.
+const FIRST_INDEXES: Duration = Duration::from_secs(2);
 /// How long a file stays uncompressed after its period, for late lines.
 const GRACE_PERIOD: Duration = Duration::from_secs(600);
+
 /// What happens to finished files.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rules {
     pub pattern: PathPattern,
     pub compress: Compression,
     pub retention: Option<Duration>,
+    /// The configured logs, each with its own retention if it has one.
+    pub logs: BTreeMap<String, Option<Duration>>,
     pub file_mode: u32,
 }
 
@@ -40,49 +48,118 @@ pub async fn run(
     ownership: Ownership,
     stop: CancellationToken,
 ) {
-    while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+    let (mut pause, mut failed) = (FIRST_INDEXES, HashSet::new());
+    while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (rules, claims, stop) = (rules.borrow().clone(), claims.clone(), stop.clone());
-        let ownership = ownership.clone();
-        let _ = blocking(move || run_once(&rules, &claims, &ownership, now_us(), &stop)).await;
+        let (ownership, is_first) = (ownership.clone(), std::mem::replace(&mut pause, INTERVAL) == FIRST_INDEXES);
+        let run = blocking(move || {
+            if !is_first {
+                run_once(&rules, &claims, &ownership, now_us(), &stop);
+            }
+            add_indexes(&rules, &ownership, &mut failed, &stop);
+            failed
+        });
+        failed = run.await.unwrap_or_default();
     }
 }
 
-/// One run. `now_us` is a parameter for tests.
+/// Compresses and removes files. `now_us` is a parameter for tests.
 pub fn run_once(rules: &Rules, claims: &Claims, ownership: &Ownership, now_us: u64, stop: &CancellationToken) {
-    if !has_time(&rules.pattern) {
-        return;
-    }
-    let before_us = now_us.saturating_sub(u64::try_from(GRACE_PERIOD.as_micros()).unwrap_or(u64::MAX));
-    // The files of all days have one stem.
-    let mut maintained: HashMap<Stem, bool> = HashMap::new();
-    for found in find(&rules.pattern) {
-        if stop.is_cancelled() {
-            return;
-        }
-        let current =
-            [now_us, before_us].iter().any(|time_us| render(&rules.pattern, &found.names, *time_us) == found.plain);
-        let stem = Stem::of(&rules.pattern, &found.names);
-        let is_maintained = *maintained.entry(stem).or_insert_with_key(|stem| ownership.maintains(stem));
-        if current || !is_maintained || !claims.claim_for_janitor(&found.path) {
+    let retentions = Retentions::new(rules);
+    for found in finished(rules, ownership, now_us).take_while(|_| !stop.is_cancelled()) {
+        if !claims.claim_for_janitor(&found.path) {
             continue;
         }
-        let result = process(rules, &found, now_us);
+        let result = process(rules, &found, retentions.of(&found), now_us, stop);
         claims.release_janitor(&found.path);
-        if let Err(error) = result {
+        if let Some(error) = result.err().filter(|_| !stop.is_cancelled()) {
             tracing::error!(path = %found.path.display(), %error, "a finished file");
         }
     }
 }
 
-fn process(rules: &Rules, found: &AggregatedFile, now_us: u64) -> io::Result<()> {
-    let modified = std::fs::metadata(&found.path)?.modified()?;
-    let age = (SystemTime::UNIX_EPOCH + Duration::from_micros(now_us)).duration_since(modified).unwrap_or_default();
-    if rules.retention.is_some_and(|retention| age >= retention) {
+/// Indexes the finished files that have no index for their present state, the newest first. That needs no claim: a
+/// late line only makes the index outdated. Files that have `failed` for their content are not tried again.
+fn add_indexes(rules: &Rules, ownership: &Ownership, failed: &mut HashSet<PathBuf>, stop: &CancellationToken) {
+    let (started, now_us) = (Instant::now(), now_us());
+    for found in finished(rules, ownership, now_us).rev() {
+        let Ok(metadata) = std::fs::metadata(&found.path) else { continue };
+        let is_to_be_compressed = rules.compress != Compression::None && found.path == found.plain;
+        let is_settled = metadata.modified().is_ok_and(|modified| age_of(modified, now_us) >= GRACE_PERIOD);
+        let is_due = found.compressed.is_some() || (is_settled && !is_to_be_compressed);
+        if !is_due || failed.contains(&found.path) || Timeline::is_indexed(&found, &metadata) {
+            continue;
+        }
+        let result = build::index(&found, rules.file_mode, stop);
+        if let Some(error) = result.err().filter(|_| !stop.is_cancelled()) {
+            tracing::warn!(path = %found.path.display(), %error, "a file gets no index, and searches read all of it");
+            if error.kind() == io::ErrorKind::StorageFull {
+                return;
+            }
+            failed.insert(found.path);
+        }
+        if stop.is_cancelled() || started.elapsed() >= INTERVAL {
+            return;
+        }
+    }
+}
+
+/// The finished files that this manager maintains.
+fn finished(rules: &Rules, ownership: &Ownership, now_us: u64) -> impl DoubleEndedIterator<Item = AggregatedFile> {
+    let before_us = now_us.saturating_sub(u64::try_from(GRACE_PERIOD.as_micros()).unwrap_or(u64::MAX));
+    // The files of all days have one stem.
+    let mut maintained: HashMap<Stem, bool> = HashMap::new();
+    let files = if has_time(&rules.pattern) { find(&rules.pattern) } else { Vec::new() };
+    files.into_iter().filter(move |found| {
+        let current =
+            [now_us, before_us].iter().any(|time_us| render(&rules.pattern, &found.names, *time_us) == found.plain);
+        let stem = Stem::of(&rules.pattern, &found.names);
+        *maintained.entry(stem).or_insert_with_key(|stem| ownership.maintains(stem)) && !current
+    })
+}
+
+/// The retention of each file.
+struct Retentions {
+    /// The paths of each log; empty if no log has a retention of its own.
+    logs: Vec<(Regex, Option<Duration>)>,
+    others: Option<Duration>,
+}
+
+impl Retentions {
+    fn new(rules: &Rules) -> Self {
+        let has_own = rules.logs.values().any(Option::is_some);
+        let of_log = |(log, own): (&String, &Option<Duration>)| {
+            Some((as_regex_of_log(&rules.pattern, Some(log))?, own.or(rules.retention)))
+        };
+        Self { logs: rules.logs.iter().filter(|_| has_own).filter_map(of_log).collect(), others: rules.retention }
+    }
+
+    /// `None`: unlimited. With `%{l}.%{n}`, `mail.audit.n1` may be of two logs; then the longer retention counts.
+    fn of(&self, file: &AggregatedFile) -> Option<Duration> {
+        let possible = self.logs.iter().filter(|(paths, _)| paths.is_match(&file.plain.to_string_lossy()));
+        let longest =
+            possible.map(|(_, retention)| *retention).max_by_key(|retention| retention.unwrap_or(Duration::MAX));
+        longest.unwrap_or(self.others)
+    }
+}
+
+fn age_of(modified: SystemTime, now_us: u64) -> Duration {
+    (SystemTime::UNIX_EPOCH + Duration::from_micros(now_us)).duration_since(modified).unwrap_or_default()
+}
+
+fn process(
+    rules: &Rules,
+    found: &AggregatedFile,
+    retention: Option<Duration>,
+    now_us: u64,
+    stop: &CancellationToken,
+) -> io::Result<()> {
+    let age = age_of(std::fs::metadata(&found.path)?.modified()?, now_us);
+    if retention.is_some_and(|retention| age >= retention) {
         tracing::info!(path = %found.path.display(), "removed for its age");
         std::fs::remove_file(&found.path)?;
-        if found.path == found.plain || found.compressed.is_some() {
-            let _ = std::fs::remove_file(time_index::index_path(&found.plain));
-        }
+        let _ = std::fs::remove_file(time_index::index_path(found.plain_name()));
+        let _ = std::fs::remove_file(index::index_path(found.plain_name()));
         return Ok(());
     }
     let extension = match rules.compress {
@@ -94,47 +171,42 @@ fn process(rules: &Rules, found: &AggregatedFile, now_us: u64) -> io::Result<()>
     if found.compressed.is_some() || found.path != found.plain || age < GRACE_PERIOD {
         return Ok(());
     }
-    compress(&found.path, extension, rules.file_mode)
-}
-
-/// Replaces a file by its compressed form; at every instant one of them is complete.
-fn compress(path: &Path, extension: &str, mode: u32) -> io::Result<()> {
-    use std::os::unix::fs::PermissionsExt as _;
-    let target = with_extension(path, extension);
-    let name = target.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let temporary = path.with_file_name(format!(".{name}.tmp"));
-    let mut input = File::open(path)?;
-    let output = File::create(&temporary)?;
-    output.set_permissions(std::fs::Permissions::from_mode(mode))?;
-    let mut output = io::BufWriter::with_capacity(256 << 10, output);
-    if extension == ".gz" {
-        let mut encoder = flate2::write::GzEncoder::new(&mut output, flate2::Compression::default());
-        io::copy(&mut input, &mut encoder)?;
-        encoder.finish()?;
-    } else {
-        zstd::stream::copy_encode(&mut input, &mut output, 3)?;
-    }
-    output.flush()?;
-    let modified = input.metadata()?.modified()?;
-    let output = output.into_inner()?;
-    // Retention depends on the age of the lines.
-    output.set_modified(modified)?;
-    output.sync_all()?;
-    std::fs::rename(&temporary, &target)?;
-    let dir = path.parent().unwrap_or(Path::new("/"));
-    File::open(dir)?.sync_all()?;
-    std::fs::remove_file(path)?;
-    File::open(dir)?.sync_all()
+    build::compress(found, extension, rules.file_mode, stop)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::fs::File;
+    use std::path::Path;
+
     use super::*;
 
     fn rules(dir: &Path, compress: Compression, retention: Option<Duration>) -> Rules {
         let pattern = format!("{}/%Y/%{{l}}.%{{n}}", dir.display()).parse().unwrap();
-        Rules { pattern, compress, retention, file_mode: 0o640 }
+        Rules { pattern, compress, retention, logs: BTreeMap::new(), file_mode: 0o640 }
+    }
+
+    #[test]
+    fn each_log_has_its_own_retention() {
+        let dir = tempfile::tempdir().unwrap();
+        let days = |days: u64| Duration::from_secs(days * 86_400);
+        let files = [("debug.n1", false), ("debug.audit.n1", true), ("mail.n1", true), ("web.n1", true)];
+        std::fs::create_dir(dir.path().join("1999")).unwrap();
+        for (name, _) in files {
+            let file = File::create(dir.path().join("1999").join(name)).unwrap();
+            file.set_modified(SystemTime::now() - days(10)).unwrap();
+        }
+        let logs = [("debug", Some(days(1))), ("debug.audit", None), ("mail", Some(days(90)))];
+        let logs = logs.map(|(log, own)| (log.to_owned(), own)).into();
+        let rules = Rules { logs, ..rules(dir.path(), Compression::None, Some(days(30))) };
+        let left_after = |time: Duration| {
+            let now_us = now_us() + time.as_secs() * 1_000_000;
+            run_once(&rules, &Claims::default(), &Ownership::new("m1"), now_us, &CancellationToken::new());
+            files.map(|(name, _)| dir.path().join("1999").join(name).exists())
+        };
+        assert_eq!(left_after(days(0)), files.map(|(_, is_kept)| is_kept));
+        assert_eq!(left_after(days(30)), [false, false, true, false]);
     }
 
     #[test]

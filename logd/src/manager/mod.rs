@@ -4,10 +4,13 @@
 //! changes names and modes of files; blocks in progress are not affected. The state is one directory, and a
 //! restarted manager continues from it.
 
+pub mod archive;
 pub mod catalog;
 pub mod files;
+pub mod index;
 pub mod janitor;
 pub mod ownership;
+pub mod scope;
 pub mod source;
 pub mod state;
 pub mod time_index;
@@ -83,7 +86,7 @@ impl Manager {
     /// Opens the state and starts the writer. Nodes are read from the first [`Manager::configure`] on.
     pub fn start(home: &Home, logd: &Logd, settings: &Settings, cluster: &Cluster) -> Result<Self, WriterError> {
         let (output, output_changes) = watch::channel(output_of(home, settings, None));
-        let (rules, rules_changes) = watch::channel(rules_of(home, settings));
+        let (rules, rules_changes) = watch::channel(rules_of(home, logd, settings));
         let ownership = Ownership::new(&home.node);
         ownership.configure(possible_managers(home, logd, cluster), settings.dir_mode.0);
         let claims = Claims::default();
@@ -123,7 +126,7 @@ impl Manager {
         let configured = nodes_of(home, settings, cluster);
         self.ownership.configure(possible_managers(home, logd, cluster), settings.dir_mode.0);
         self.output.send_replace(output_of(home, settings, Some(configured.keys().cloned().collect())));
-        self.rules.send_replace(rules_of(home, settings));
+        self.rules.send_replace(rules_of(home, logd, settings));
         let root = path::root(&self.output.borrow().pattern);
         self.check_directory(&root, settings.dir_mode.0);
         self.note_unlisted(home, cluster);
@@ -215,11 +218,12 @@ fn output_of(home: &Home, settings: &Settings, nodes: Option<BTreeSet<String>>) 
     Output { pattern: settings.logfile.of_manager(&home.node), options, nodes }
 }
 
-fn rules_of(home: &Home, settings: &Settings) -> Rules {
+fn rules_of(home: &Home, logd: &Logd, settings: &Settings) -> Rules {
     Rules {
         pattern: settings.logfile.of_manager(&home.node),
         compress: settings.compress,
         retention: settings.retention.map(|retention| retention.get()),
+        logs: logd.logs.iter().map(|(name, log)| (name.clone(), log.retention.map(|own| own.get()))).collect(),
         file_mode: settings.file_mode.0,
     }
 }

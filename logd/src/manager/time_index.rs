@@ -6,7 +6,8 @@
 //! ```
 //! An entry applies to its line and the following ones, up to the next entry. The index is not synced:
 //! entries that a crash loses only make the order coarser. Offsets refer to the uncompressed file, so the
-//! index stays valid when the file is compressed.
+//! index stays valid when the file is compressed. The [search index](super::index) of a compressed file has the same
+//! times in less space; only a few entries remain here then, for releases that do not read the search index.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -15,7 +16,9 @@ use std::path::{Path, PathBuf};
 
 /// The resolution: lines within this time share an entry.
 const RESOLUTION_US: u64 = 50_000;
-const ENTRY_BYTES: u64 = 16;
+/// Times are rounded down to this. The digits below it would take a third of the search index.
+const UNIT_US: u64 = 1_000;
+pub(super) const ENTRY_BYTES: u64 = 16;
 
 /// The path of a file's index.
 pub fn index_path(path: &Path) -> PathBuf {
@@ -57,6 +60,7 @@ impl TimeIndex {
 
     /// Records the time of the line at `offset`.
     pub fn add(&mut self, offset: u64, time_us: u64) {
+        let time_us = time_us - time_us % UNIT_US;
         if self.last_us.is_none_or(|last_us| time_us.abs_diff(last_us) >= RESOLUTION_US) {
             self.pending.extend_from_slice(&offset.to_le_bytes());
             self.pending.extend_from_slice(&time_us.to_le_bytes());
@@ -73,7 +77,7 @@ impl TimeIndex {
     }
 }
 
-fn parse(entry: &[u8]) -> (u64, u64) {
+pub(super) fn parse(entry: &[u8]) -> (u64, u64) {
     let number =
         |at: usize| entry.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
     (number(0), number(8))

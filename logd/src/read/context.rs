@@ -1,4 +1,4 @@
-//! The lines around matches (`grep -A -B -C`). They are of the same node as the match: in between, other
+//! The lines around matches (`grep -A -B -C`). They are of the same node and log as the match: in between, other
 //! nodes may have thousands.
 
 use std::collections::{HashMap, VecDeque};
@@ -28,9 +28,9 @@ struct Origin {
 pub struct Context {
     before: usize,
     after: usize,
-    origins: HashMap<String, Origin>,
-    /// Node and number of the line that was printed last.
-    last: Option<(String, u64)>,
+    origins: HashMap<(String, String), Origin>,
+    /// Log, node and number of the line that was printed last.
+    last: Option<(String, String, u64)>,
 }
 
 impl Context {
@@ -43,7 +43,7 @@ impl Context {
         if self.before + self.after == 0 {
             return if matches { vec![Print::Match(line.to_owned())] } else { Vec::new() };
         }
-        let origin = self.origins.entry(line.node.to_owned()).or_default();
+        let origin = self.origins.entry((line.log.to_owned(), line.node.to_owned())).or_default();
         let number = origin.next;
         origin.next += 1;
         if !matches && origin.behind == 0 {
@@ -58,8 +58,9 @@ impl Context {
         let mut prints: Vec<Print> = origin.recent.drain(..).map(Print::Context).collect();
         let first = number - prints.len() as u64;
         origin.behind = if matches { self.after } else { origin.behind - 1 };
-        let printed = (line.node.to_owned(), number);
-        let is_adjacent = |(node, last): &(String, u64)| node == line.node && last + 1 == first;
+        let printed = (line.log.to_owned(), line.node.to_owned(), number);
+        let is_adjacent =
+            |(log, node, last): &(String, String, u64)| log == line.log && node == line.node && last + 1 == first;
         if self.last.as_ref().is_some_and(|last| !is_adjacent(last)) {
             prints.insert(0, Print::Separator);
         }
@@ -83,7 +84,7 @@ mod tests {
             let mut out = String::new();
             for line in lines {
                 let (node, text) = line.split_once(':').unwrap_or_default();
-                let line = Line { time_us: 0, node, file: Path::new(""), text: text.as_bytes() };
+                let line = Line { time_us: 0, log: "", node, file: Path::new(""), text: text.as_bytes() };
                 for print in context.add(line, text == "x") {
                     let text = |line: OwnedLine| format!("{}{}", line.node, String::from_utf8_lossy(&line.text));
                     out.push_str(&match print {

@@ -10,7 +10,8 @@ use cluster::documents::schema::logd::{PathPattern, PathPiece};
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
-use crate::manager::catalog::find;
+use crate::manager::catalog::{find, has_any};
+use crate::manager::scope::Scope;
 use crate::path::Names;
 
 /// What the aggregated files of a manager contain.
@@ -30,7 +31,13 @@ const LISTED: usize = 12;
 
 /// Refuses a log that neither the configuration nor any file has.
 fn check_log(pattern: &PathPattern, log: &str, configured: &[String]) -> Result<(), Failure> {
-    check("log", &[log.to_owned()], configured, || in_files(pattern, &PathPiece::Log, |names| names.log))
+    let logs = [log.to_owned()];
+    // Only the hint needs the names of all files.
+    let is_configured = configured.contains(&logs[0]);
+    if !is_configured && pattern.has(&PathPiece::Log) && has_any(pattern, &Scope { logs: &logs, ..Scope::default() }) {
+        return Ok(());
+    }
+    check("log", &logs, configured, || in_files(pattern, &PathPiece::Log, |names| names.log))
 }
 
 /// The same for all names of a filter.
@@ -44,7 +51,12 @@ pub fn check_names(pattern: &PathPattern, filter: &Filter, configured: &Files) -
             return Err(Failure::new(message).hint(format!("{piece} in logfile separates them")));
         }
     }
-    check("node", &filter.nodes, &configured.nodes, || in_files(pattern, &PathPiece::Node, |names| names.node))?;
+    let is_unseen = |node: &&String| {
+        let scope = Scope { nodes: std::slice::from_ref(*node), ..Scope::default() };
+        !configured.nodes.contains(node) && !has_any(pattern, &scope)
+    };
+    let unseen: Vec<String> = filter.nodes.iter().filter(is_unseen).cloned().collect();
+    check("node", &unseen, &configured.nodes, || in_files(pattern, &PathPiece::Node, |names| names.node))?;
     let subclusters = || in_files(pattern, &PathPiece::Subcluster, |names| names.subcluster);
     check("subcluster", &filter.subclusters, &configured.subclusters, subclusters)
 }

@@ -9,7 +9,9 @@ use cluster::documents::schema::logd::PathPattern;
 use serde::Serialize;
 
 use super::context::{Context, Print};
-use super::{Filter, Line, files, merge};
+use super::matcher::{Matcher, Options};
+use super::position::{Cursor, Position};
+use super::{Filter, Line, Scan, files};
 use crate::path::rfc3339_local;
 
 /// The default and the maximum number of lines of a page.
@@ -21,6 +23,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit of a compiled regular expression.
 const REGEX_BYTES: usize = 1 << 20;
 
+/// How far a page with context begins before its cursor, for the lines around its first matches.
+const CONTEXT_LEAD_US: u64 = 10_000_000;
+
 /// Selects the lines of a page.
 #[derive(Debug)]
 pub struct Selection {
@@ -30,7 +35,9 @@ pub struct Selection {
     pub context: usize,
     /// The last lines of the range instead of the first ones.
     pub newest: bool,
-    regex: Option<(regex::bytes::Regex, bool)>,
+    pub matcher: Option<Matcher>,
+    /// Where the page before has ended.
+    cursor: Option<Cursor>,
 }
 
 /// A regular expression as the client wrote it.
@@ -50,7 +57,7 @@ pub struct Row(answers::Line);
 #[derive(Debug, Serialize)]
 pub struct Page {
     pub lines: VecDeque<Row>,
-    /// Set if there are more lines: continue with `since` this time, which repeats the lines of that instant.
+    /// Set if there are more lines: continue with this [`Cursor`] as `since`.
     pub more: Option<String>,
     /// Of the newest lines: the range has earlier ones, all of them before the first line's time.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -82,16 +89,25 @@ impl DerefMut for Row {
 impl Selection {
     /// Compiles the regular expression, which can take long. Blocks.
     pub fn new(filter: Filter, limit: usize, search: Option<Search<'_>>) -> Result<Self, regex::Error> {
-        let compile = |search: Search<'_>| {
-            let mut builder = regex::bytes::RegexBuilder::new(search.regex);
-            let regex = builder.case_insensitive(search.ignore_case).size_limit(REGEX_BYTES).build()?;
-            Ok::<_, regex::Error>((regex, search.invert))
+        let compile = |Search { regex, ignore_case, invert }| {
+            Self::matcher(regex, Options { ignore_case, invert, ..Options::default() })
         };
-        Ok(Self { filter, limit, context: 0, newest: false, regex: search.map(compile).transpose()? })
+        Ok(Self { filter, limit, context: 0, newest: false, matcher: search.map(compile).transpose()?, cursor: None })
+    }
+
+    /// Compiles a client's pattern, within a limit. Blocks.
+    pub fn matcher(pattern: &str, options: Options) -> Result<Matcher, regex::Error> {
+        Matcher::with_limit(pattern, options, REGEX_BYTES)
+    }
+
+    /// Continues the search whose page has ended with a cursor, if there is one.
+    pub fn continue_at(&mut self, cursor: Option<Cursor>) {
+        self.filter.since_us = cursor.map(|cursor| cursor.since_us).or(self.filter.since_us);
+        self.cursor = cursor;
     }
 
     pub fn matches(&self, text: &[u8]) -> bool {
-        self.regex.as_ref().is_none_or(|(regex, invert)| regex.is_match(text) != *invert)
+        self.matcher.as_ref().is_none_or(|matcher| matcher.matches(text))
     }
 
     /// Reads the selected lines in time order, up to the limits of a page. Blocks.
@@ -101,15 +117,28 @@ impl Selection {
         let (lines, more, unread) = (&mut page.lines, &mut page.more, &mut page.unread);
         let mut dropped = None;
         let mut context = Context::new(self.context, self.context);
-        let each = |line: Line<'_>| {
-            let is_full = lines.len() >= self.limit || bytes >= PAGE_BYTES;
-            if is_full && !self.newest || started.elapsed() >= PAGE_TIMEOUT {
-                *more = Some(rfc3339_local(line.time_us));
+        let lead_us = if self.context > 0 { CONTEXT_LEAD_US } else { 0 };
+        let from_us = self.cursor.map(|cursor| cursor.latest_us.saturating_sub(lead_us));
+        let files = files(pattern, &Filter { since_us: self.filter.since_us.max(from_us), ..self.filter.clone() });
+        let scan =
+            Scan { files: &files, filter: &self.filter, matcher: self.matcher.as_ref().filter(|_| self.context == 0) };
+        let start = self.cursor.map(|cursor| cursor.position_in(&files)).unwrap_or_default();
+        let from = if lead_us > 0 {
+            Position { latest_us: from_us.unwrap_or_default(), ..Position::default() }
+        } else {
+            start
+        };
+        let each = |position: Position, line: Option<Line<'_>>| {
+            // A page is full only if another line follows. Each page gets further than the one before it.
+            let is_full = line.is_some() && !self.newest && (lines.len() >= self.limit || bytes >= PAGE_BYTES);
+            if is_full || (position > start && started.elapsed() >= PAGE_TIMEOUT) {
+                *more = Some(scan.cursor_at(position).to_string());
                 return Ok(false);
             }
+            let Some(line) = line else { return Ok(true) };
             let mut after_gap = false;
-            let matches = self.matches(line.text);
-            for print in context.add(line, matches) {
+            let prints = context.add(line, scan.matcher.is_some() || self.matches(line.text));
+            for print in prints.into_iter().filter(|_| position >= start) {
                 let (line, context) = match print {
                     Print::Separator => {
                         after_gap = true;
@@ -129,7 +158,7 @@ impl Selection {
             }
             Ok(true)
         };
-        merge(files(pattern, &self.filter), &self.filter, each, |path, error| {
+        scan.steps(from, each, |path, error| {
             tracing::error!(path = %path.display(), %error, "a file is skipped");
             unread.push(path.display().to_string());
         })?;

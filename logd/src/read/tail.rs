@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::{Filter, Line, OwnedLine, merge};
-use crate::manager::catalog::{AggregatedFile, open};
+use crate::manager::catalog::AggregatedFile;
 use crate::manager::time_index;
 
 /// The newest lines of all files, in time order, and the current end of each file: the start of a `tail`.
@@ -35,7 +35,7 @@ pub fn newest(files: Vec<AggregatedFile>, lines: usize) -> io::Result<(Vec<Owned
             }
             let found = match positions.ends.get(&file.path) {
                 Some(end) => last_lines(&file, *end, missing)?,
-                None => last_compressed_lines(&file, missing)?,
+                None => newest_until(vec![file], &Filter::default(), missing)?,
             };
             // A line that is being written has no line break, and may be one more.
             missing = missing.saturating_sub(found.len());
@@ -75,7 +75,7 @@ fn lines_of(file: &AggregatedFile, mut offset: u64, bytes: &[u8]) -> Vec<OwnedLi
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
         let text = line.strip_suffix(b"\n").unwrap_or(line).to_vec();
         let (time_us, node) = (time_at(&times, offset), file.names.node.clone());
-        lines.push(OwnedLine { time_us, node, file: Arc::clone(&path), text });
+        lines.push(OwnedLine { time_us, log: file.names.log.clone(), node, file: Arc::clone(&path), text });
         offset += line.len() as u64;
     }
     lines
@@ -101,23 +101,6 @@ fn last_lines(file: &AggregatedFile, end: u64, lines: usize) -> io::Result<Vec<O
         }
         size *= 4;
     }
-}
-
-/// The same for a compressed file, which can only be read from its start.
-fn last_compressed_lines(file: &AggregatedFile, lines: usize) -> io::Result<Vec<OwnedLine>> {
-    let mut reader = BufReader::with_capacity(64 << 10, open(&file.path)?);
-    let (mut last, mut offset, mut line) = (VecDeque::new(), 0, Vec::new());
-    while reader.read_until(b'\n', &mut line)? > 0 {
-        if last.len() == lines {
-            last.pop_front();
-        }
-        let length = line.len() as u64;
-        last.push_back((offset, std::mem::take(&mut line)));
-        offset += length;
-    }
-    let begin = last.front().map_or(0, |(offset, _)| *offset);
-    let bytes: Vec<u8> = last.into_iter().flat_map(|(_, line)| line).collect();
-    Ok(lines_of(file, begin, &bytes))
 }
 
 /// The position of a `tail -f` in each file.

@@ -128,7 +128,8 @@ impl Server {
         let handshake = handshake.map_err(|_| ConnectionError::HandshakeTimeout)?;
         let mut stream = handshake.map_err(ConnectionError::Handshake)?;
         let identity = self.credentials.peer_identity(stream.get_ref().1);
-        if stream.get_ref().1.alpn_protocol() == Some(HTTP_PROTOCOL) {
+        // Managers always name their protocol; many HTTP clients and probes name none.
+        if stream.get_ref().1.alpn_protocol().is_none_or(|protocol| protocol == HTTP_PROTOCOL) {
             self.http.serve(stream, identity, stop).await;
             return Ok(());
         }

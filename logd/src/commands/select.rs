@@ -1,0 +1,232 @@
+//! What `cat`, `tail`, `grep` and `trace` share: the options that select lines, and where the lines come from.
+
+use std::io::{self, BufWriter, StdoutLock, Write as _};
+use std::path::Path;
+
+use clap::Args;
+use cluster::command_line::Failure;
+use cluster::control::{ControlError, call};
+use cluster::documents::schema::logd::{PathPattern, PathPiece};
+use serde_json::Value;
+
+use super::print_lines::{Color, LineFormat};
+use super::remote::Remote;
+use crate::control::messages::{Files, PROGRAM};
+use crate::read::context::{Context, Print};
+use crate::read::known::check_names;
+use crate::read::matcher::Matcher;
+use crate::read::times::Moment;
+use crate::read::{Filter, Line, Scan, files_of};
+
+/// Selects lines and their format.
+#[derive(Debug, Args)]
+pub(super) struct Select {
+    /// Only of this node; repeat it
+    #[arg(long, value_name = "NODE")]
+    node: Vec<String>,
+    /// Only of this subcluster; repeat it
+    #[arg(long, value_name = "NAME")]
+    subcluster: Vec<String>,
+    /// From this time on: 21:40, yesterday, "2026-12-18 21:40", "1 hour ago", 10m
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<Moment>,
+    /// Before this time
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    until: Option<Moment>,
+    /// Print node and time before each line
+    #[arg(long, short = 'l')]
+    long: bool,
+    /// Print the aggregated file that each line is in
+    #[arg(long, short = 'H')]
+    with_filename: bool,
+    /// Colours, and on a terminal visible control characters
+    #[arg(long, value_name = "WHEN", value_enum, default_value_t = Color::Auto)]
+    color: Color,
+    /// The pattern of the files, instead of that of this node's manager: the `logfile` of logd.toml
+    #[arg(long, value_name = "PATTERN")]
+    logfile: Option<PathPattern>,
+}
+
+/// Whose files are read.
+#[derive(Debug, Args)]
+pub(super) struct Manager {
+    /// Ask this manager, with your login of eccfg [default: this node, else the first manager]
+    #[arg(long, value_name = "NODE", conflicts_with = "logfile")]
+    manager: Option<String>,
+}
+
+/// The aggregated files of a manager.
+pub(super) enum Archive {
+    Local(PathPattern),
+    Remote(Remote),
+}
+
+/// What is searched.
+pub(super) struct Request<'a> {
+    /// Instead of the filter's log.
+    pub(super) logs: &'a [String],
+    pub(super) filter: Filter,
+    /// All lines without one.
+    pub(super) matcher: Option<&'a Matcher>,
+    /// So many lines of the same node before and after each match, too.
+    pub(super) context: (usize, usize),
+}
+
+/// A part of a search's result.
+pub(super) enum Found<'a> {
+    Separator,
+    Context(Line<'a>),
+    Match(Line<'a>),
+}
+
+impl Select {
+    /// The files of this node, else those of a manager.
+    pub(super) async fn archive(&self, logs: &[String], manager: &Manager) -> Result<Archive, Failure> {
+        let remote = match &manager.manager {
+            Some(manager) => Remote::named(manager),
+            None => match self.local_files(logs).await {
+                Ok(configured) => return self.checked(&configured, logs).map(Archive::Local),
+                Err(local) => Remote::first(logs).map_err(|remote| {
+                    let why = remote.message;
+                    local.hint(format!("other machines ask a manager with the login of eccfg, which failed: {why}"))
+                })?,
+            },
+        };
+        if self.with_filename {
+            return Err(Failure::new("the names of files are known only on their manager").usage());
+        }
+        Ok(Archive::Remote(remote))
+    }
+
+    /// The pattern of this node's files, once the names are known to exist.
+    pub(super) async fn pattern(&self, logs: &[String]) -> Result<PathPattern, Failure> {
+        self.checked(&self.local_files(logs).await?, logs)
+    }
+
+    async fn local_files(&self, logs: &[String]) -> Result<Files, Failure> {
+        if let Some(pattern) = &self.logfile {
+            // Without a daemon only the files say what exists.
+            let logs = if pattern.has(&PathPiece::Log) { Vec::new() } else { logs.to_vec() };
+            return Ok(Files { pattern: pattern.to_string(), logs, ..Files::default() });
+        }
+        let answer = call(PROGRAM, "files", Value::Null).await.map_err(|error| {
+            Failure::from(error).hint("aggregated files are on managers; --logfile PATTERN reads them without a daemon")
+        })?;
+        serde_json::from_value(answer).map_err(|error| malformed(&error.to_string()))
+    }
+
+    fn checked(&self, configured: &Files, logs: &[String]) -> Result<PathPattern, Failure> {
+        let pattern = configured.pattern.parse::<PathPattern>().map_err(|error| malformed(&error.to_string()))?;
+        for log in logs {
+            check_names(&pattern, &self.filter(log), configured).map_err(ControlError::Refused)?;
+        }
+        Ok(pattern)
+    }
+
+    pub(super) fn filter(&self, log: &str) -> Filter {
+        Filter {
+            log: log.into(),
+            nodes: self.node.clone(),
+            subclusters: self.subcluster.clone(),
+            since_us: self.since.map(|since| since.us),
+            until_us: self.until.map(|until| until.after(self.since)),
+        }
+    }
+
+    pub(super) fn format(&self, json: bool) -> LineFormat {
+        let mut format = LineFormat::new(json, self.color);
+        (format.long, format.file) = (self.long, self.with_filename);
+        format
+    }
+}
+
+impl Archive {
+    /// Passes the result to `each`, in time order. Returns the number of files that could not be read.
+    pub(super) fn search(
+        &self,
+        request: &Request<'_>,
+        mut each: impl FnMut(Found<'_>) -> io::Result<()>,
+    ) -> Result<usize, Failure> {
+        let (before, after) = request.context;
+        let mut context = Context::new(before, after);
+        let mut with_context = |line: Line<'_>, matches: bool, each: &mut dyn FnMut(Found<'_>) -> io::Result<()>| {
+            context.add(line, matches).iter().try_for_each(|print| match print {
+                Print::Separator => each(Found::Separator),
+                Print::Context(line) => each(Found::Context(line.as_line())),
+                Print::Match(line) => each(Found::Match(line.as_line())),
+            })
+        };
+        let pattern = match self {
+            Self::Local(pattern) => pattern,
+            Self::Remote(remote) => {
+                let lines = before.max(after);
+                // A manager sends as many lines before a match as after it.
+                return remote.search(request.logs, &request.filter, request.matcher, lines, |line, row| {
+                    if before != after {
+                        return with_context(line, !row.context, &mut each);
+                    }
+                    if row.after_gap {
+                        each(Found::Separator)?;
+                    }
+                    each(if row.context { Found::Context(line) } else { Found::Match(line) })
+                });
+            }
+        };
+        let has_context = request.context != (0, 0);
+        let files = files_of(pattern, request.logs, &request.filter);
+        let scan = Scan { files: &files, filter: &request.filter, matcher: request.matcher.filter(|_| !has_context) };
+        let each = |line: Line<'_>| match request.matcher.filter(|_| has_context) {
+            Some(matcher) => with_context(line, matcher.matches(line.text), &mut each).map(|()| true),
+            None => each(Found::Match(line)).map(|()| true),
+        };
+        let mut unread = 0;
+        let on_error = |path: &Path, error| {
+            unread += 1;
+            tracing::error!(path = %path.display(), %error, "a file is skipped");
+        };
+        scan.run(each, on_error)?;
+        Ok(unread)
+    }
+}
+
+/// Standard output. If the reader of a pipe has exited (`| head`), the command ends with status 0.
+pub(super) struct Output {
+    pub(super) format: LineFormat,
+    out: BufWriter<StdoutLock<'static>>,
+    text: Vec<u8>,
+}
+
+impl Output {
+    pub(super) fn new(format: LineFormat) -> Self {
+        Self { format, out: BufWriter::with_capacity(64 << 10, io::stdout().lock()), text: Vec::new() }
+    }
+
+    pub(super) fn print(&mut self, found: Found<'_>) -> io::Result<()> {
+        match found {
+            Found::Separator => self.format.separator(&mut self.text),
+            Found::Context(line) => self.format.render(line, true, &mut self.text),
+            Found::Match(line) => self.format.render(line, false, &mut self.text),
+        }
+        exit_on_closed_pipe(self.out.write_all(&self.text))
+    }
+
+    /// Flushes, and fails if files could not be read.
+    pub(super) fn finish(&mut self, unread: usize) -> Result<(), Failure> {
+        exit_on_closed_pipe(self.out.flush())?;
+        match unread {
+            0 => Ok(()),
+            unread => Err(Failure::new(format!("{unread} files could not be read"))),
+        }
+    }
+}
+
+fn exit_on_closed_pipe(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
+        other => other,
+    }
+}
+
+fn malformed(why: &str) -> Failure {
+    Failure::new(format!("the daemon sent a malformed response: {why}"))
+}

@@ -1,0 +1,123 @@
+//! `logd grep` and `logd trace`: on a manager, in an old archive, and from another machine.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+use lab::logs::{Lab, text};
+use lab::{Server, eccluster, eventually, fails, ok};
+
+const LOGS: &str = "[log.mail]\n[log.web]\n";
+const MAIL: &str = "postfix/smtpd[1]: 4AA11: client=a.example[192.0.2.7]
+postfix/smtpd[1]: 4AA112: client=b.example[192.0.2.70]
+postfix/smtp[2]: 4AA11: status=sent (250 2.0.0 Ok: queued as 9BB22)
+postfix/qmgr[3]: 4AA11: removed
+postfix/local[4]: 9BB22: status=sent (delivered to mailbox)
+";
+
+fn send(lab: &Lab, log: &str, lines: &str) {
+    let mut sender = lab.spawn_send("n1", log);
+    sender.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
+    assert!(sender.wait().unwrap().success());
+}
+
+/// Sends lines to `n1`, and searches them with the command that `logd` makes.
+fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
+    send(lab, "mail", MAIL);
+    send(lab, "web", "GET / from 192.0.2.7\nGET /192x0x2x7\n");
+    lab.wait_committed("n1", 7);
+    let run = |line: &str| ok(logd().args(line.split(' ')));
+    let mail = |numbers: &[usize]| -> String {
+        numbers.iter().map(|at| MAIL.split_inclusive('\n').nth(*at).unwrap()).collect()
+    };
+    for (line, expected) in [
+        ("cat mail", MAIL.into()),
+        ("grep 4AA11 mail", mail(&[0, 1, 2, 3])),
+        ("grep -wi 4aa11 mail --node n1 --since 1h", mail(&[0, 2, 3])),
+        ("grep -v 4AA11 mail --subcluster default", mail(&[4])),
+        ("grep -c 192.0.2.7 web", "2\n".into()),
+        ("grep -wF 192.0.2.7 mail web", format!("mail: {}web: GET / from 192.0.2.7\n", mail(&[0]))),
+        (r"grep -o \w\.example mail", "a.example\nb.example\n".into()),
+        ("grep -C1 removed mail", mail(&[2, 3, 4])),
+        ("grep -A1 a.example|removed mail", format!("{}--\n{}", mail(&[0, 1]), mail(&[3, 4]))),
+    ] {
+        assert_eq!(run(line), expected, "{line}");
+    }
+    for id in ["4AA11", "9BB22"] {
+        let traced = run(&format!("trace mail {id}"));
+        let lines: String = traced.split_inclusive('\n').map(|line| line.split_once(" n1 ").unwrap().1).collect();
+        assert_eq!(lines, mail(&[0, 2, 3, 4]), "{id}");
+    }
+    assert!(fails(logd().args(["trace", "mail", "7CC33"])).contains("no line of mail has 7CC33"));
+    assert!(fails(logd().args(["grep", "x", "mail", "wbe"])).contains("there is no log wbe"));
+    // More than a page, with few different times.
+    send(lab, "web", &(0..12_000).map(|number| format!("burst {number}\n")).collect::<String>());
+    lab.wait_committed("n1", 12_007);
+    assert!(run("grep burst web").lines().eq((0..12_000).map(|number| format!("burst {number}"))));
+}
+
+#[test]
+fn managers_search_their_files() {
+    let mut lab =
+        Lab::new(&["n1"], &format!("{LOGS}[managers.n1]\nlogfile = \"{{out}}/%Y/%m/%d/%{{l}}/%{{s}}/%{{n}}\"\n"));
+    lab.start("n1");
+    play_searches(&lab, || lab.command("n1"));
+}
+
+#[test]
+fn other_machines_search_with_a_login() {
+    let (server, mut lab) = (Server::start(), Lab::new(&["n1"], ""));
+    let logd = format!("{LOGS}[managers.n1]\nlogfile = \"{}/%{{l}}/%{{n}}\"\n", lab.path("out").display());
+    server.commit("default", "Logs", &[("default/logd.toml", &logd)]).unwrap();
+    lab.subscribe("n1", &server.url(), &server.data().join("identity"));
+    // The server passes commands to the programs of its own node.
+    fs::create_dir_all(lab.path("n1")).unwrap();
+    std::os::unix::fs::symlink(server.dir.path().join("run"), lab.path("n1/run")).unwrap();
+    lab.start("n1");
+    let home = tempfile::tempdir().unwrap();
+    let logd = || {
+        let mut logd = eccluster(home.path());
+        logd.env("ECCFG_SERVER", server.url()).env("ECCFG_CA", server.ca()).arg("logd");
+        logd
+    };
+    play_searches(&lab, || {
+        let mut logd = logd();
+        logd.env("ECCFG_USERNAME", "admin").env("ECCFG_PASSWORD_FILE", server.password_file());
+        logd
+    });
+    let refused = fails(logd().args(["grep", "4AA11", "mail"]));
+    assert!(refused.contains("login") && !refused.contains("postfix"), "{refused}");
+}
+
+#[test]
+fn old_archives_get_their_indexes_in_the_background() {
+    let mut lab =
+        Lab::new(&["n1"], "[log.mail]\n[managers.n1]\nlogfile = \"{out}/%F/%{l}/%{n}\"\ncompress = \"gzip\"\n");
+    // As a former release has left it, with a time for each line.
+    let (dir, first_us) = (lab.path("out/2020-09-13/mail"), 1_600_000_000_000_000_u64);
+    fs::create_dir_all(&dir).unwrap();
+    let mut compressed =
+        flate2::write::GzEncoder::new(File::create(dir.join("n1.gz")).unwrap(), flate2::Compression::fast());
+    let (mut times, mut offset) = (Vec::new(), 0);
+    for number in 0..1_000 {
+        let line = format!("mail M{number} is sent\n");
+        compressed.write_all(line.as_bytes()).unwrap();
+        times.extend([offset, first_us + number * 60_007].map(u64::to_le_bytes).concat());
+        offset += line.len() as u64;
+    }
+    compressed.finish().unwrap().set_modified(UNIX_EPOCH + Duration::from_micros(first_us)).unwrap();
+    fs::write(dir.join(".n1.times"), &times).unwrap();
+    let pattern = format!("{}/%F/%{{l}}/%{{n}}", lab.path("out").display());
+    let answers = |lab: &Lab| {
+        let commands =
+            [&["cat", "-l"][..], &["grep", "-lw", "M777"], &["tail", "-l"], &["cat", "--since", "@1600000030"]];
+        commands.map(|words| text(&lab.run("n1", &[words, &["mail", "--logfile", &pattern]].concat())))
+    };
+    let before = answers(&lab);
+    assert_eq!(before.each_ref().map(|answer| answer.lines().count()), [1_000, 1, 10, 500]);
+    lab.start("n1");
+    let is_small = || fs::metadata(dir.join(".n1.times")).unwrap().len() < 100;
+    eventually("the index has replaced the times", || (dir.join(".n1.index").exists() && is_small()).then_some(()));
+    assert_eq!(answers(&lab), before);
+}
