@@ -69,7 +69,9 @@ fn play_commands(inspect_metrics: fn(&str)) {
     assert!(text(&unknown).contains("did you mean mainlog?"), "{}", text(&unknown));
     let named = text(&lab.run("m1", &["cat", "-H", "mainlog"]));
     assert!(named.starts_with(&format!("{}/m1/mainlog/default.n1: first\n", lab.path("out").display())), "{named}");
-    let not_a_manager = lab.run("n1", &["cat", "mainlog"]);
+    // Without a login, whatever this machine's user has.
+    let mut cat = lab::eccluster(&lab.path("n1"));
+    let not_a_manager = cat.args(["logd", "cat", "mainlog"]).output().unwrap();
     assert_eq!(not_a_manager.status.code(), Some(1));
     assert!(text(&not_a_manager).contains("n1 is not a manager, but m1\n"), "{}", text(&not_a_manager));
 

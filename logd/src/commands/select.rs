@@ -88,7 +88,10 @@ impl Select {
                 Ok(configured) => return self.checked(&configured, logs).map(Archive::Local),
                 Err(local) => Remote::first(logs).map_err(|remote| {
                     let why = remote.message;
-                    local.hint(format!("other machines ask a manager with the login of eccfg, which failed: {why}"))
+                    local.hint(format!(
+                        "--logfile PATTERN reads files without a daemon; asking a manager with the login of eccfg \
+                         failed: {why}"
+                    ))
                 })?,
             },
         };

@@ -52,14 +52,14 @@ struct Hop {
 }
 
 /// Follows an id. `search` returns the lines that have a word, in time order, from a time on if it is given one. The
-/// first group that matches in `next_id` replaces the answers of known relays.
+/// first group that matches in `next_id` replaces the answers of known relays; then the way is followed forwards only.
 pub fn trace<E>(
     id: &str,
     next_id: Option<&Regex>,
     max_ids: usize,
     mut search: impl FnMut(&str, Option<u64>) -> Result<Vec<OwnedLine>, E>,
 ) -> Result<Trace, E> {
-    let next_id = next_id.unwrap_or(&NEXT_ID);
+    let (is_known_format, next_id) = (next_id.is_none(), next_id.unwrap_or(&NEXT_ID));
     let mut hops = VecDeque::from([Hop { id: id.into(), from: None, is_backwards: false }]);
     let (mut seen, mut found) = (BTreeSet::from([id.to_owned()]), Vec::new());
     for _ in 0..max_ids {
@@ -68,16 +68,9 @@ pub fn trace<E>(
             hop.from.as_ref().filter(|_| !hop.is_backwards).map(|line| line.time_us.saturating_sub(SLACK_US));
         let lines = hop.select(search(&hop.id, since_us)?, next_id);
         for line in &lines {
-            let (own, next) = (ids(&OWN_ID, line).next(), ids(next_id, line).collect::<Vec<_>>());
+            let next: Vec<String> = ids(next_id, line).collect();
             let is_former = next.contains(&hop.id);
-            let is_own = own.as_ref().is_none_or(|own| *own == hop.id) || hop.from.is_none();
-            let further = if is_former {
-                own.into_iter().collect()
-            } else if is_own {
-                next
-            } else {
-                Vec::new()
-            };
+            let further = if is_former { own_id(line).filter(|_| is_known_format).into_iter().collect() } else { next };
             let new = further.into_iter().filter(|id| seen.insert(id.clone()));
             hops.extend(new.map(|id| Hop { id, from: Some(line.clone()), is_backwards: is_former }));
         }
@@ -92,7 +85,7 @@ impl Hop {
     fn select(&self, lines: Vec<OwnedLine>, next_id: &Regex) -> Vec<OwnedLine> {
         let Some(from) = &self.from else { return lines };
         let is_own = |line: &OwnedLine| {
-            ids(&OWN_ID, line).next().map_or_else(|| !ids(next_id, line).any(|id| id == self.id), |own| own == self.id)
+            !ids(next_id, line).any(|id| id == self.id) || own_id(line).is_some_and(|own| own == self.id)
         };
         let stays = stays(&lines, is_own);
         let span = |stay: &Vec<usize>| (lines[stay[0]].time_us, lines[stay[stay.len() - 1]].time_us);
@@ -108,7 +101,7 @@ impl Hop {
         let is_near = |line: &OwnedLine| chosen.iter().any(|stay| span(stay).0.abs_diff(line.time_us) <= SLACK_US);
         let is_wanted = |index: usize, line: &OwnedLine| match is_own(line) {
             true => chosen.iter().any(|stay| stay.binary_search(&index).is_ok()),
-            false => is_near(line) && (self.is_backwards || line == from || ids(&OWN_ID, line).next().is_none()),
+            false => is_near(line) && (self.is_backwards || line == from || own_id(line).is_none()),
         };
         lines.iter().enumerate().filter(|(index, line)| is_wanted(*index, line)).map(|(_, line)| line.clone()).collect()
     }
@@ -125,6 +118,10 @@ fn stays(lines: &[OwnedLine], is_own: impl Fn(&OwnedLine) -> bool) -> Vec<Vec<us
     }
     ended.extend(open.into_values());
     ended
+}
+
+fn own_id(line: &OwnedLine) -> Option<String> {
+    ids(&OWN_ID, line).next()
 }
 
 /// For each match in a line, the first group that has matched.
@@ -199,7 +196,7 @@ mod tests {
 
     #[test]
     fn patterns_name_the_next_id_of_other_programs() {
-        let log = "1 a job j1 begins\n2 b job k2 begins\n3 a job j1 became k2\n4 b job k2 became j1\n5 b job k3 begins";
+        let log = "1 a job j1 begins\n2 b worker3: job k2 begins\n3 a job j1 became k2\n4 b job k2 became j1\n5 b job k3 begins";
         assert_eq!(traced(log, "j1", Regex::new(r"became (\w+)").ok().as_ref(), 9).0, [1, 2, 3, 4]);
     }
 }

@@ -132,6 +132,11 @@ impl LineTimes {
 
 impl Builder {
     fn new(file: &AggregatedFile, found: &Metadata, mode: u32) -> io::Result<Self> {
+        // A search does without times that cannot be read. Here they would be replaced for good.
+        match File::open(time_index::index_path(file.plain_name())) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            times => _ = io::copy(&mut times?, &mut io::sink())?,
+        }
         let timeline = Timeline::of(file, found);
         let times = LineTimes { clock: timeline.clock(&timeline.spans[0]), timeline, span: 0, offset: 0, line: 0 };
         let output = Replacement::new(&index_path(file.plain_name()), mode)?;
