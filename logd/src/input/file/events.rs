@@ -28,7 +28,7 @@ pub(super) struct Watch {
     by_descriptor: HashMap<WatchDescriptor, PathBuf>,
     /// Some directory could not be watched.
     incomplete: bool,
-    /// The writers of files that had events in the last round, and are not followed yet.
+    /// The writers of the files that had events in the last round, for those that are found next.
     writers: HashMap<PathBuf, Writer>,
 }
 

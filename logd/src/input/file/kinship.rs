@@ -89,15 +89,16 @@ pub(super) fn by_directory(file: &Path, original: &Path) -> Kinship {
         sibling != dir && !has_own_name(name) && sibling.join(original.file_name().unwrap_or_default()).exists()
     };
     if dir == own {
-        Kinship::Rotated
-    } else if dir.file_name().is_some_and(is_for_sibling) {
-        Kinship::Foreign
-    } else if apart.iter().any(is_archive) {
-        Kinship::Rotated
-    } else if dir.join(original.file_name().unwrap_or_default()).exists() {
-        Kinship::Foreign
-    } else {
-        Kinship::Unclear
+        return Kinship::Rotated;
+    }
+    if dir.file_name().is_some_and(is_for_sibling) {
+        return Kinship::Foreign;
+    }
+    // A file of the log's name is a sign of another instance, even in `backup`.
+    match (apart.iter().any(is_archive), dir.join(original.file_name().unwrap_or_default()).exists()) {
+        (true, false) => Kinship::Rotated,
+        (false, true) => Kinship::Foreign,
+        _ => Kinship::Unclear,
     }
 }
 
@@ -109,7 +110,7 @@ mod tests {
     #[test]
     fn names_and_directories_decide_the_kinship() {
         let dir = tempfile::tempdir().unwrap();
-        for live in ["a/app.log", "b/app.log", "a/tenant/app.log"] {
+        for live in ["a/app.log", "b/app.log", "a/tenant/app.log", "backup/app.log"] {
             std::fs::create_dir_all(dir.path().join(live).parent().unwrap()).unwrap();
             std::fs::write(dir.path().join(live), "").unwrap();
         }
@@ -126,6 +127,7 @@ mod tests {
             ("a/app-2.log", Unclear),
             ("a/app2.log.gz", Unclear),
             ("elsewhere/app.log.1", Unclear),
+            ("backup/app.log", Unclear),
             ("a/app.info", Foreign),
             ("a/app.log.err", Foreign),
             ("a/app-error.log", Foreign),

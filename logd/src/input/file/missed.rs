@@ -16,11 +16,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use logd_journal::Batch;
 
+use super::ages::birth_of;
 use super::generations::rank_by_name;
 use super::nearby::{Candidate, Nearby, without_links};
 use super::position::{COPY_BYTES, Inode, Mark, Position, State, inode_of, read_up_to};
 use super::rotated::{Text, is_numbered_like, is_rotated_name};
-use super::tailed::birth_of;
 use super::{QUIET_PERIOD, TailedFile, Tailer};
 use crate::log::{Closed, FILE_KEY, SOURCE_EXPIRY, SourcePosition};
 use crate::path::now_us;

@@ -9,6 +9,7 @@
 //! are not read as text. A renamed file stays open for old workers, until it is deleted or has been quiet for
 //! `max_quiet`. [`generations`] has the order of reading.
 
+mod ages;
 mod dates;
 mod drain;
 mod edited;

@@ -19,13 +19,13 @@ use std::time::Instant;
 
 use logd_journal::Batch;
 
+use super::ages::birth_of;
 use super::generations::store_rest;
 use super::kinship::{Kinship, by_directory};
 use super::missed::{Rotated, Unread};
 use super::nearby::{Candidate, Nearby, Range};
 use super::position::{COPY_BYTES, MARK_BYTES, Mark, Position, State, inode_of, key_of, of_archive, read_up_to};
 use super::rotated::{Text, is_rotated_name};
-use super::tailed::birth_of;
 use super::{COPY_PERIOD, Inode, TailedFile, Tailer};
 use crate::log::{Closed, SourcePosition};
 use crate::path::{now_us, rfc3339_local};
