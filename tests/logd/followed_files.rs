@@ -431,6 +431,7 @@ fn wait_for_quiet(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn writers_may_pause_for_long() {
     let logs = [("clock", ""), ("worker", ""), ("open", ""), ("blocks", ""), ("brief", "max_quiet = \"5s\"")];
     let mut lab = Lab::new(&["n1"], &conf(&logs.map(|(name, keys)| (name, "app.log", keys))));
