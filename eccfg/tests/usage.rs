@@ -77,6 +77,7 @@ const COMMANDS: &[&[&str]] = &[
     &["audit", "verify"],
     &["audit", "export"],
     &["node", "retry"],
+    &["node", "discard"],
     &["membership"],
     &["info"],
     &["broadcast"],

@@ -26,6 +26,11 @@ fn eccfg(node: &Node, args: &[&str]) -> Command {
     eccfg
 }
 
+/// Fails long before a hold is over.
+fn wait_for_all_rings(node: &Node) {
+    ok(&mut eccfg(node, &["wait", "--all-rings", "--timeout", "2m"]));
+}
+
 #[test]
 fn ring_without_a_witness_gets_one() {
     let node = node_with_ring("n11", "1h");
@@ -67,7 +72,8 @@ fn revert_stops_the_rollout_of_its_revision() {
     let node = node_with_ring("n1", "1h");
     let bad = node.commit(&[("web", "second")]);
     node.wait_healthy(bad);
-    ok(&mut eccfg(&node, &["revert", "--commit", &bad.to_string(), "--wait", "--all-rings", "--timeout", "2m"]));
+    ok(&mut eccfg(&node, &["revert", "--commit", &bad.to_string()]));
+    wait_for_all_rings(&node);
     assert_eq!(node.content("web"), "first");
 }
 
@@ -77,8 +83,8 @@ fn revert_skips_the_holds_on_request() {
     let bad = node.commit(&[("web", "second")]);
     node.wait_healthy(bad);
     ok(&mut eccfg(&node, &["rollout", "promote"]));
-    ok(&mut eccfg(&node, &["wait", "--all-rings", "--timeout", "2m"]));
-    let revert = ["revert", "--commit", &bad.to_string(), "--skip-holds", "--wait", "--all-rings", "--timeout", "2m"];
-    ok(&mut eccfg(&node, &revert));
+    wait_for_all_rings(&node);
+    ok(&mut eccfg(&node, &["revert", "--commit", &bad.to_string(), "--skip-holds"]));
+    wait_for_all_rings(&node);
     assert_eq!(node.content("web"), "first");
 }

@@ -46,7 +46,8 @@ pub struct Args {
 impl Args {
     /// Commits these files alone.
     pub(super) fn of_files(paths: BTreeSet<repos::RepoPath>, message: String, wait: bool) -> Args {
-        let delivery = Delivery { confirm: None, wait, all_rings: false, timeout: None, skip_holds: false };
+        let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
+        let delivery = Delivery { confirm: None, wait, timeout, skip_holds: false };
         let choice = Choice { add_all: true, delete_all: true };
         Args { choice, message: Some(message), delivery, only: Some(paths) }
     }
@@ -56,7 +57,7 @@ impl Args {
 #[derive(clap::Args, Debug, Clone, Copy)]
 pub(super) struct Choice {
     /// Add every untracked file, without asking
-    #[arg(long, alias = "a")]
+    #[arg(long)]
     add_all: bool,
     /// Delete every missing file, without asking
     #[arg(long)]
@@ -78,12 +79,9 @@ pub(super) struct Delivery {
     /// Wait until the commit has arrived on every node, like `eccfg wait`
     #[arg(long)]
     pub(super) wait: bool,
-    /// With --wait: until the last ring has the commit, also through holds
-    #[arg(long, requires = "wait")]
-    all_rings: bool,
-    /// How long to wait at most [default: 2m, with --all-rings 1d]
-    #[arg(long, value_name = "DURATION", requires = "wait")]
-    timeout: Option<HumanDuration>,
+    /// How long to wait at most
+    #[arg(long, value_name = "DURATION", default_value = super::wait::DEFAULT_TIMEOUT, requires = "wait")]
+    timeout: HumanDuration,
     /// The commit is a revert that need not wait for holds.
     #[arg(skip)]
     pub(super) skip_holds: bool,
@@ -192,7 +190,7 @@ pub(super) async fn deliver(
         cx.ui.json_document(&Committed { answer: &answer, rollouts: &rollouts })?;
     }
     waited?;
-    super::wait::conclude(&rollouts, delivery.all_rings, cx)?;
+    super::wait::conclude(&rollouts, false, cx)?;
     Ok(0)
 }
 
@@ -240,7 +238,7 @@ async fn wait(
     rollouts: &mut Vec<Rollout>,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
-    let until = super::wait::Until::new(delivery.all_rings, delivery.timeout);
+    let until = super::wait::Until::new(false, Some(delivery.timeout));
     for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
         // What the first repository has shown is worth more than another timeout.
         if !rollouts.is_empty() && Instant::now() >= until.deadline {
