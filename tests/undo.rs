@@ -29,13 +29,16 @@ fn cluster() -> Machines {
     machines
 }
 
-/// Gives all machines this service, and a first file that has to arrive.
+/// Opens the firewalls, and then gives all machines this service.
 fn follow(machines: &Machines, service: &str, comment: &str) {
-    for name in SERVERS {
-        machines.run(name, &format!("printf '[[service]]\\n{service}\\n' > /etc/eccluster/agent.toml"));
-    }
     put(machines, &format!("flush ruleset # {comment}\n"), "--wait");
+    SERVERS.iter().for_each(|name| configure(machines, name, service));
     SERVERS.iter().for_each(|name| machines.wait(name, &format!("grep '{comment}' /etc/nftables.conf")));
+}
+
+fn configure(machines: &Machines, name: &str, service: &str) {
+    machines.run(name, &format!("printf '[[service]]\\n{service}\\n' > /etc/eccluster/agent.toml"));
+    machines.run(name, "systemctl restart eccfg-agent");
 }
 
 fn put(machines: &Machines, rules: &str, options: &str) {
@@ -67,7 +70,7 @@ fn firewall_that_separates_the_servers_is_undone() {
 
     // The machines' directories are in the lower layer of an overlayfs, which cannot exchange them.
     let whole = "name = \"site\"\\ninstall = [{ from = \"site\", to = \"/etc/nginx\", whole = true }]";
-    machines.run("n1", &format!("printf '[[service]]\\n{whole}\\n' >> /etc/eccluster/agent.toml"));
+    configure(&machines, "n1", whole);
     machines.run("n1", "eccfg put /etc/hostname default/site/name --wait");
     machines.wait("n1", "cmp /etc/hostname /etc/nginx/name && test -s /etc/nginx/nginx.conf");
 }

@@ -73,6 +73,8 @@ fn plain_deletion_removes_a_file_that_the_machine_had() {
 #[test]
 fn files_and_directories_replace_each_other() {
     let mut service = Service::new("0644");
+    fs::create_dir(service.etc.join("sites")).unwrap();
+    fs::set_permissions(service.etc.join("sites"), Permissions::from_mode(0o700)).unwrap();
     service.commit(&[("default/app/sites/deep/one", "one\n")]);
     service.node.start();
     fs::remove_dir_all(service.node.agent.wc.join("default/app/sites")).unwrap();
@@ -80,7 +82,24 @@ fn files_and_directories_replace_each_other() {
     service.run(&["commit", "--add-all", "--delete-all", "-m", "A file"]);
     assert_eq!(service.read("sites"), "file\n");
     service.revert(service.node.server.head("default").revision);
-    assert_eq!(service.read("sites/deep/one"), "one\n");
+    assert_eq!((service.read("sites/deep/one").as_str(), service.mode("sites")), ("one\n", 0o700));
+}
+
+#[test]
+fn no_edit_keeps_a_revert_out() {
+    let mut service = Service::new("0644");
+    service.commit(&[("default/app/a.conf", "one\n"), ("default/app/b.conf", "one\n")]);
+    service.node.start();
+    let revision = service.commit(&[("default/app/a.conf", "two\n")]);
+    service.node.wait_healthy(revision);
+    fs::write(service.etc.join("b.conf"), "bad-check\n").unwrap();
+    service.node.write("default/app/a.conf", "in the working copy\n");
+    service.wait_for_edits(&["default/app/a.conf".into(), service.path("b.conf")]);
+    service.node.server.commit("default", "Revert it", &[("default/app/a.conf", "one\n")]).unwrap();
+    service.node.wait_recovered(revision + 1);
+    assert_eq!((service.read("a.conf"), service.read("b.conf")), ("one\n".into(), "one\n".into()));
+    assert!(service.has_saved("bad-check\n") && service.has_saved("in the working copy\n"));
+    service.wait_for_edits(&[]);
 }
 
 #[test]
@@ -109,6 +128,12 @@ fn edits_are_discarded_from_afar() {
     let printed = service.run(&["node", "discard", "n1", "app"]);
     assert_eq!(printed, format!("Discarded {}\n", service.path("a.conf")));
     assert!(service.read("a.conf") == "two\n" && service.has_saved("by hand\n"));
+
+    // An edit of another file makes the check fail.
+    fs::write(service.etc.join("a.conf"), "bad-check\n").unwrap();
+    service.node.wait_for(service.commit(&[("default/app/b.conf", "new\n")]), ReportState::Refused);
+    service.run(&["node", "discard", "n1"]);
+    assert_eq!((service.read("a.conf"), service.read("b.conf")), ("two\n".into(), "new\n".into()));
 }
 
 #[test]

@@ -68,6 +68,21 @@ fn abort_takes_the_revision_that_it_names() {
 }
 
 #[test]
+fn resume_keeps_no_revision_that_can_be_reverted() {
+    let node = node_with_ring("n1", "1h");
+    let first = node.commit(&[("web", "second")]);
+    node.wait_healthy(first);
+    let second = node.commit(&[("web", "third")]);
+    let said = eccfg(&node, &["rollout", "abort", &first.to_string()]).output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&said).contains("cannot be reverted"), "{said:?}");
+    ok(&mut eccfg(&node, &["rollout", "abort", &second.to_string()]));
+    fails(&mut eccfg(&node, &["rollout", "resume"]));
+    wait_for_all_rings(&node);
+    assert_eq!(node.content("web"), "first");
+    assert!(fails(&mut eccfg(&node, &["rollout", "abort", &first.to_string()])).contains("is reverted already"));
+}
+
+#[test]
 fn revert_stops_the_rollout_of_its_revision() {
     let node = node_with_ring("n1", "1h");
     let bad = node.commit(&[("web", "second")]);

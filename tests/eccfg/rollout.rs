@@ -117,7 +117,9 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
     assert!(good.status.success(), "{}", text(&good));
     assert!(text(&good).contains("still to come in default: others (3 nodes)"), "{}", text(&good));
     let bar = "canary  [####################]  1 of 1 healthy\n  others  [....................]  3 to come\n";
-    assert_eq!(world.eccfg(&["rollout"]), format!("Revision 5 of default is running\n  {bar}"));
+    let stop = "Revision 3 of default was stopped and reverted: ring canary: n1: check of nginx failed";
+    let shown = world.eccfg(&["rollout"]);
+    assert!(shown.starts_with(&format!("Revision 5 of default is running\n  {bar}{stop}")), "{shown}");
     let json: serde_json::Value = serde_json::from_str(&world.eccfg(&["rollout", "--json"])).expect("one document");
     assert_eq!((&json["state"], &json["subcluster"]), (&"running".into(), &"default".into()), "{json:#}");
     assert_eq!((json["rings"].as_array().map(Vec::len), &json["nodes"]["n1"]["state"]), (Some(2), &"healthy".into()));

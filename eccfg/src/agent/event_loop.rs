@@ -171,6 +171,8 @@ impl Agent {
                 Wake::Revert(mut request) => {
                     if let Some(request) = request.discard.take() {
                         discard(request, &mut updater).await;
+                        // After the files are restored: an edit may be what a service has refused.
+                        self.retries.notify_one();
                     }
                     updater.expect_installation();
                     updater.retry_blocked();

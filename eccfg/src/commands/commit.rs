@@ -181,9 +181,11 @@ pub(super) async fn deliver(
     }
     follow(client, wc, &answer, contents, cx).await?;
     let mut rollouts = Vec::new();
-    let mut waited = if delivery.skip_holds { skip_holds(client, &answer, cx).await } else { Ok(()) };
+    let until = super::wait::Until::new(false, Some(delivery.timeout));
+    let deadline = delivery.wait.then_some(until.deadline);
+    let mut waited = if delivery.skip_holds { skip_holds(client, &answer, deadline, cx).await } else { Ok(()) };
     if delivery.wait && waited.is_ok() {
-        waited = wait(delivery, client, &answer, &mut rollouts, cx).await;
+        waited = wait(until, client, &answer, &mut rollouts, cx).await;
     }
     if cx.ui.json() {
         // Also when waiting has failed: the commit is durable.
@@ -209,6 +211,7 @@ async fn require(client: &ConfigClient, option: &str, feature: Feature) -> Resul
 async fn skip_holds(
     client: &ConfigClient,
     answer: &MultiCommitResponse,
+    deadline: Option<Instant>,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
     for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
@@ -221,8 +224,14 @@ async fn skip_holds(
                 break;
             };
             if let Some(why) = stage.reason.as_ref().filter(|_| !has_waited) {
-                cx.ui.note(format!("waiting for the rollout of the revert: {why}"));
+                let hint = stage.behind.map(|first| {
+                    format!("; `eccfg rollout abort {first} --repo {repo}` or `eccfg rollout promote` makes way")
+                });
+                cx.ui.note(format!("waiting for the rollout of the revert: {why}{}", hint.unwrap_or_default()));
                 has_waited = true;
+            }
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                return Err(CommandError::failed("the revert is committed, still waits, and keeps its holds"));
             }
             tokio::time::sleep(SKIP_INTERVAL).await;
         }
@@ -232,13 +241,12 @@ async fn skip_holds(
 
 /// Waits until the commit has arrived on every node.
 async fn wait(
-    delivery: &Delivery,
+    until: super::wait::Until,
     client: &ConfigClient,
     answer: &MultiCommitResponse,
     rollouts: &mut Vec<Rollout>,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
-    let until = super::wait::Until::new(false, Some(delivery.timeout));
     for (repo, committed) in answer.repos.iter().filter(|(_, committed)| !committed.unchanged) {
         // What the first repository has shown is worth more than another timeout.
         if !rollouts.is_empty() && Instant::now() >= until.deadline {

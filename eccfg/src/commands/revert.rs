@@ -71,6 +71,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     if reverted.is_empty() {
         note_no_match(cx, "nothing to revert there");
+        let first = args.files.first().and_then(|file| file.to_str());
+        if let Some(revision) = first.filter(|word| super::revision_number(word).is_ok()) {
+            cx.ui.note(format!("`eccfg revert --commit {revision}` undoes a revision"));
+        }
     }
     Ok(0)
 }

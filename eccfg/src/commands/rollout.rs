@@ -148,6 +148,10 @@ async fn abort(
         what = Some(revisions.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty()).unwrap_or(what);
     }
     cx.ui.progress(format!("The rollout of {repo} is aborted: the cluster reverts {what}"))?;
+    let stages = read(client, repo, None).await.unwrap_or_default().into_iter().flat_map(|rollout| rollout.subclusters);
+    if let Some(why) = stages.filter(|stage| stage.blocked).find_map(|stage| stage.reason) {
+        cx.ui.note(one_line(&why));
+    }
     Ok(0)
 }
 

@@ -116,7 +116,7 @@ impl Edits {
     }
 
     async fn discard(self, arguments: Value) -> Result<Value, Failure> {
-        let OfService { service } = parse(arguments)?;
+        let service = parse::<Option<OfService>>(arguments)?.and_then(|arguments| arguments.service);
         let (answer, answered) = oneshot::channel();
         self.attempt(Some(Discard { service, answer })).await?;
         let (in_copy, installed) = answered.await.map_err(|_| Failure::new("the agent has no working copy yet"))??;

@@ -303,17 +303,14 @@ impl<'a> Decision<'a> {
             return Err(Refusal::Edited(self.edited.into_iter().collect()));
         }
         self.plan.directories = self.missing_directories()?;
-        let (Facts { inventory, targets, own, .. }, mut plan) = (self.facts, self.plan);
+        self.record_directories();
+        let (Facts { targets, own, .. }, mut plan) = (self.facts, self.plan);
         for root in &plan.roots {
             let mounts = mounts::at_or_below(root).map_err(AccessError::io("read", mounts::TABLE))?;
             if let Some(change) = plan.changes.iter().find(|change| mounts.contains(&change.path)) {
                 return Err(Refusal::MountedFile(change.path.clone()));
             }
         }
-        plan.earlier.directories.clone_from(&inventory.directories);
-        let replaced: BTreeSet<&String> = plan.replaced_directories.iter().map(|old| &old.path).collect();
-        let kept = inventory.directories.iter().filter(|directory| !replaced.contains(directory));
-        plan.inventory.directories = kept.chain(plan.directories.iter().map(|new| &new.path)).cloned().collect();
         plan.whole = whole_directories(&plan.roots, targets)?;
         if let Some(directory) = own.iter().find(|own| plan.whole.iter().any(|root| is_within(own, root))) {
             return Err(Refusal::Own(directory.clone()));

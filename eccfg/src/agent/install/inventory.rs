@@ -11,7 +11,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::access::FileState;
+use super::access::{FileState, NewDirectory};
 use super::former::Former;
 use super::wanted::Target;
 
@@ -28,6 +28,9 @@ pub(crate) struct Inventory {
     /// What the machine had at a path before the agent first installed something there.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) former: BTreeMap<String, Former>,
+    /// The directories whose places files have taken. They come back with their owners and modes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) displaced: BTreeMap<String, Displaced>,
     /// Edits that `eccfg adopt` has committed. They block no update, although the commit may merge them with others.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) adopted: BTreeMap<String, FileState>,
@@ -42,6 +45,14 @@ pub(crate) struct InstalledFile {
     pub(crate) layer: String,
     #[serde(flatten)]
     pub(crate) state: FileState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Displaced {
+    #[serde(flatten)]
+    pub(crate) directory: NewDirectory,
+    /// The agent has not created it, and so does not remove it when it is empty.
+    pub(crate) is_foreign: bool,
 }
 
 impl InstalledFile {
@@ -77,6 +88,7 @@ impl Inventory {
         is_other
             | replace(&mut self.files, &old.files, &new.files)
             | replace(&mut self.former, &old.former, &new.former)
+            | replace(&mut self.displaced, &old.displaced, &new.displaced)
     }
 
     pub(super) fn store(&self, data: &Path) -> Result<(), cluster::os::files::FileError> {

@@ -311,7 +311,7 @@ impl World {
 
     fn abort(&mut self, user: &'static str) -> Checked {
         let Some(Commit { repo: index, revision, .. }) = self.recent_commit() else { return Ok(()) };
-        let aborted = self.leader.abort(user, &repo(index), Some(revision)).unwrap();
+        let aborted = self.leader.abort(user, &repo(index), Some(revision)).unwrap_or_default();
         self.tell(format!("{user} aborts {aborted:?}"));
         let is_meant = aborted.is_empty() || aborted == [(repo(index), vec![revision])].into();
         require(is_meant, Promise::Meant, || format!("the abort of r{revision} reverts {aborted:?}"))

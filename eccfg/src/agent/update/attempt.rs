@@ -144,7 +144,11 @@ impl Updater {
         let way_back =
             newest.and_then(|newest| self.way_back.offer(applied, &target.repos, &newest.timers, newest.received));
         let update = Update { target, changed, reverted, way_back };
-        let outcome = self.update_to(&update, debounce).await?;
+        let mut outcome = self.update_to(&update, debounce).await?;
+        if outcome == Outcome::Rejected && self.is_revert && self.discard_affected_edits().await? {
+            self.forget_rejected();
+            outcome = self.update_to(&update, debounce).await?;
+        }
         match (outcome, newest) {
             (Outcome::Early(_), _) => return Ok(outcome),
             (Outcome::Healthy, _) => tracing::info!(serial = target.serial, repos = ?target.repos, "at target"),

@@ -87,6 +87,13 @@ impl Updater {
         Ok((in_copy, self.with_installer(move |installer| installer.discard_edits_of(&targets)).await?))
     }
 
+    /// Lets the next plan save and replace the edited installed files of the affected services: one of them may be
+    /// what their commands refuse. Returns false if there is none.
+    pub(super) async fn discard_affected_edits(&self) -> Result<bool, UpdaterError> {
+        let targets: Vec<_> = self.affected.iter().flat_map(|service| service.install.clone()).collect();
+        self.with_installer(move |installer| !installer.discard_edits_of(&targets).is_empty()).await
+    }
+
     /// Waits until a file was written since the last [`report_edits`](Self::report_edits).
     pub(crate) async fn written(&self) {
         self.writes.noticed(self).await;
@@ -216,6 +223,11 @@ impl Writes {
         }
     }
 
+    /// Edits may have gone without a write, together with their tree.
+    pub(crate) fn expect_changes(&mut self) {
+        self.seen = u64::MAX;
+    }
+
     /// Must be called before a scan.
     pub(crate) fn scanning(&mut self, wc: &WorkingCopy) {
         self.seen = wc.writes();
@@ -226,7 +238,7 @@ impl Writes {
         self.installed = installed.to_vec();
         self.next_scan = Instant::now() + SCAN_INTERVAL.max(begun.elapsed() * PAUSE_PER_SCAN);
         if !was_possible {
-            self.seen = u64::MAX;
+            self.expect_changes();
         }
     }
 }

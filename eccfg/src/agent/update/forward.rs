@@ -109,7 +109,7 @@ impl Updater {
     }
 
     /// Stages the target's tree, or says which local edits keep it out. None does that to a revert.
-    async fn stage_update(&self, update: &Update<'_>) -> Result<Result<Staged, String>, UpdaterError> {
+    async fn stage_update(&mut self, update: &Update<'_>) -> Result<Result<Staged, String>, UpdaterError> {
         let heads = &update.target.repos;
         let staged = if self.is_revert {
             self.stage_over_edits(heads, "revert").await

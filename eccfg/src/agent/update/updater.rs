@@ -254,11 +254,12 @@ impl Updater {
     }
 
     /// Stages revisions that take others back. Local edits that overlap with them are saved and dropped.
-    pub(super) async fn stage_over_edits(&self, heads: &Heads, reason: &str) -> Result<Staged, UpdaterError> {
+    pub(super) async fn stage_over_edits(&mut self, heads: &Heads, reason: &str) -> Result<Staged, UpdaterError> {
         match self.stage(heads, reason).await {
             Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => {
                 let changed = self.changed_paths(&self.base()?, heads)?;
                 self.save_copy_edits(|path| changed.contains(path)).await?;
+                self.writes.expect_changes();
                 self.stage_with(heads, reason, OnOverlap::Theirs).await
             }
             staged => staged,

@@ -88,11 +88,15 @@ impl Rollouts<'_> {
         Ok(self.change_records(actor, make).await?.is_some())
     }
 
-    /// Waits briefly until the leader has begun the rollout that is due, so that a command finds it.
+    /// Waits briefly until the leader has tried its reverts and begun the rollout that is due, so that a command finds
+    /// their results.
     async fn await_beginning(self, repo: &RepoName) -> Result<()> {
         self.core.catch_up().await?;
         let mut batches = self.core.applied_batches();
-        let begun = batches.wait_for(|_| !rollout::is_about_to_begin(&self.core.view(), repo));
+        let begun = batches.wait_for(|_| {
+            let view = self.core.view();
+            rollout::untried(&view).is_none() && !rollout::is_about_to_begin(&view, repo)
+        });
         drop(tokio::time::timeout(BEGIN_TIMEOUT, begun).await);
         Ok(())
     }
@@ -108,16 +112,19 @@ impl Rollouts<'_> {
         if revision.is_none() {
             self.await_beginning(repo).await?;
         }
-        let (repo, by, event) = (repo.clone(), by.to_owned(), actor.event("rollout.abort", repo.as_str()));
+        let (name, by, event) = (repo.clone(), by.to_owned(), actor.event("rollout.abort", repo.as_str()));
         let make = move |core: &Core, view: &View| -> Result<_> {
-            let (mut ops, aborted) = rollout::abort(&core.inner.proposer.state, view, &repo, revision, &by)?;
+            let (mut ops, aborted) = rollout::abort(&core.inner.proposer.state, view, &name, revision, &by)?;
             if !ops.is_empty() {
                 let named = aborted.iter().flat_map(|(repo, revisions)| revisions.iter().map(move |one| (repo, one)));
                 ops.push(Op::Audit(AuditEvent { detail: names_of(named), ..event.clone() }));
             }
             Ok(Some((ops, aborted)))
         };
-        self.change_records(actor, make).await
+        let aborted = self.change_records(actor, make).await?;
+        // So that the client can read whether the revert conflicts. The abort stands in any case.
+        drop(self.await_beginning(repo).await);
+        Ok(aborted)
     }
 
     /// Ends the holds of the rollouts that bring a revert. False if none does.

@@ -61,11 +61,15 @@ pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<S
     let of_targets = view.targets.values().filter_map(|target| target.record.repos.get(repo));
     let everywhere = of_targets.map(|head| head.revision).min().unwrap_or(newest);
     let (mut stops, mut reverted) = (Vec::new(), Vec::<Reverted>::new());
-    for record in state.revisions(repo, newest.saturating_sub(SEARCHED), newest)?.iter().rev() {
+    let records = state.revisions(repo, newest.saturating_sub(SEARCHED), newest)?;
+    for record in records.iter().rev() {
         let revision = record.revision;
         if is_by_cluster(view, record) {
             let Some(range) = reverted_by(record) else { continue };
-            stops.insert(0, Stop { revision: range.upto, reason: reason_in(&record.message).to_owned() });
+            // The range may end with a commit of the cluster, which stays.
+            let change = records.iter().rfind(|other| other.revision <= range.upto && !is_by_cluster(view, other));
+            let revision = change.map_or(range.upto, |change| change.revision);
+            stops.insert(0, Stop { revision, reason: reason_in(&record.message).to_owned() });
             reverted.push(range);
         } else if revision <= everywhere
             && !reverted.iter().any(|range| range.after < revision && revision <= range.upto)

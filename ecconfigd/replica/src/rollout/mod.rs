@@ -43,6 +43,6 @@ pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};
-pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle};
+pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle, untried};
 pub use timers::timers;
 pub(crate) use undoing::reverts;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::history::{open_changes, other_parts, why_reverted};
-use super::step::{Ranges, is_blocked, running, set, set_reverts, stop, without};
+use super::step::{Ranges, is_blocked, running, set, set_reverts, stop, untried, without};
 use super::{confirm, undoing};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, Rollout, RolloutRecord};
 use crate::error::{Error, Result};
@@ -44,15 +44,15 @@ pub(crate) fn pause(view: &View, repo: &RepoName, by: &str) -> Vec<Op> {
     change_phase(view, repo, |rollout| rollout.phase = Phase::Paused { by: by.to_owned() })
 }
 
-/// Whether a revert of this repository waits for an operator.
-fn is_stuck(revert: &RevertRecord, repo: &RepoName) -> bool {
-    revert.obstacle.is_some() && revert.ranges.contains_key(repo)
+/// Whether a revert of this repository waits for an operator. None does while another may still clear its way.
+fn is_stuck(view: &View, revert: &RevertRecord, repo: &RepoName) -> bool {
+    revert.obstacle.is_some() && revert.ranges.contains_key(repo) && untried(view).is_none()
 }
 
 /// The changes that [`resume`] makes final. Blocks.
 pub(crate) fn kept_by_resume(state: &State, view: &View, repo: &RepoName) -> Result<Vec<(RepoName, u64)>> {
     let mut kept = Vec::new();
-    for revert in view.reverts.reverts.iter().filter(|revert| is_stuck(revert, repo)) {
+    for revert in view.reverts.reverts.iter().filter(|revert| is_stuck(view, revert, repo)) {
         for (repo, range) in &revert.ranges {
             let changes = open_changes(state, view, repo, *range).map_err(Error::internal)?;
             kept.extend(changes.into_iter().map(|change| (repo.clone(), change.revision)));
@@ -63,7 +63,7 @@ pub(crate) fn kept_by_resume(state: &State, view: &View, repo: &RepoName) -> Res
 
 /// Goes on after a pause, or without a revert that conflicts.
 pub(crate) fn resume(view: &View, repo: &RepoName) -> Vec<Op> {
-    let is_stuck = |revert: &RevertRecord| is_stuck(revert, repo);
+    let is_stuck = |revert: &RevertRecord| is_stuck(view, revert, repo);
     let mut ops = change_phase(view, repo, |rollout| rollout.phase = Phase::Running);
     if view.reverts.reverts.iter().any(is_stuck) {
         ops.push(without(view, is_stuck));
@@ -163,7 +163,13 @@ fn revert_one(state: &State, view: &View, repo: &RepoName, revision: u64, why: S
     let is_final =
         of_targets.all(|head| head.revision >= revision) && confirm::waiting_in(view, repo, revision).is_none();
     let mut owed = view.reverts.reverts.iter().filter_map(|revert| revert.ranges.get(repo));
-    if change.is_empty() || is_final || owed.any(|(after, upto)| *after < revision && revision <= *upto) {
+    if owed.any(|(after, upto)| *after < revision && revision <= *upto) {
+        return Err(Error::NotPossible(format!("r{revision} of {repo} is being reverted already")));
+    }
+    if let Some(why) = why_reverted(state, view, repo, revision).map_err(Error::internal)? {
+        return Err(Error::NotPossible(format!("r{revision} of {repo} is reverted already: {why}")));
+    }
+    if change.is_empty() || is_final {
         return Ok(Vec::new());
     }
     let mut record = view.reverts.as_ref().clone();

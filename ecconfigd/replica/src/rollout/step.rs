@@ -83,12 +83,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
             return Ok(Some(Work::Propose(ops)));
         }
     }
-    for revert in &view.reverts.reverts {
-        let is_tried = revert.obstacle.as_ref().is_some_and(|obstacle| obstacle.heads == heads_of(view, revert));
-        let is_frozen = revert.ranges.keys().any(|repo| view.frozen(repo).contains(repo));
-        if is_tried || is_frozen {
-            continue;
-        }
+    if let Some(revert) = untried(view) {
         return Ok(Some(match revert::prepare(state, view, revert)? {
             Prepared::Commit(request) => Work::Commit(request),
             Prepared::Done => Work::Propose(vec![without(view, |other| other == revert)]),
@@ -104,6 +99,14 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         }
     }
     Ok(None)
+}
+
+/// The first revert that the leader has not tried on the present revisions.
+pub(crate) fn untried(view: &View) -> Option<&RevertRecord> {
+    view.reverts.reverts.iter().find(|revert| {
+        let is_tried = revert.obstacle.as_ref().is_some_and(|obstacle| obstacle.heads == heads_of(view, revert));
+        !is_tried && !revert.ranges.keys().any(|repo| view.frozen(repo).contains(repo))
+    })
 }
 
 pub(super) fn running(record: &RolloutRecord) -> Option<&Rollout> {

@@ -11,7 +11,7 @@ use rustix::fs::{self, FileType};
 use super::Decision;
 use crate::agent::install::access::{self, AccessError, FileState, Kind, NewDirectory};
 use crate::agent::install::change::is_within;
-use crate::agent::install::inventory::{above, below};
+use crate::agent::install::inventory::{Displaced, above, below};
 use crate::agent::install::plan::Refusal;
 use crate::agent::install::wanted::{Permissions, Target};
 
@@ -77,6 +77,23 @@ impl<'a> Decision<'a> {
         Ok(())
     }
 
+    /// Records the directories that the plan creates and replaces.
+    pub(super) fn record_directories(&mut self) {
+        let (inventory, plan) = (self.facts.inventory, &mut self.plan);
+        plan.earlier.directories.clone_from(&inventory.directories);
+        plan.inventory.directories.clone_from(&inventory.directories);
+        for directory in plan.replaced_directories.iter().chain(&plan.directories) {
+            let displaced = inventory.displaced.get_key_value(&directory.path);
+            plan.earlier.displaced.extend(displaced.map(|(path, displaced)| (path.clone(), displaced.clone())));
+        }
+        for old in &plan.replaced_directories {
+            let is_foreign = !plan.inventory.directories.remove(&old.path);
+            plan.inventory.displaced.insert(old.path.clone(), Displaced { directory: old.clone(), is_foreign });
+        }
+        let is_own = |path: &String| inventory.displaced.get(path).is_none_or(|displaced| !displaced.is_foreign);
+        plan.inventory.directories.extend(plan.directories.iter().map(|new| new.path.clone()).filter(is_own));
+    }
+
     /// The directories that have to be created for the new files, outermost first.
     pub(super) fn missing_directories(&self) -> Result<Vec<NewDirectory>, Refusal> {
         let is_missing = |directory: &str| -> Result<bool, AccessError> {
@@ -88,6 +105,10 @@ impl<'a> Decision<'a> {
             for directory in above(path).rev() {
                 if missing.contains_key(directory) || !is_missing(directory)? {
                     break;
+                }
+                if let Some(displaced) = self.facts.inventory.displaced.get(directory) {
+                    missing.insert(directory, displaced.directory.clone());
+                    continue;
                 }
                 let permissions = Permissions::of(target)?;
                 // What is above the target's own directory belongs to the machine.
