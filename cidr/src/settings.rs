@@ -206,6 +206,12 @@ impl Settings {
     }
 }
 
+/// The machine itself, its neighbour discovery, and clients of DHCP.
+fn local() -> [Block; 5] {
+    ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/127", "fe80::/10"]
+        .map(|block| block.parse().expect("the block is constant"))
+}
+
 /// The blocks that are never listed. They matter on nodes without alarms, too, which receive the blocks of
 /// others; names are resolved only for alarms. `duravip` are the layers of that document.
 pub fn protected<'a>(
@@ -214,6 +220,7 @@ pub fn protected<'a>(
     duravip: impl Iterator<Item = impl AsRef<[u8]>>,
 ) -> Vec<Block> {
     let mut never: Vec<Block> = cidr.blocked.never.iter().map(|block| block.0).collect();
+    never.extend(local());
     let has_alarms = cidr.series.values().any(|series| series.alarm.is_some()) || cidr.blocked.firewall;
     let mut protect = |ip: IpAddr| never.push(Address::from(ip).into());
     duravip.flat_map(|layer| virtual_addresses(layer.as_ref())).for_each(&mut protect);

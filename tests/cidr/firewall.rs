@@ -70,7 +70,8 @@ fn own_table_drops_only_new_connections_of_offenders() {
         let listeners = [25, 80, 2027].map(|port| TcpListener::bind(("0.0.0.0", port)).unwrap());
         let mut before = offender.wait_until_it_reaches(25);
         let mut node = Node::start(top.path(), &conf, "n1");
-        for address in ["169.254.0.7", "2001:db8::/64", "198.51.100.7"] {
+        assert!(lab::fails(&mut node.cidr(&["block", "169.254.0.7"])).contains("is protected"));
+        for address in ["2001:db8::/64", "198.51.100.7"] {
             ok(&mut node.cidr(&["block", address, "--for", "300d"]));
         }
         let is_complete =

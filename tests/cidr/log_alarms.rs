@@ -65,6 +65,12 @@ fn only_recent_lines_of_files_raise_alarms() {
         (node.blocked() == ["198.51.100.3/32", "198.51.100.4/32", "198.51.100.6/32"]).then_some(())
     });
 
+    // A wrong zone makes them look old.
+    eventually("that is a finding", || {
+        append(&top.path().join("east"), &formatted(now(), "%b %e %T h app[1]: from 198.51.100.8"));
+        node.finding("lines-old")
+    });
+
     // Not so those that were written while logd was stopped.
     cluster.stop("n1");
     append(&top.path().join("other"), &"from 198.51.100.7\n".repeat(5));
@@ -82,8 +88,8 @@ fn file_is_tried_without_changing_anything() {
     let node = Node::start(top.path(), &conf, "n1");
     let file = top.path().join("auth.log");
     for (time, address) in [
+        ("02:30", "198.51.100.1"),
         ("01:00", "198.51.100.1"),
-        ("02:00", "198.51.100.1"),
         ("02:01", "198.51.100.2"),
         ("02:02", "198.51.100.2"),
         ("02:03", "192.0.2.1"),

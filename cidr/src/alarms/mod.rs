@@ -60,7 +60,7 @@ pub enum Outcome {
 /// Why a block cannot be made by hand.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BlockRefused {
-    #[error("{0} is protected: it is an address of the cluster, or in blocked.never")]
+    #[error("{0} is protected: it is local, an address of the cluster, or in blocked.never")]
     Protected(Block),
     #[error("the list has max_blocks blocks, and all of them were made by hand")]
     NoRoom,
@@ -170,7 +170,8 @@ impl Alarms {
         if time <= now - seconds(rule.within) || amount <= 0 {
             return None;
         }
-        let network = Block::new(address.family(), address.number(), prefix_of(&rule, address.family()));
+        let prefix = if is_translated(address) { 128 } else { prefix_of(&rule, address.family()) };
+        let network = Block::new(address.family(), address.number(), prefix);
         let block = [network, address.into()].into_iter().find(|block| protected_in(block, &self.never).is_none())?;
         let key = (series.clone(), block);
         // A clock that was ahead must not make events count for longer.
@@ -339,10 +340,12 @@ impl Alarms {
         if self.blocked.merge(block, &entry, true, now) { Ok(entry) } else { Err(BlockRefused::NoRoom) }
     }
 
-    /// Removes the blocks that contain an address or are inside a block. Returns what changed.
+    /// Removes the blocks that contain an address or are inside a block. Returns what changed. One made by hand
+    /// goes only if it is named exactly.
     pub fn unblock(&mut self, wanted: &Block, now: Timestamp) -> Vec<BlockedEntry> {
         let overlaps = |block: &Block| block.contains(wanted) || wanted.contains(block);
-        let running = self.blocked.running(now).filter(|(block, _)| overlaps(block));
+        let stays = self.by_hand_around(wanted, now);
+        let running = self.blocked.running(now).filter(|(block, _)| overlaps(block) && !stays.contains(block));
         let running: BTreeMap<Block, String> = running.map(|(block, entry)| (block, entry.reason.clone())).collect();
         let mut removed = Vec::new();
         for (block, reason) in running {
@@ -354,6 +357,17 @@ impl Alarms {
         }
         self.tally.forget(|(_, block)| if overlaps(block) { Timestamp::MAX } else { Timestamp::MIN });
         removed
+    }
+
+    /// The other blocks made by hand that have an address in common with a block.
+    pub fn by_hand_around(&self, wanted: &Block, now: Timestamp) -> Vec<Block> {
+        let by_hand = self.blocked.running(now).filter(|(_, entry)| entry.by_hand).map(|(block, _)| block);
+        by_hand.filter(|block| block != wanted && (block.contains(wanted) || wanted.contains(block))).collect()
+    }
+
+    /// The running blocks that have one of these addresses.
+    pub fn running_with(&self, protected: &[Block], now: Timestamp) -> Vec<Block> {
+        self.running(now).map(|(block, _)| block).filter(|block| protected_in(block, protected).is_some()).collect()
     }
 
     /// Everything that other nodes should know.
@@ -396,6 +410,11 @@ fn spent_up_to(list: &BlockList, (series, block): &Key, now: Timestamp) -> Optio
 
 fn prefix_of(rule: &Alarm, family: Family) -> u8 {
     if family == Family::V4 { rule.prefix } else { rule.prefix_v6 }
+}
+
+/// Whether it stands for an IPv4 client behind NAT64, whose network has all others, too.
+fn is_translated(address: Address) -> bool {
+    address.family() == Family::V6 && address.number() >> 96 == 0x0064_ff9b
 }
 
 fn seconds(duration: HumanDuration) -> i64 {

@@ -132,6 +132,22 @@ fn no_alarm_shortens_a_block_by_hand() {
 }
 
 #[test]
+fn block_by_hand_goes_only_when_it_is_named() {
+    let mut alarms = alarms(32, 100);
+    for block in ["198.51.0.0/16", "198.51.100.0/24", "198.51.100.7"] {
+        by_hand(&mut alarms, block, 999, 1_000).unwrap();
+    }
+    count(&mut alarms, "198.51.100.8", 9, 1_000).unwrap();
+    alarms.unblock(&"198.51.100.0/24".parse().unwrap(), 1_000);
+    assert_eq!(running(&alarms, 1_001), ["198.51.0.0/16", "198.51.100.7/32"]);
+}
+
+#[test]
+fn clients_behind_nat64_are_blocked_singly() {
+    assert_eq!(count(&mut alarms(32, 100), "64:ff9b::cb00:714d", 9, 1_000).unwrap(), "64:ff9b::cb00:714d/128");
+}
+
+#[test]
 fn repeat_offenders_get_longer_blocks() {
     let rule = Alarm { max_block_for: Some(HumanDuration::from_secs(5 * 3_600)), ..Alarm::default() };
     let mut alarms = alarms_with("n1", rule, Blocked::default());

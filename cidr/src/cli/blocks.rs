@@ -21,7 +21,7 @@ pub struct Block {
     /// An address or a block
     #[arg(value_name = "ADDRESS")]
     block: String,
-    /// How long, up to a year
+    /// How long, up to 366d; it replaces an earlier block by hand
     #[arg(long = "for", value_name = "DURATION", default_value = "1h")]
     duration: HumanDuration,
     /// Why, for lookups and lists

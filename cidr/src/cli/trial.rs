@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 
 use cidr_engine::language::nearest;
-use cidr_engine::{Block, Timestamp};
+use cidr_engine::{Address, Block, Timestamp};
 use clap::Args;
 use cluster::api::daemons::cidr::BlockInfo;
 use cluster::command_line::Failure;
@@ -26,6 +26,9 @@ use crate::lines::{Matcher, Rule};
 use crate::log_reports::Found;
 use crate::service::blocks::info;
 use crate::settings::protected;
+
+/// How the files of gzip, zstd and xz begin.
+const COMPRESSED: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ"];
 
 /// Show what a series would match in a file, and what its alarm would block. Changes nothing.
 #[derive(Debug, Args)]
@@ -49,11 +52,21 @@ pub struct Test {
 #[derive(Serialize)]
 struct Event {
     line: u64,
-    address: String,
+    #[serde(serialize_with = "as_text")]
+    address: Address,
     amount: i64,
+    #[serde(skip)]
+    text: String,
+    /// Its own, or else that of the last line which has one.
+    #[serde(skip)]
+    time: Option<Timestamp>,
     /// The block that it would cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     blocks: Option<BlockInfo>,
+}
+
+fn as_text<S: serde::Serializer>(address: &Address, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(address)
 }
 
 impl Test {
@@ -61,21 +74,25 @@ impl Test {
         options.require_local()?;
         let mut trial = self.prepare().await?;
         let unreadable = |error| Failure::new(format!("cannot read {}: {error}", self.file.display()));
-        let input: Box<dyn BufRead> = match self.file.to_str() {
+        let mut input: Box<dyn BufRead> = match self.file.to_str() {
             Some("-") => Box::new(std::io::stdin().lock()),
             _ => Box::new(BufReader::new(std::fs::File::open(&self.file).map_err(unreadable)?)),
         };
-        let (mut out, mut events) = (std::io::BufWriter::new(std::io::stdout()), Vec::new());
+        let begin = input.fill_buf().map_err(unreadable)?;
+        if COMPRESSED.iter().any(|magic| begin.starts_with(magic)) {
+            return Err(Failure::new(format!("{} is compressed", self.file.display()))
+                .hint("pass its text on standard input, as with zcat FILE | cidr test SERIES -"));
+        }
+        let mut events = Vec::new();
         for (number, line) in (1..).zip(input.split(b'\n')) {
             let line = line.map_err(unreadable)?;
-            let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
-            let Some(event) = trial.line(number, &line) else { continue };
-            if self.json {
-                events.push(event);
-                continue;
-            }
-            writeln!(out, "{number:>6}  {:<16} {}", event.address, line.replace(char::is_control, " "))?;
-            if let Some(BlockInfo { block, reason, until, .. }) = event.blocks {
+            events.extend(trial.line(number, &String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line))));
+        }
+        trial.play(&mut events);
+        let mut out = std::io::BufWriter::new(std::io::stdout());
+        for Event { line, address, text, blocks, .. } in events.iter().filter(|_| !self.json) {
+            writeln!(out, "{line:>6}  {:<16} {}", address.to_string(), text.replace(char::is_control, " "))?;
+            if let Some(BlockInfo { block, reason, until, .. }) = blocks {
                 writeln!(out, "        would block {block} until {until}: {reason}")?;
             }
         }
@@ -108,7 +125,9 @@ impl Test {
         let ready = load(&format!("[series.ready]\nlog = \"log\"\nuse = {}", Value::from(self.series.as_str())));
         let (cidr, never) = match (configured, &ready) {
             // Ready patterns can be tried without a daemon.
-            (Err(_), Ok(ready)) if self.conf.is_none() => (ready.clone(), Vec::new()),
+            (Err(_), Ok(ready)) if self.conf.is_none() => {
+                (ready.clone(), protected(ready, std::iter::empty(), std::iter::empty::<&[u8]>()))
+            }
             (configured, _) => configured?,
         };
         let series = cidr.series.get(&self.series).or_else(|| ready.as_ref().ok()?.series.get("ready"));
@@ -124,7 +143,7 @@ impl Test {
         let (mut alarms, now) = (Alarms::new(""), Clock::start().now().wall);
         alarms.configure(BTreeMap::from_iter(alarm.map(|alarm| (self.series.clone(), alarm))), never, &cidr.blocked, 0);
         let zone = rule.zone.clone().unwrap_or_else(TimeZone::system);
-        Ok(Trial { matcher: Matcher::new(vec![rule]), alarms, zone, now, newest: None, blocks: 0, untimed: 0 })
+        Ok(Trial { matcher: Matcher::new(vec![rule]), alarms, zone, now, last: None, blocks: 0, untimed: 0 })
     }
 }
 
@@ -155,8 +174,8 @@ struct Trial {
     alarms: Alarms,
     zone: TimeZone,
     now: Timestamp,
-    /// The latest time so far.
-    newest: Option<Timestamp>,
+    /// The last time that a line has named.
+    last: Option<Timestamp>,
     blocks: u64,
     untimed: u64,
 }
@@ -168,12 +187,21 @@ impl Trial {
         let found = matches.pop()?;
         let written = line_time(line, self.now, &self.zone).map(|time| time.written);
         self.untimed += u64::from(written.is_none());
-        self.newest = self.newest.max(written);
-        let now = self.newest.unwrap_or(self.now);
-        let series = &self.matcher.rules[0].series;
-        let raised = self.alarms.count(series, found.address, found.amount, written.unwrap_or(now), now);
-        self.blocks += u64::from(raised.is_some());
-        let blocks = raised.map(|raised| BlockInfo { nodes: Vec::new(), ..info(&raised.entry) });
-        Some(Event { line: number, address: found.address.to_string(), amount: found.amount, blocks })
+        self.last = written.or(self.last);
+        let (address, amount) = (found.address, found.amount);
+        Some(Event { line: number, address, amount, text: line.into(), time: self.last, blocks: None })
+    }
+
+    /// Counts the events in the order of their times, which that of several files or hosts is not.
+    fn play(&mut self, events: &mut [Event]) {
+        let first = events.iter().find_map(|event| event.time).unwrap_or(self.now);
+        let mut in_order: Vec<&mut Event> = events.iter_mut().collect();
+        in_order.sort_by_key(|event| event.time.unwrap_or(first));
+        for event in in_order {
+            let time = event.time.unwrap_or(first);
+            let raised = self.alarms.count(&self.matcher.rules[0].series, event.address, event.amount, time, time);
+            self.blocks += u64::from(raised.is_some());
+            event.blocks = raised.map(|raised| BlockInfo { nodes: Vec::new(), ..info(&raised.entry) });
+        }
     }
 }

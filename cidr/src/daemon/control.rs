@@ -276,13 +276,19 @@ async fn block(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
 async fn unblock(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
     let block: String = parse_args(args)?;
     blocking_command(move || {
-        let removed = service.unblock(&parse(&block)?);
+        let wanted = parse(&block)?;
+        let removed = service.unblock(&wanted);
+        save_and_publish(&service);
+        let by_hand = service.with_alarms(|alarms, now| alarms.by_hand_around(&wanted, now));
+        if let Some(other) = by_hand.iter().find(|other| removed.is_empty() || other.contains(&wanted)) {
+            return Err(Failure::new(format!("{other} was blocked by hand, and stays"))
+                .hint(format!("cidr unblock {other} removes it")));
+        }
         if removed.is_empty() {
             return Err(
                 Failure::new(format!("no alarm blocks {block}")).hint("cidr lookup shows the lists that have it")
             );
         }
-        save_and_publish(&service);
         Ok(json!(removed))
     })
     .await

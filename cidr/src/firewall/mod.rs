@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! * The own table drops only what begins a connection to this machine, and nothing to the cluster's ports.
-//! * No set has a protected address, and those of the own table have no local one.
+//! * No set has a protected address.
 //! * In the user's table, only the two sets are touched, and their declaration stays as it is.
 
 mod kernel;
@@ -57,7 +57,7 @@ impl Wanted {
     pub fn set_blocks(&mut self, blocks: &[(Block, Timestamp)]) {
         let blocks = || blocks.iter().map(|(block, until)| Range::of(*block, *until));
         if self.rules.is_some() {
-            self.own_blocks = ranges::union(blocks(), &ranges::local()).into();
+            self.own_blocks = ranges::union(blocks(), &[]).into();
         }
         if self.users_table.is_some() {
             self.users_ranges = ranges::union(blocks().chain(self.listed.iter().copied()), &[]).into();

@@ -9,8 +9,6 @@ use cidr_engine::{Address, Block, Family, Timestamp};
 /// The end of what published lists have.
 pub const FOREVER: Timestamp = Timestamp::MAX - 1;
 
-/// The firewall drops nothing from here: the machine itself, its neighbour discovery, and clients of DHCP.
-const LOCAL: [&str; 5] = ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/127", "fe80::/10"];
 /// Published lists name these because they do not belong on the Internet. Behind it, they are the own network.
 const PRIVATE: [&str; 7] =
     ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "224.0.0.0/3", "fc00::/7", "ff00::/8"];
@@ -37,10 +35,6 @@ impl fmt::Display for Range {
     }
 }
 
-pub fn local() -> Vec<Block> {
-    parse(&LOCAL)
-}
-
 fn parse(blocks: &[&str]) -> Vec<Block> {
     blocks.iter().map(|block| block.parse().expect("the block is constant")).collect()
 }
@@ -59,7 +53,7 @@ pub fn of_lists<'a>(lists: impl Iterator<Item = &'a List>, never: &[Block]) -> V
         is_hole,
     };
     let listed = lists.flat_map(|list| topmost(list.blocks().map(layer).collect()));
-    union(listed, &[never, &local(), &parse(&PRIVATE)].concat())
+    union(listed, &[never, &parse(&PRIVATE)].concat())
 }
 
 struct Layer {
@@ -109,7 +103,8 @@ mod tests {
     #[test]
     fn lists_lose_exceptions_and_private_networks() {
         let text = "8.0.0.0/6\n!9.0.0.0/8\n9.9.9.9\n192.168.7.0/24\n203.0.113.0/24\nfe00::/7\n";
-        let ranges = of_lists([&List::parse(text.as_bytes()).list].into_iter(), &parse(&["203.0.113.0/25"]));
+        let ranges =
+            of_lists([&List::parse(text.as_bytes()).list].into_iter(), &parse(&["203.0.113.0/25", "fe80::/10"]));
         let ranges: Vec<String> = ranges.iter().map(Range::to_string).collect();
         let v4 = ["8.0.0.0-8.255.255.255", "9.9.9.9", "11.0.0.0-11.255.255.255", "203.0.113.128-203.0.113.255"];
         assert_eq!(ranges[..4], v4);

@@ -39,6 +39,7 @@ impl<'a> Line<'a> {
         let rest = behind_time(without_priority(text).unwrap_or(text))?;
         let (first, behind) = rest.split_once(' ')?;
         let (host, rest) = if first.ends_with(':') { ("", rest) } else { (first, behind) };
+        let rest = behind_level(rest).unwrap_or(rest);
         let tagged = rest.split_once(' ').and_then(|(tag, message)| Some((tag.strip_suffix(':')?, message)));
         let (tag, message) = tagged.unwrap_or(("", rest));
         let (program, pid) = tag.strip_suffix(']').and_then(|tag| tag.split_once('[')).unwrap_or((tag, ""));
@@ -70,6 +71,13 @@ impl<'a> Line<'a> {
 
 fn without_priority(text: &str) -> Option<&str> {
     text.strip_prefix('<')?.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix('>')
+}
+
+/// BusyBox writes `auth.info` before the tag.
+fn behind_level(text: &str) -> Option<&str> {
+    const LEVELS: [&str; 8] = ["emerg", "alert", "crit", "err", "warn", "notice", "info", "debug"];
+    let (word, rest) = text.split_once(' ')?;
+    LEVELS.contains(&word.split_once('.')?.1).then_some(rest)
 }
 
 fn behind_time(text: &str) -> Option<&str> {

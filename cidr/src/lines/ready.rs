@@ -22,7 +22,7 @@ const NGINX_HEAD: &str = r"[0-9/]{10} [0-9:]{8} \[[a-z]+\] [0-9]+#[0-9]+: \*[0-9
 const NGINX_LOGIN: &str = r#"user "[^:]*"(?:: password mismatch| was not found in "[^:]*"), client: IP, server: "#;
 const EXIM_TIME: &str = r"[0-9-]{10} [0-9]{2}:[0-9:.]{5,9} (?:[+-][0-9]{4} )?(?:\[[0-9]+\] )?";
 /// The client's name, its argument of HELO, and its address.
-const EXIM_CLIENT: &str = r"(?:[^ (\[]+ )?(?:\([^ ]*\) )?\[IP\](?::[0-9]+)?(?: I=[^ ]+[0-9])?";
+const EXIM_CLIENT: &str = r"(?:[^ (\[]+ )?(?:\([^ ]*\) )?\[IP\](?::[0-9]+)?(?: I=[^ ]+[0-9])?(?: Ci=[0-9]+)?";
 
 /// A message of a program.
 #[derive(Clone)]
@@ -89,7 +89,7 @@ fn dovecot() -> Vec<Form> {
 }
 
 fn exim() -> Vec<Form> {
-    let login = format!("[^ ]+ authenticator failed for {EXIM_CLIENT}: 535 ");
+    let login = format!("[^ ]+ authenticator failed for (?:H=)?{EXIM_CLIENT}: 535 ");
     let reject = format!("H={EXIM_CLIENT} (?:[A-Z]+=[^ <]* )*F=<[^ ]*> (?:A=[^ ]+ )?rejected RCPT <");
     let both = |message: String| {
         let tagged = form(|tag| matches!(tag, "exim" | "exim4"), &format!("(?:{EXIM_TIME})?{message}"));

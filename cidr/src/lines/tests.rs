@@ -138,6 +138,8 @@ fn ready_patterns_count_each_real_failure_once() {
 fn other_versions_and_harmless_failures_are_known() {
     for (ready, message, amount) in [
         (Ready::Sshd, "h sshd-session[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 1),
+        (Ready::Sshd, "h auth.info sshd[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 1),
+        (Ready::Exim, "h exim[9]: a authenticator failed for H=(x) [2001:db8::1]:4 I=[::2]:25 Ci=9: 535 Incorrect", 1),
         (Ready::Sshd, "h other[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 0),
         (Ready::Sshd, "h sshd[9]: Bad protocol version 'Failed password for a from 2001:db8::1 port 4 ssh2", 0),
         (

@@ -106,7 +106,9 @@ impl Service {
 
     /// Removes blocks from the list on all nodes. Returns them.
     pub fn unblock(&self, block: &Block) -> Vec<BlockedEntry> {
-        self.with_alarms(|alarms, now| alarms.unblock(block, now))
+        let removed = self.with_alarms(|alarms, now| alarms.unblock(block, now));
+        removed.iter().for_each(|entry| tracing::info!(block = entry.block, entry.reason, "a block is removed"));
+        removed
     }
 
     /// Takes over what another node knows about the blocks.

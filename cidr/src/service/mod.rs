@@ -266,6 +266,9 @@ impl Service {
             counters.configure(settings.interval_s(), settings.monitor_shapes(), now);
         });
         self.with_alarms(|alarms, now| {
+            for block in alarms.running_with(&settings.never, now) {
+                tracing::warn!(%block, "a block ends, because it has an address that is now protected");
+            }
             alarms.configure(settings.alarms(), settings.never.clone(), &settings.cidr.blocked, now);
         });
         // Before the settings are in use, because the readers of logs begin where these have ended.

@@ -12,11 +12,12 @@ use logd_journal::{Item, JournalError, Reader, Record, View};
 
 use super::SUBSCRIBER;
 use crate::daemon::backlog::Backlog;
-use crate::daemon::line_clocks::{Ahead, Clocks};
+use crate::daemon::line_clocks::{Ahead, Clocks, TOLERANCE_S, ZONE_STEP_S};
 use crate::lines::times::{AHEAD_S, Basis, LineTime, line_time, time_in_zone};
 use crate::lines::{Match, Matcher, Rule};
 use crate::positions::{LogPosition, next_record};
 use crate::service::Service;
+use crate::service::findings::LINES_OLD;
 use crate::settings::Settings;
 
 /// Lines that are matched before the counters are locked once for all of them.
@@ -193,6 +194,9 @@ impl<'a> Follower<'a> {
                 let (time, basis) = named.map_or(guess, |written| (line.received.min(*written), Basis::Certain));
                 let found = &mut matches[index];
                 (found.time, found.time_is_certain) = (time, basis == Basis::Certain);
+                if named.is_some() && guess == (line.received, Basis::Certain) {
+                    report_age(self.service, &self.matcher.rules[found.rule].series, line.received - time);
+                }
                 if basis == Basis::Assumed {
                     self.matcher.found[found.rule].add_assumed_zone(&line.source.host);
                 }
@@ -279,6 +283,12 @@ impl<'a> Follower<'a> {
         };
         self.matcher.rules.iter().map(next).min().unwrap_or(u64::MAX)
     }
+}
+
+/// A wrong `timezone` makes the lines that are written now look too old for an alarm.
+fn report_age(service: &Service, series: &str, age_s: i64) {
+    let message = || format!("new lines of {series} seem {} minutes old: check its timezone", (age_s + 30) / 60);
+    service.problems.set(LINES_OLD, series, (age_s > ZONE_STEP_S - TOLERANCE_S).then(message));
 }
 
 fn time_in(record: &Record<'_>, zone: &TimeZone) -> Option<LineTime> {
