@@ -4,6 +4,7 @@
 //! use. Shutdown follows the way of the lines: first the inputs stop, then the writers and their journals.
 //! The streams of managers continue until the journals are closed.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use cluster::client::accounts::Accounts;
 use cluster::control::{ControlError, Server as ControlServer, ServerOptions};
 use cluster::documents::ConfError;
 use cluster::documents::schema::cluster::Cluster;
-use cluster::documents::schema::logd::Logd;
+use cluster::documents::schema::logd::{Input, Log, Logd};
 use cluster::os::files::FileError;
 use cluster::os::service_manager;
 use cluster::os::shutdown::Shutdown;
@@ -33,7 +34,7 @@ use crate::manager::{Home, Manager};
 use crate::mount;
 use crate::node::Logs;
 use crate::notes::CONFIGURATION;
-use crate::path::Names;
+use crate::path::{Names, as_glob};
 use crate::server::Server;
 use crate::sink::{self, Sinks};
 use crate::subscriptions::Subscriptions;
@@ -278,7 +279,7 @@ impl Running {
             _ => None,
         };
         // Sinks read the logs of this configuration, so the logs come first.
-        self.logs.configure(&logd.logs).await?;
+        self.logs.configure(&without_own_files(&logd, &self.sink_context.names)).await?;
         Sinks::subscribe(&logd.sinks, &self.logs)?;
         self.sinks.configure(&logd.sinks, &self.logs, &self.sink_context);
         self.subscriptions.configure(&logd, self.sinks.metrics());
@@ -315,4 +316,15 @@ impl Running {
         }
         self.logs.stop().await;
     }
+}
+
+/// The logs, none of which follows the files in which this node aggregates it: that would never end.
+fn without_own_files(logd: &Logd, names: &Names) -> BTreeMap<String, Log> {
+    let mut logs = logd.logs.clone();
+    let Some(manager) = logd.managers.get(&names.node) else { return logs };
+    for (name, log) in logs.iter_mut().filter(|(_, log)| matches!(log.input, Some(Input::File(_)))) {
+        let own = as_glob(&manager.logfile, &Names { log: name.clone(), ..names.clone() });
+        log.exclude.extend(own.to_str().and_then(|glob| glob.parse().ok()));
+    }
+    logs
 }

@@ -45,6 +45,9 @@ pub(super) struct Select {
     /// The pattern of the files, instead of that of this node's manager: the `logfile` of logd.toml
     #[arg(long, value_name = "PATTERN")]
     logfile: Option<PathPattern>,
+    /// The manager's logs, once it was asked.
+    #[arg(skip)]
+    known_logs: std::sync::OnceLock<Vec<String>>,
 }
 
 /// Whose files are read.
@@ -120,6 +123,7 @@ impl Select {
 
     fn checked(&self, configured: &Files, logs: &[String]) -> Result<PathPattern, Failure> {
         let pattern = configured.pattern.parse::<PathPattern>().map_err(|error| malformed(&error.to_string()))?;
+        self.known_logs.get_or_init(|| configured.logs.clone());
         for log in logs {
             check_names(&pattern, &self.filter(log), configured).map_err(ControlError::Refused)?;
         }
@@ -128,6 +132,7 @@ impl Select {
 
     pub(super) fn filter(&self, log: &str) -> Filter {
         Filter {
+            known_logs: self.known_logs.get().cloned().unwrap_or_default(),
             log: log.into(),
             nodes: self.node.clone(),
             subclusters: self.subcluster.clone(),

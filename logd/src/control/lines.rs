@@ -64,9 +64,9 @@ impl Control {
     /// The newest lines, and with `follow` new ones until the client disconnects.
     pub(super) async fn tail(&self, args: Value, parts: Parts) -> Result<Value, Failure> {
         let args: TailArgs = arguments(args)?;
-        let filter = Filter { log: args.log, nodes: args.node.into_iter().collect(), ..Filter::default() };
+        let mut filter = Filter { log: args.log, nodes: args.node.into_iter().collect(), ..Filter::default() };
         let count = limit(args.lines, TAIL_LINES)?;
-        let pattern = self.pattern_for(&filter).await?;
+        let pattern = self.pattern_for(&mut filter).await?;
         let (first_pattern, first_filter) = (pattern.clone(), filter.clone());
         let first = on_disk(move || newest(files(&first_pattern, &first_filter), count));
         let (lines, mut positions) = first.await?.map_err(|error| Failure::of(&error))?;
@@ -97,12 +97,12 @@ impl Control {
         let since = time(args.since.as_ref()).map_err(wrong_time)?;
         let until = time(args.until.as_ref()).map_err(wrong_time)?;
         let cursor = args.since.as_deref().and_then(Cursor::parse);
-        let filter = Filter {
+        let mut filter = Filter {
             log: args.log,
             nodes: args.node.into_iter().collect(),
-            subclusters: Vec::new(),
             since_us: since.map(|since| since.us),
             until_us: until.map(|until| until.after(since)),
+            ..Filter::default()
         };
         if let (Some(begin), Some(end)) = (filter.since_us.filter(|_| cursor.is_none()), filter.until_us)
             && end <= begin
@@ -114,7 +114,7 @@ impl Control {
         if args.context > CONTEXT_LINES {
             return Err(Failure::new(format!("context is at most {CONTEXT_LINES}")).code("usage"));
         }
-        let pattern = self.pattern_for(&filter).await?;
+        let pattern = self.pattern_for(&mut filter).await?;
         let page = on_disk(move || {
             let search = Search { regex: &args.regex, ignore_case: args.ignore_case, invert: args.invert };
             let selection = Selection::new(filter, count, Some(search));
@@ -131,11 +131,12 @@ impl Control {
         to_json(Remainder { more_since: page.more, has_earlier: page.has_earlier, unread: page.unread })
     }
 
-    /// The pattern of this manager's files, once the names of the filter are known to exist.
-    async fn pattern_for(&self, filter: &Filter) -> Result<PathPattern, Failure> {
+    /// The pattern of this manager's files, once the names of the filter are known to exist. Tells it the other logs.
+    async fn pattern_for(&self, filter: &mut Filter) -> Result<PathPattern, Failure> {
         let known =
             self.files().map_err(|failure| failure.hint("the managers in logd.toml have the lines of all nodes"))?;
         let pattern = known.pattern.parse::<PathPattern>().map_err(|error| Failure::of(&error))?;
+        filter.known_logs.clone_from(&known.logs);
         let (checked, filter) = (pattern.clone(), filter.clone());
         on_disk(move || check_names(&checked, &filter, &known)).await??;
         Ok(pattern)

@@ -49,7 +49,12 @@ impl Query {
             match key {
                 "node" => filter.nodes.push(value),
                 "subcluster" => filter.subclusters.push(value),
-                "since" => (filter.since_us, cursor) = (Some(time(&value)?), Cursor::parse(&value)),
+                "since" => {
+                    // A client that passes `more` unchanged has not encoded the `+` of its zone.
+                    let value =
+                        Some(value.replace(' ', "+")).filter(|text| Cursor::parse(text).is_some()).unwrap_or(value);
+                    (filter.since_us, cursor) = (Some(time(&value)?), Cursor::parse(&value));
+                }
                 "until" => filter.until_us = Some(time(&value)?),
                 "limit" => {
                     let parsed = value.parse().ok().filter(|limit| (1..=PAGE_LINES.1).contains(limit));
@@ -87,8 +92,9 @@ pub(super) async fn lines(
     Path(log): Path<String>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, HttpError> {
-    let query = Query::of(log, query).await?;
+    let mut query = Query::of(log, query).await?;
     let (pattern, configured) = aggregated(&app)?;
+    query.0.filter.known_logs.clone_from(&configured.logs);
     let _permit = app.pages.acquire().await.map_err(|_| unavailable("the daemon is stopping"))?;
     let page = blocking(move || {
         check_known(&pattern, &query, &configured)?;

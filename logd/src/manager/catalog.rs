@@ -10,7 +10,7 @@ use cluster::documents::schema::logd::PathPattern;
 use regex::Regex;
 
 use super::scope::{Layout, Scope};
-use crate::path::{Names, as_regex, root};
+use crate::path::{Names, as_regex, as_regex_of_log, root};
 
 /// The extensions of compressed files.
 pub const COMPRESSED_EXTENSIONS: [&str; 2] = [".gz", ".zst"];
@@ -89,7 +89,17 @@ fn visit(
     let Some(regex) = as_regex(pattern) else { return ControlFlow::Continue(()) };
     let layout = Layout::new(pattern);
     let may_have = |path: &Path| path.to_str().is_some_and(|path| layout.may_have(path, scope));
-    walk(&root(pattern), 0, &may_have, &mut |path| match parse(&regex, path) {
+    // The longest name that fits is the log's.
+    let mut logs: Vec<&String> = scope.known_logs.iter().chain(scope.logs).filter(|_| layout.is_ambiguous()).collect();
+    logs.sort_by_key(|log| std::cmp::Reverse(log.len()));
+    let logs: Vec<_> = logs.into_iter().filter_map(|log| Some((log, as_regex_of_log(pattern, Some(log))?))).collect();
+    let of_known_log = |path: &Path| {
+        logs.iter().find_map(|(log, regex)| {
+            let (plain, names, compressed) = parse(regex, path)?;
+            Some((plain, Names { log: (*log).clone(), ..names }, compressed))
+        })
+    };
+    walk(&root(pattern), 0, &may_have, &mut |path| match of_known_log(path).or_else(|| parse(&regex, path)) {
         Some((plain, names, compressed)) if scope.has(&names) && may_have(&plain) => {
             each(AggregatedFile { path: path.into(), plain, names, compressed })
         }
@@ -143,4 +153,23 @@ pub(super) fn decompressed(file: File, path: &Path) -> io::Result<Box<dyn Read>>
         Some("zst") => Box::new(zstd::stream::read::Decoder::new(file)?),
         _ => Box::new(file),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn configured_logs_show_where_a_name_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        ["mail-mx-1", "mail-audit-mx-1.gz"].iter().for_each(|name| drop(File::create(dir.path().join(name)).unwrap()));
+        let pattern = format!("{}/%{{l}}-%{{n}}", dir.path().display()).parse().unwrap();
+        let known_logs = &["mail".to_owned(), "mail-audit".to_owned()];
+        for log in known_logs {
+            let found = find_in(&pattern, &Scope { logs: std::slice::from_ref(log), known_logs, ..Scope::default() });
+            let names: Vec<_> = found.iter().map(|file| (&file.names.log, file.names.node.as_str())).collect();
+            assert_eq!(names, [(log, "mx-1")]);
+        }
+    }
 }

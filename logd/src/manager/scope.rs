@@ -20,6 +20,8 @@ pub struct Scope<'a> {
     pub logs: &'a [String],
     pub nodes: &'a [String],
     pub subclusters: &'a [String],
+    /// The configured logs. They show where a name ends in a path such as `mail-audit-n1`.
+    pub known_logs: &'a [String],
     /// Inclusive, microseconds since 1970.
     pub since_us: Option<u64>,
     /// Exclusive.
@@ -96,6 +98,12 @@ impl Layout {
             }
         }
         Self(components)
+    }
+
+    /// Whether the name of the log shares a component with another part of variable length.
+    pub(super) fn is_ambiguous(&self) -> bool {
+        let variables = |parts: &[Part]| parts.iter().filter(|part| part.bytes().is_none()).count();
+        self.0.iter().any(|parts| parts.contains(&Part::Variable(PathPiece::Log)) && variables(parts) > 1)
     }
 
     /// False if no wanted line is in this file or below this directory. A file's path is without extensions.

@@ -51,7 +51,8 @@ impl Matcher {
         // By itself first: an error shows the text as it was typed, and `a)|(b` is one.
         parse(&text)?;
         if options.word {
-            text = format!(r"\b{{start-half}}(?:{text})\b{{end-half}}");
+            // The halves do not hold beside a byte that is not UTF-8.
+            text = format!(r"(?:\b{{start-half}}|\b{{start}})(?:{text})(?:\b{{end-half}}|\b{{end}})");
         }
         if options.ignore_case {
             text = format!("(?i){text}");
@@ -114,8 +115,8 @@ fn within_a_line(expression: &Hir) -> Option<Hir> {
         HirKind::Look(Look::End) => Hir::look(Look::EndLF),
         HirKind::Look(Look::StartCRLF | Look::EndCRLF) => return None,
         // These make the library leave its fast engine at the first byte beyond ASCII. Each line is tested anyway.
-        HirKind::Look(Look::WordStartHalfUnicode) => Hir::look(Look::WordStartHalfAscii),
-        HirKind::Look(Look::WordEndHalfUnicode) => Hir::look(Look::WordEndHalfAscii),
+        HirKind::Look(Look::WordStartHalfUnicode | Look::WordStartUnicode) => Hir::look(Look::WordStartHalfAscii),
+        HirKind::Look(Look::WordEndHalfUnicode | Look::WordEndUnicode) => Hir::look(Look::WordEndHalfAscii),
         HirKind::Empty | HirKind::Literal(_) | HirKind::Look(_) => expression.clone(),
         HirKind::Class(Class::Unicode(class)) => {
             let mut class = class.clone();
@@ -136,4 +137,18 @@ fn within_a_line(expression: &Hir) -> Option<Hir> {
         HirKind::Concat(parts) => Hir::concat(all(parts)?),
         HirKind::Alternation(parts) => Hir::alternation(all(parts)?),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn words_end_at_bytes_of_other_encodings() {
+        let matcher = Matcher::new("192.0.2.7", Options { word: true, fixed: true, ..Options::default() }).unwrap();
+        let text = ["ä192.0.2.7\n".as_bytes(), b"\xab192.0.2.7\xbb\n"].concat();
+        assert_eq!(matcher.next_line(&text, 0), Some(12..23));
+        assert_eq!(matcher.needles().len(), 1);
+    }
 }

@@ -44,6 +44,8 @@ pub struct Filter {
     pub nodes: Vec<String>,
     /// All if empty.
     pub subclusters: Vec<String>,
+    /// See [`Scope::known_logs`].
+    pub known_logs: Vec<String>,
     /// Inclusive, microseconds since 1970.
     pub since_us: Option<u64>,
     /// Exclusive.
@@ -52,8 +54,8 @@ pub struct Filter {
 
 impl Filter {
     fn scope<'a>(&'a self, logs: &'a [String]) -> Scope<'a> {
-        let Self { nodes, subclusters, since_us, until_us, .. } = self;
-        Scope { logs, nodes, subclusters, since_us: *since_us, until_us: *until_us }
+        let Self { nodes, subclusters, known_logs, since_us, until_us, .. } = self;
+        Scope { logs, nodes, subclusters, known_logs, since_us: *since_us, until_us: *until_us }
     }
 
     pub fn in_time(&self, time_us: u64) -> bool {

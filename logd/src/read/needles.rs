@@ -47,7 +47,8 @@ fn texts(expression: &Hir) -> Vec<Vec<u8>> {
             one(if repetition.min > 0 && texts(&repetition.sub).iter().all(is_end) { b' ' } else { ANY })
         }
         HirKind::Alternation(alternatives) => {
-            let all: Vec<Vec<u8>> = alternatives.iter().flat_map(texts).collect();
+            let mut all: Vec<Vec<u8>> = alternatives.iter().flat_map(texts).collect();
+            all.dedup();
             if all.len() <= MAX_TEXTS { all } else { one(ANY) }
         }
         HirKind::Concat(parts) => parts.iter().fold(vec![Vec::new()], |starts, part| {

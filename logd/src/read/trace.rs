@@ -66,7 +66,12 @@ pub fn trace<E>(
         let Some(hop) = hops.pop_front() else { break };
         let since_us =
             hop.from.as_ref().filter(|_| !hop.is_backwards).map(|line| line.time_us.saturating_sub(SLACK_US));
-        let lines = hop.select(search(&hop.id, since_us)?, next_id);
+        let mut lines = search(&hop.id, since_us)?;
+        // Elsewhere such an id is a process or a size.
+        if is_known_format && hop.id.bytes().all(|byte| byte.is_ascii_digit()) {
+            lines.retain(|line| own_id(line).into_iter().chain(ids(next_id, line)).any(|id| id == hop.id));
+        }
+        let lines = hop.select(lines, next_id);
         for line in &lines {
             let next: Vec<String> = ids(next_id, line).collect();
             let is_former = next.contains(&hop.id);
@@ -192,6 +197,13 @@ mod tests {
             assert_eq!(traced(LOG, id, None, 9), (way, Vec::new()), "{id}");
         }
         assert_eq!(traced(LOG, "4AA11", None, 1), (vec![9000, 9002, 9002], vec!["9BB22".into()]));
+    }
+
+    #[test]
+    fn id_of_digits_is_no_process_and_no_size() {
+        let log = "1 a postfix/smtpd[12345]: connect from x\n2 a postfix/qmgr[3]: 4AA11: size=12345\n\
+                   3 a postfix/qmgr[3]: 12345: removed";
+        assert_eq!(traced(log, "12345", None, 9).0, [3]);
     }
 
     #[test]

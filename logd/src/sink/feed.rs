@@ -57,13 +57,6 @@ impl Progress {
     }
 }
 
-/// The failures since the last confirmation.
-struct Failures {
-    backoff: Backoff,
-    /// The last one that was logged.
-    reported: String,
-}
-
 impl Feed {
     pub(super) async fn run(self) {
         tokio::select! {
@@ -76,37 +69,34 @@ impl Feed {
 
     /// Returns when the log is closed.
     async fn send_forever(&self) {
-        let mut failures = Failures { backoff: Backoff::new(BACKOFF.start, BACKOFF.end), reported: String::new() };
+        let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
         let mut batch_records = BATCH_RECORDS;
-        while let Err(error) = self.send(&mut failures, batch_records).await {
+        while let Err(error) = self.send(&mut backoff, batch_records).await {
             // Retry an oversized line alone, or the lines behind it would be sent with each attempt.
             let is_oversized = matches!(error, SinkError::TooLarge(_) | SinkError::StoreOversized { .. });
             batch_records = if is_oversized { 1 } else { BATCH_RECORDS };
-            self.pause_after(&error, &mut failures).await;
+            self.pause_after(&error, &mut backoff).await;
         }
     }
 
     /// Reports a failure, and waits for the backoff or as long as the sink has asked.
-    async fn pause_after(&self, error: &SinkError, failures: &mut Failures) {
+    async fn pause_after(&self, error: &SinkError, backoff: &mut Backoff) {
         self.metrics.failures.fetch_add(1, Ordering::Relaxed);
         self.metrics.waiting.store(true, Ordering::Relaxed);
         let message = cluster::error::Chain(error).to_string();
-        if message != failures.reported {
-            tracing::warn!(sink = self.sink, log = self.log.name(), error = message, "the records of this sink wait");
-            failures.reported = message;
-        }
-        tokio::time::sleep(failures.backoff.next_delay().max(error.retry_after())).await;
+        self.log.problems.begin(&self.about("waits"), format!("the records of the sink {} wait: {message}", self.sink));
+        tokio::time::sleep(backoff.next_delay().max(error.retry_after())).await;
     }
 
     /// Connects and sends until an error occurs. Returns `Ok` when the log is closed.
-    async fn send(&self, failures: &mut Failures, mut batch_records: usize) -> Result<(), SinkError> {
+    async fn send(&self, backoff: &mut Backoff, mut batch_records: usize) -> Result<(), SinkError> {
         let mut connection = self.open().await?;
         let mut reader = self.log.journal().subscriber_reader(&self.settings.subscriber)?;
         let mut synced = self.log.synced();
         let mut progress = Progress { sent: reader.position().next, unconfirmed: 0, since: Instant::now() };
         // The records of an object that failed have waited for their interval already.
         let backlog_end = *synced.borrow();
-        let is_repeated = |failures: &Failures| failures.backoff.failures() > 0;
+        let is_repeated = |backoff: &Backoff| backoff.failures() > 0;
         loop {
             let messages;
             (reader, messages) = self.read(reader, batch_records).await?;
@@ -129,9 +119,9 @@ impl Feed {
                 if progress.unconfirmed == 0 {
                     progress.since = Instant::now();
                 }
-                let sent = self.send_messages(&mut *connection, &messages, &mut progress, failures).await;
+                let sent = self.send_messages(&mut *connection, &messages, &mut progress, backoff).await;
                 if sent.is_err() && connection.delivery() == Delivery::Requests && progress.unconfirmed > 0 {
-                    self.confirm(&mut *connection, &mut progress, failures).await?;
+                    self.confirm(&mut *connection, &mut progress, backoff).await?;
                 }
                 sent?;
                 progress.sent = next;
@@ -140,9 +130,9 @@ impl Feed {
             // Confirm after a fixed interval, even if records arrive continuously: this limits what a failure
             // repeats.
             let due = progress.since + connection.confirm_every();
-            let is_overdue = connection.delivery() == Delivery::Objects && is_repeated(failures) && next >= backlog_end;
+            let is_overdue = connection.delivery() == Delivery::Objects && is_repeated(backoff) && next >= backlog_end;
             if due <= Instant::now() || is_overdue {
-                self.confirm(&mut *connection, &mut progress, failures).await?;
+                self.confirm(&mut *connection, &mut progress, backoff).await?;
             } else if messages.is_empty() {
                 tokio::select! {
                     arrived = synced.wait_for(|synced| *synced > next) => if arrived.is_err() { return Ok(()) },
@@ -160,7 +150,7 @@ impl Feed {
         connection: &mut dyn SinkConnection,
         messages: &[Message],
         progress: &mut Progress,
-        failures: &mut Failures,
+        backoff: &mut Backoff,
     ) -> Result<(), SinkError> {
         let mut rest = messages;
         while !rest.is_empty() {
@@ -185,14 +175,14 @@ impl Feed {
                     }
                     if progress.unconfirmed > 0 {
                         // Or a failure to save it would repeat the records before it with each attempt.
-                        self.confirm(connection, progress, failures).await?;
+                        self.confirm(connection, progress, backoff).await?;
                     }
                     self.save_oversized(too_large, &reason).await?;
                     progress.pass(&mut rest, 1);
                 }
             }
             // Or a failure behind them would send or save these records again.
-            self.confirm(connection, progress, failures).await?;
+            self.confirm(connection, progress, backoff).await?;
         }
         Ok(())
     }
@@ -207,7 +197,7 @@ impl Feed {
         &self,
         connection: &mut dyn SinkConnection,
         progress: &mut Progress,
-        failures: &mut Failures,
+        backoff: &mut Backoff,
     ) -> Result<(), SinkError> {
         let mut attempts = if connection.delivery() == Delivery::Objects { OBJECT_ATTEMPTS } else { 1 };
         while let Err(error) = self.checkpoint(connection, progress).await {
@@ -215,9 +205,9 @@ impl Feed {
             if attempts == 0 || !error.is_transient() {
                 return Err(error);
             }
-            self.pause_after(&error, failures).await;
+            self.pause_after(&error, backoff).await;
         }
-        failures.backoff.reset();
+        backoff.reset();
         Ok(())
     }
 
@@ -227,6 +217,7 @@ impl Feed {
         blocking(move || log.journal().checkpoint(&subscriber, next).map(drop)).await??;
         self.metrics.confirmed.fetch_add(std::mem::take(&mut progress.unconfirmed), Ordering::Relaxed);
         self.metrics.waiting.store(false, Ordering::Relaxed);
+        self.log.problems.end(&self.about("waits"));
         progress.since = Instant::now();
         Ok(())
     }
