@@ -124,6 +124,7 @@ fn users_sets_are_filled_however_declared() {
         let mut node = Node::start(top.path(), &conf, "n1");
         ok(&mut node.cidr(&["block", "198.51.100.7"]));
         wait_for_rules("the set is made", |rules| rules.contains("198.51.100.7 timeout"));
+        eventually("nothing uses it", || node.finding("firewall").filter(|message| message.contains("has no rule")));
         let declare =
             |set: &str| nft(&format!("flush ruleset; table inet filter {{ set cidr_blocked_v4 {{ {set} }}; }}"));
         declare("type inet_service;");

@@ -154,6 +154,7 @@ impl Keeper {
         }
         let problems = self.firewall.keep(&self.wanted, service.wall_clock());
         service.problems.set(FIREWALL, "", (!problems.is_empty()).then(|| problems.join("; ")));
+        service.problems.set(FIREWALL, "rules", self.firewall.lacks_rules());
     }
 }
 

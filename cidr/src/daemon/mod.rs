@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::peers::Peers;
-use crate::service::{ApplyError, QueryLimits, Service, saved};
+use crate::service::{ApplyError, QueryLimits, Service, findings, saved};
 use crate::settings::{self, Settings, SettingsError};
 
 const PROGRAM: &str = "cidr";
@@ -145,7 +145,9 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
 
     while let Some(snapshot) = subscription.next().await {
         let conf_dir = options.daemon.conf.as_deref();
-        match tokio::task::block_in_place(|| configure(&service, &snapshot, conf_dir, &|| stop.is_cancelled())) {
+        let result = tokio::task::block_in_place(|| configure(&service, &snapshot, conf_dir, &|| stop.is_cancelled()));
+        service.problems.set(findings::REFUSED, "", result.as_ref().err().map(|error| Chain(error).to_string()));
+        match result {
             Ok(()) => snapshot.applied().await,
             Err(error) => snapshot.refused(Chain(&error)).await,
         }

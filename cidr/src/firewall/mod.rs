@@ -131,6 +131,12 @@ impl Firewall {
         problems
     }
 
+    /// Says so if no rule can use the user's sets, as after a typing error in the table's name.
+    pub fn lacks_rules(&self) -> Option<String> {
+        let table = &self.users.as_ref()?[0].table;
+        kernel::rule_count(table).is_ok_and(|count| count == 0).then(|| format!("the table inet {table} has no rule"))
+    }
+
     fn keep_table(&mut self, rules: Option<&str>) -> Result<(), String> {
         if let Some((problem, _)) = self.failed.as_ref().filter(|(_, at)| at.elapsed() < RETRY_INTERVAL) {
             return Err(problem.clone());

@@ -3,6 +3,10 @@
 //! The same message has three forms: in a file of a syslog daemon, in RFC 5424 as logd stores syslog and journald, and
 //! bare in the program's own file. Only the beginning of a line is read, where no client chooses the text.
 
+use std::sync::LazyLock;
+
+use regex::Regex;
+
 /// The parts of a line. Those that it lacks are empty.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Line<'a> {
@@ -36,7 +40,8 @@ impl<'a> Line<'a> {
 
     /// `Dec 18 07:13:43 mx1 sshd[9]: MESSAGE`, also with a time of RFC 3339, without a host or without a tag.
     fn of_file(text: &'a str) -> Option<Self> {
-        let rest = behind_time(without_priority(text).unwrap_or(text))?;
+        let rest = without_priority(text).unwrap_or(text);
+        let rest = behind_time(rest).or_else(|| behind_other_time(rest))?;
         let (first, behind) = rest.split_once(' ')?;
         let (host, rest) = if first.ends_with(':') { ("", rest) } else { (first, behind) };
         let rest = behind_level(rest).unwrap_or(rest);
@@ -85,6 +90,17 @@ fn behind_time(text: &str) -> Option<&str> {
     let is_rfc3339 = is_at(4, b'-') && is_at(7, b'-') && is_at(10, b'T') && is_at(13, b':');
     let is_traditional = is_at(3, b' ') && is_at(6, b' ') && is_at(9, b':') && is_at(12, b':');
     Some(text.get(13..).filter(|_| is_rfc3339 || is_traditional)?.split_once(' ')?.1)
+}
+
+/// Programs begin their own files with such times, too. So they count only before a host and a tag.
+fn behind_other_time(text: &str) -> Option<&str> {
+    static HEADER: LazyLock<Regex> = LazyLock::new(|| {
+        let date = r"(?:[A-Z][a-z]{2} )?\d{4}[-/]\d\d[-/]\d\d|\d{4} [A-Z][a-z]{2} +\d+|[A-Z][a-z]{2} +\d+ \d{4}";
+        let time =
+            format!(r"(?:{date}) \d\d:\d\d:\d\d(?:[.,]\d+)?(?: ?[+-]\d\d:?\d\d|Z| [A-Z]{{3,5}})?|\d{{10}}(?:\.\d+)?");
+        Regex::new(&format!(r"(?-u)^(?:{time}) ([\w.-]+ [A-Za-z][\w./-]*(?:\[\d+\])?: )")).expect("it is constant")
+    });
+    Some(&text[HEADER.captures(text)?.get(1)?.start()..])
 }
 
 /// The length of `-`, or of the elements in brackets with which a text begins.

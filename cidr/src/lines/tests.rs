@@ -171,6 +171,22 @@ fn other_versions_and_harmless_failures_are_known() {
 }
 
 #[test]
+fn ready_patterns_follow_any_usual_time() {
+    for time in [
+        "2026-12-26 10:00:00",
+        "2026-12-26 10:00:00.123+01:00",
+        "2026/12/26 10:00:00",
+        "2026 Dec 26 10:00:00",
+        "Dec 26 2026 10:00:00",
+        "Sat 2026-12-26 10:00:00 UTC",
+        "1798279200.123456",
+    ] {
+        let found = events(&mut matcher(Some(Ready::Sshd), &[]), [format!("{time} mx1 sshd[1]: {FAILED}")]);
+        assert_eq!(found, [("192.0.2.76".to_owned(), 1)], "{time}");
+    }
+}
+
+#[test]
 fn line_breaks_in_names_forge_no_failure() {
     // nginx ends a name at its first colon.
     let lines = [

@@ -12,10 +12,11 @@ use super::Service;
 const OVERFLOW_S: i64 = 86_400;
 
 /// The kinds of findings.
-pub const CODES: [&str; 7] =
-    [BLOCKS_FULL, WATCHED_FULL, FIREWALL, NODE_SILENT, LOG_UNREADABLE, NEVER_MATCHED, LINES_OLD];
+pub const CODES: [&str; 8] =
+    [REFUSED, BLOCKS_FULL, WATCHED_FULL, FIREWALL, NODE_SILENT, LOG_UNREADABLE, NEVER_MATCHED, LINES_OLD];
 const BLOCKS_FULL: &str = "blocks-full";
 const WATCHED_FULL: &str = "watched-full";
+pub const REFUSED: &str = "configuration-refused";
 pub const FIREWALL: &str = "firewall";
 pub const NODE_SILENT: &str = "node-silent";
 pub const LOG_UNREADABLE: &str = "log-unreadable";
