@@ -59,6 +59,18 @@ fn revert_brings_back_what_the_machine_had() {
 }
 
 #[test]
+fn revert_names_the_other_part_of_its_commit() {
+    let mut service = Service::new("0644");
+    service.node.start();
+    service.node.write("default/one", "1");
+    service.node.write("global/other", "2");
+    service.run(&["commit", "--add-all", "-m", "Both"]);
+    let [own, other] = ["default", "global"].map(|repo| service.node.server.head(repo).revision);
+    let said = service.eccfg().args(["revert", "--commit", &own.to_string()]).output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&said).contains(&format!("together with r{other} of global")), "{said:?}");
+}
+
+#[test]
 fn plain_deletion_removes_a_file_that_the_machine_had() {
     let mut service = Service::new("0644");
     fs::write(service.etc.join("main.conf"), "packaged\n").unwrap();

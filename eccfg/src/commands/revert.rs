@@ -2,19 +2,24 @@
 
 use std::path::PathBuf;
 
-use cluster::api::RevisionSpec;
+use cluster::api::{LogEntry, RevisionSpec};
 use cluster::control::ControlError;
+use cluster::plan::gate::GLOBAL;
 use repos::RepoPath;
 use repos::worktree::WorktreeError;
 
 use super::commit;
 use super::rollback::{self, Undo};
 use super::stored::{self, name_of};
+use crate::client::ConfigClient;
 use crate::commands::note_no_match;
 use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::CommandError;
 use crate::{local_agent, working_copy};
+
+/// The commits of another repository among which the other part of a commit is looked for.
+const SEARCHED_PARTS: u32 = 200;
 
 /// Undo local edits and deletions
 ///
@@ -105,6 +110,11 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
         note_no_match(cx, &format!("{name} changed nothing there"));
         return commit::nothing_to_commit(cx);
     }
+    let other = if repo == GLOBAL { cx.repo_or_outer(None, wc) } else { GLOBAL.to_owned() };
+    if let Some(part) = other_part(&client, &other, &detail).await.filter(|_| paths.is_empty() && other != repo) {
+        let how = format!("`eccfg revert --commit {part} --repo {other}` undoes that part");
+        cx.ui.note(format!("{name} was committed together with r{part} of {other}; {how}"));
+    }
     let subject = detail.message.lines().next().unwrap_or_default();
     let message = args.message.clone().unwrap_or_else(|| format!("Revert {name}: {subject}"));
     let message = rollback::revert_message(message, &repo, &before, &undone);
@@ -119,6 +129,13 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
         },
         other => other,
     })
+}
+
+/// The revision of another repository that was made by the same commit, if it is a recent one that may be read.
+async fn other_part(client: &ConfigClient, repo: &str, of: &LogEntry) -> Option<u64> {
+    let is_same =
+        |entry: &LogEntry| (&entry.author, &entry.time, &entry.message) == (&of.author, &of.time, &of.message);
+    client.log(repo, None, SEARCHED_PARTS).await.ok()?.into_iter().find(is_same)?.revision
 }
 
 /// Lets the agent restore files outside of the working copy.

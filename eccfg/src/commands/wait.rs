@@ -177,7 +177,9 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
         return Err(error.or_hint("`eccfg rollout` shows how far it is"));
     };
     let in_rings = rollouts.iter().find(|rollout| rollout.subclusters.iter().any(|stage| stage.rings.len() > 1));
+    let is_reverted = |rollout: &Rollout| rollout.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted);
     let hint = match in_rings {
+        None if rollouts.iter().all(is_reverted) => "the cluster has reverted it; `eccfg rollout` says why".to_owned(),
         Some(Rollout { repo, revision, .. }) => {
             format!("`eccfg rollout {revision} --repo {repo}` shows whether the cluster reverts it")
         }

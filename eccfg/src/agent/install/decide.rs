@@ -72,6 +72,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> 
     decision.check_emptied()?;
     for (path, installed) in leaving.iter().filter(|(path, _)| facts.undone.covers(path)) {
         decision.restore_above(path, installed)?;
+        decision.restore_below(path, installed);
     }
     for (path, file) in &facts.wanted.files {
         decision.install(path, file)?;
@@ -132,18 +133,19 @@ impl<'a> Decision<'a> {
             Some(former) => self.restore(target, path, there, former, is_edited),
             None => self.change(target, path, there, None, is_edited),
         }
-        if !self.facts.undone.covers(path) {
-            above(path).chain([path]).for_each(|path| self.note_deletion(path));
+        let facts = self.facts;
+        if !facts.undone.covers(path) {
+            let emptied = above(path).chain([path]).filter(|path| !facts.is_needed_otherwise(path));
+            emptied.for_each(|path| self.set_deleted(path, true));
         }
         Ok(())
     }
 
-    /// Records that a plain commit leaves nothing in the place of a former file.
-    fn note_deletion(&mut self, path: &str) {
-        let former = self.facts.inventory.former.get(path).filter(|_| !self.facts.is_needed_otherwise(path));
-        if let Some(former) = former {
+    /// Records whether a plain commit has left nothing in the place of a former file.
+    fn set_deleted(&mut self, path: &str, is_deleted: bool) {
+        if let Some(former) = self.facts.inventory.former.get(path).filter(|former| former.is_deleted != is_deleted) {
             self.plan.earlier.former.insert(path.to_owned(), former.clone());
-            self.plan.inventory.former.insert(path.to_owned(), Former { is_deleted: true, ..former.clone() });
+            self.plan.inventory.former.insert(path.to_owned(), Former { is_deleted, ..former.clone() });
         }
     }
 
@@ -180,6 +182,17 @@ impl<'a> Decision<'a> {
         let there = self.make_way(target, directory, true)?;
         self.restore(target, directory, there, former, true);
         Ok(())
+    }
+
+    /// Restores the former files of a directory whose place the file of this path has taken.
+    fn restore_below(&mut self, path: &str, installed: &InstalledFile) {
+        let facts = self.facts;
+        let Some(target) = facts.target_of(installed).filter(|_| self.removed.contains(path)) else { return };
+        for (inner, _) in below(&facts.inventory.former, path) {
+            if let Some(former) = self.returning(inner).filter(|_| !facts.wanted.files.contains_key(inner)) {
+                self.restore(target, inner, None, former, false);
+            }
+        }
     }
 
     /// A service whose last file a commit removes would fail, or run with defaults. One that never had a file is not
@@ -237,9 +250,18 @@ impl<'a> Decision<'a> {
 
     /// Installs a file at a path that the accepted plan does not have.
     fn install_first(&mut self, target: &'a Target, path: &str, file: &WantedFile) -> Result<(), Refusal> {
-        let there = self.make_way(target, path, self.facts.undone.covers(path))?;
-        if let Some(state) = &there {
-            self.set_former(path, Some(state));
+        let (is_revert, first_change) = (self.facts.undone.covers(path), self.plan.changes.len());
+        if is_revert {
+            above(path).chain([path]).for_each(|path| self.set_deleted(path, false));
+        }
+        let there = self.make_way(target, path, is_revert)?;
+        // Whatever gives way to it here is the machine's.
+        let displaced =
+            self.plan.changes[first_change..].iter().map(|change| (change.path.clone(), change.before.clone()));
+        for (path, state) in displaced.chain([(path.to_owned(), there.clone())]).collect::<Vec<_>>() {
+            if state.is_some() {
+                self.set_former(&path, state.as_ref());
+            }
         }
         let desired = self.desired(target, path, file);
         if let Kind::File { mode, .. } = desired.kind

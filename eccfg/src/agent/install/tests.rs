@@ -384,6 +384,25 @@ fn revert_brings_back_what_the_machine_had() {
 }
 
 #[test]
+fn what_the_machine_had_outlasts_undoing_and_redoing() {
+    for whole in [false, true] {
+        let mut machine = Machine::new(whole);
+        ["deleted", "file", "directory/inner"].iter().for_each(|name| machine.write(name, "of the machine"));
+        let before = machine.files();
+        let all = ["base", "deleted", "file/x", "directory"].map(|name| format!("default/app/{name}"));
+        let all: Vec<(&str, &str)> = all.iter().map(|path| (path.as_str(), "ours")).collect();
+        machine.update(&all[..2]).unwrap();
+        machine.update(&all[..1]).unwrap();
+        for _ in 0..2 {
+            machine.revert(&[], &all);
+            assert_eq!(machine.read("directory").as_deref(), Some("ours"));
+            machine.revert(&all, &[]);
+            assert_eq!(machine.files(), before, "whole: {whole}");
+        }
+    }
+}
+
+#[test]
 fn plain_deletion_removes_a_displaced_file() {
     let mut machine = Machine::new(false);
     machine.write("a", "of the machine");

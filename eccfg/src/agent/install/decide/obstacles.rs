@@ -36,9 +36,6 @@ impl<'a> Decision<'a> {
         let file_above = inside.find_map(|directory| Some((directory, access::state(directory).ok()??)));
         match file_above {
             Some((directory, state)) if is_forced || matches!(state.kind, Kind::File { .. }) => {
-                if !is_forced {
-                    self.set_former(directory, Some(&state));
-                }
                 self.change(target, directory, Some(state), None, true);
             }
             None if matches!(access::directory(path), Ok(Some(_))) && (is_forced || self.is_own_directory(path)) => {
