@@ -26,6 +26,7 @@ mod revision;
 mod rollouts;
 mod server_url;
 mod services;
+pub mod symptoms;
 mod trials;
 mod trust;
 mod undo;

@@ -54,6 +54,8 @@ pub enum Feature {
     /// What builds on the plans of nodes: witnesses of rollouts, timers in targets, the list of reverts, and the routes
     /// and commands that came with these.
     Plans,
+    /// The conditions that nodes report, the records of findings and silences, and their routes.
+    Diagnosis,
     /// The keys of `logd.toml` that came with the `retention` of a single log.
     LogRetention,
     /// In `cidr.toml`: thresholds over all nodes, ready patterns and cidr's own firewall table. Also the messages
@@ -80,7 +82,7 @@ impl Feature {
             | Self::Epochs
             | Self::BackupSchedule
             | Self::DeleteSubcluster => 2,
-            Self::Plans | Self::LogRetention | Self::ClusterBlocks => 3,
+            Self::Plans | Self::Diagnosis | Self::LogRetention | Self::ClusterBlocks => 3,
         }
     }
 }
