@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Head, NodeHealth, Target, WENT_BACK_STEP};
+use super::{Head, NodeFailure, NodeHealth, ServiceState, Target, WENT_BACK_STEP};
 use crate::units::HumanDuration;
 
 /// The role of a node in the cluster.
@@ -32,7 +32,7 @@ impl fmt::Display for NodeRole {
 }
 
 /// A node, as defined by the replicated state and `global/cluster.toml`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct NodeInfo {
     /// The node's name.
@@ -82,6 +82,21 @@ pub struct NodeInfo {
     /// The daemons that the node's documents ask for: `duravip`, `logd`, `cidr`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<String>,
+    /// True if the caller may not see how the node is doing: its target, its reports, and all that follows from them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hidden: bool,
+    /// True while a service is failing. That does not change `health`, which is about the target.
+    #[serde(default)]
+    pub degraded: bool,
+    /// The services by name. Agents of former releases report none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, ServiceState>,
+    /// The revisions that the node's services have accepted last, by repository. Empty if that is not known.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub runs: BTreeMap<String, Head>,
+    /// Present while `health` is `failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<NodeFailure>,
 }
 
 /// The progress of a program with a target.

@@ -354,20 +354,11 @@ impl NodesView {
             subcluster: record.subcluster.to_string(),
             role: Some(role(record, &self.group)),
             address: record.address.clone(),
-            labels: Vec::new(),
-            groups: Vec::new(),
-            witness: false,
             search_path: SearchPath::of_node(record.name.as_str(), &[]).directories().to_vec(),
-            target: None,
-            reports: Vec::new(),
-            health: None,
-            reason: None,
-            heard: None,
-            edited: Vec::new(),
-            installs: Vec::new(),
-            needs: Vec::new(),
+            hidden: authorize(&self.caller, Action::ReadReports(&record.name)).is_err(),
+            ..NodeInfo::default()
         };
-        if authorize(&self.caller, Action::ReadReports(&record.name)).is_ok() {
+        if !info.hidden {
             self.add_reports(record, &mut info)?;
         }
         Ok(info)
@@ -395,24 +386,7 @@ fn add_named(info: &mut NodeInfo, node: Node) {
 }
 
 fn unregistered(node: &Node) -> NodeInfo {
-    NodeInfo {
-        name: node.name.clone(),
-        subcluster: node.subcluster.clone(),
-        role: None,
-        address: None,
-        labels: Vec::new(),
-        groups: Vec::new(),
-        witness: false,
-        search_path: Vec::new(),
-        target: None,
-        reports: Vec::new(),
-        health: None,
-        reason: None,
-        heard: None,
-        edited: Vec::new(),
-        installs: Vec::new(),
-        needs: Vec::new(),
-    }
+    NodeInfo { name: node.name.clone(), subcluster: node.subcluster.clone(), ..NodeInfo::default() }
 }
 
 /// A node's present role.
