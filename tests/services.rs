@@ -211,6 +211,12 @@ debounce = "0s"
         machine.run(&format!("systemctl stop sleeper; systemctl {command} sleeper"));
         let report = update(ReportState::Healthy);
         assert_eq!(report.detail, format!("sleeper is {why} and stays so"), "{report:#?}");
+        let (waited, status) = (machine.run("cat /run/output"), machine.run("eccfg status --node n1"));
+        assert!(waited.contains(&format!("warning: n1: web is failing: the unit sleeper is {why}")), "{waited}");
+        assert!(
+            waited.contains("skipped reload and verify") && status.contains("web reload: skipped"),
+            "{waited}{status}"
+        );
         machine.wait_for("sleeper", "inactive");
         machine.run("systemctl kill --kill-who=main --signal=KILL eccfg-agent; systemctl restart eccfg-agent");
     }

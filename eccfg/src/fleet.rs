@@ -1,6 +1,8 @@
 //! How nodes and their progress are put into words, the same in every command.
 
-use cluster::api::{NodeHealth, NodeInfo, NodeReport, RolloutNode};
+use std::collections::BTreeMap;
+
+use cluster::api::{Head, NodeHealth, NodeInfo, RolloutNode};
 use cluster::units::HumanDuration;
 
 /// Shorter silence means nothing: it is the time that a lost connection takes to return.
@@ -15,9 +17,9 @@ pub fn heard(ago: Option<HumanDuration>) -> String {
     }
 }
 
-/// The revisions that a report is about, such as `default 48, global 12`; the node's own subcluster is first.
-pub fn revisions(subcluster: &str, report: &NodeReport) -> String {
-    let (own, others): (Vec<_>, Vec<_>) = report.repos.iter().partition(|(repo, _)| *repo == subcluster);
+/// Revisions, such as `default 48, global 12`; the node's own subcluster is first.
+pub fn revisions(subcluster: &str, heads: &BTreeMap<String, Head>) -> String {
+    let (own, others): (Vec<_>, Vec<_>) = heads.iter().partition(|(repo, _)| *repo == subcluster);
     let text = own.into_iter().chain(others).map(|(repo, head)| format!("{repo} {}", head.revision));
     text.collect::<Vec<_>>().join(", ")
 }
@@ -40,18 +42,25 @@ pub fn health(state: NodeHealth, reason: Option<&str>, ago: Option<HumanDuration
 
 /// [`health`] of a node in a rollout.
 pub fn progress(node: &RolloutNode) -> String {
-    health(node.state, node.reason.as_deref(), node.heard)
+    match node.state {
+        NodeHealth::Healthy => node.state.word(node.degraded),
+        state => health(state, node.reason.as_deref(), node.heard),
+    }
 }
 
 /// A node's state in one line, with its revisions where it is healthy. `None` for a node without an agent.
 pub fn summary(node: &NodeInfo) -> Option<String> {
     let report = node.reports.iter().find(|report| report.program == "agent");
     let state = node.health.filter(|health| report.is_some() || *health == NodeHealth::Pending)?;
-    let at = report.filter(|_| state == NodeHealth::Healthy).map(|report| revisions(&node.subcluster, report));
+    let at = report.filter(|_| state == NodeHealth::Healthy).map(|report| revisions(&node.subcluster, &report.repos));
     let at = at.map(|at| format!(" at {at}")).unwrap_or_default();
     let edited =
         if node.edited.is_empty() { String::new() } else { format!("; edited by hand: {}", node.edited.join(", ")) };
-    Some(format!("{}{at}{edited}", health(state, node.reason.as_deref(), node.heard)))
+    let state = match state {
+        NodeHealth::Healthy => state.word(node.degraded),
+        _ => health(state, node.reason.as_deref(), node.heard),
+    };
+    Some(format!("{state}{at}{edited}"))
 }
 
 /// The first line of a text, without control characters: it may be the output of a command.

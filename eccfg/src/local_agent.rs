@@ -4,9 +4,10 @@
 //! The first two are best effort: an agent that does not run, or does not answer within [`TIMEOUT`], is no
 //! error.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster::api::{NodeReport, Target};
+use cluster::api::{NodeReport, ServiceState, Target};
 use cluster::control::{self, ControlError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,12 @@ pub struct AgentStatus {
     /// Why the agent could not finish the last update. It is tried again.
     #[serde(rename = "trouble")]
     pub last_error: Option<String>,
+    /// The services by name.
+    #[serde(default)]
+    pub health: BTreeMap<String, ServiceState>,
+    /// Why `agent.toml` or `boot.toml` is not used as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_error: Option<String>,
 }
 
 /// What became of installed files that were edited by hand.

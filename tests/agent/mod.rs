@@ -1,6 +1,7 @@
 //! The node agent as a process: updates, local edits, commands that fail or hang, node-local files, and
 //! outages of the server.
 
+mod health;
 mod install;
 #[cfg(debug_assertions)] // a release has no fault points
 mod kill;

@@ -7,6 +7,9 @@
 
 mod table;
 
+use cluster::documents::local::parse_local;
+use cluster::documents::schema::agent::Agent;
+use cluster::text::shell_word;
 use lab::machines::{Debian, Machines, PACKAGES};
 use table::Case;
 
@@ -26,7 +29,7 @@ impl Machine {
             &format!(
                 "/opt/eccluster install > /dev/null\n{}\n\
                  ecconfigd init --data /var/lib/eccluster/ecconfigd --node n1 --listen 0.0.0.0:2027\n\
-                 printf '[[service]]\\nuse = \"%s\"\\ndebounce = \"0s\"\\n%s\\n' {} '{}' > /etc/eccluster/agent.toml\n\
+                 printf '[[service]]\\nuse = \"%s\"\\ndebounce = \"0s\"\\nhealth_interval = \"1s\"\\n%s\\n' {} '{}' > /etc/eccluster/agent.toml\n\
                  eccfg bootstrap --clustername default --wc ~/conf\n\
                  systemd-run --quiet --unit=other-program systemd-socket-activate --listen 8099 cat",
                 case.prepare, case.recipe, case.keys
@@ -65,6 +68,20 @@ impl Machine {
         self.machines.run("n1", "cd ~/conf; rm -r default; cp -a ~/good default");
     }
 
+    /// Waits until the cluster has this state of the service.
+    #[track_caller]
+    fn wait_until_it_is(&self, state: &str) {
+        self.machines.wait("n1", &format!("eccfg status --node n1 | grep 'service {} is {state}'", self.case.recipe));
+    }
+
+    /// Runs the recipe's `health` alone, which the agent does only while the unit runs.
+    fn health_passes(&self) -> bool {
+        let text = format!("[[service]]\nuse = \"{}\"", self.case.recipe);
+        let service = parse_local::<Agent>("agent.toml", text.as_bytes()).unwrap().services.remove(0);
+        let words: Vec<String> = service.watch.unwrap().health.unwrap().iter().map(|word| shell_word(word)).collect();
+        self.machines.shell("n1", &words.join(" ")).status.success()
+    }
+
     /// Waits until clients see the configuration with this number.
     #[track_caller]
     fn wait_for(&self, n: u32) {
@@ -87,6 +104,8 @@ fn play(recipe: &str, debian: Debian) {
     // A change that clients see.
     machine.accept(2);
     machine.wait_for(2);
+    let working = if recipe == "files" { "unknown" } else { "healthy" };
+    machine.wait_until_it_is(working);
 
     if !case.broken.is_empty() {
         machine.refuse(2, case.broken, &[&format!("check of {recipe} failed")]);
@@ -100,6 +119,11 @@ fn play(recipe: &str, debian: Debian) {
     // A service that was stopped stays so, and has the new files when it is started.
     if !case.unit.is_empty() {
         on(&format!("systemctl stop {}", case.unit));
+        // These units are the user's, who may stop them.
+        if recipe != "systemd" {
+            machine.wait_until_it_is("failing");
+            lab::eventually("health fails", || (!machine.health_passes()).then_some(()));
+        }
         machine.accept(3);
         on(&format!("! systemctl is-active --quiet {}", case.unit));
         // systemd counts the starts of the last ten seconds, which are many here.
@@ -108,6 +132,7 @@ fn play(recipe: &str, debian: Debian) {
         machine.accept(3);
     }
     machine.wait_for(3);
+    machine.wait_until_it_is(working);
 
     // An edit by hand blocks a change of this file until it is discarded.
     on(&format!("echo '# by hand' >> {file}"));

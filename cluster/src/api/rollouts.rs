@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::NodeFailure;
 use crate::units::HumanDuration;
 
 /// How a node is doing with its target, or with a revision.
@@ -71,6 +72,31 @@ pub struct Rollout {
     /// Whether the caller may confirm it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_confirm: bool,
+    /// True if no node installs what the revision changes, and no service or daemon is known to read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unused: bool,
+}
+
+impl Rollout {
+    /// What a user should know although nodes are healthy, a line for each service on a node.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.nodes.iter().flat_map(|(name, node)| node.warnings.iter().map(move |line| format!("{name}: {line}")))
+    }
+
+    /// The sentence for a revision that is `unused`.
+    pub fn unused_note(&self) -> Option<String> {
+        self.unused.then(|| {
+            format!("no node installs what r{} of {} changes, and no service reads it", self.revision, self.repo)
+        })
+    }
+
+    /// Such as `, 2 degraded`, after a count of healthy nodes. Empty if none of them is.
+    pub fn degraded_suffix(&self) -> String {
+        match self.nodes.values().filter(|node| node.state == NodeHealth::Healthy && node.degraded).count() {
+            0 => String::new(),
+            count => format!(", {count} degraded"),
+        }
+    }
 }
 
 /// How far a revision is in a subcluster.
@@ -118,6 +144,9 @@ pub struct SubclusterRollout {
     /// No rollout begins before an operator decides: `reason` says what about.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub blocked: bool,
+    /// The subcluster has no `.rollout.toml`, so there is nothing to pause or promote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub at_once: bool,
     /// In their order. Empty before the rollout has begun, and some time after it has ended.
     pub rings: Vec<RolloutRing>,
 }
@@ -188,9 +217,23 @@ pub struct RolloutNode {
     /// How long ago the node's agent was last heard, such as `2s`.
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub heard: Option<HumanDuration>,
+    /// True while a service of the node is failing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub degraded: bool,
+    /// A line for each service that is failing, or whose steps were skipped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Why the node has failed. If it blames another revision, that one blocks this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<NodeFailure>,
 }
 
 impl NodeHealth {
+    /// The state for people, who must not read "healthy" about a node with a failing service.
+    pub fn word(self, degraded: bool) -> String {
+        if degraded && self == Self::Healthy { "degraded".to_owned() } else { self.to_string() }
+    }
+
     /// Whether the node may still become healthy without the operator.
     pub fn is_pending(self) -> bool {
         matches!(self, Self::Pending | Self::Unknown)

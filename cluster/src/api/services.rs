@@ -1,8 +1,12 @@
-//! What an agent reports about its node's plan, beside the results of commands.
+//! What an agent reports about its node's plan and state, beside the results of commands.
 //!
 //! It travels as steps of the report, because released servers refuse a field that they do not know.
 
-use super::{INSTALLS_STEP, NodeReport, StepReport};
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Head, INSTALLS_STEP, NodeFailure, NodeReport, ServiceState, StepReport};
 
 /// The name of a step that is no command: the node has heard no leader, and has taken unconfirmed revisions back by
 /// itself. Each line of its output is `REPOSITORY REVISION`.
@@ -11,8 +15,31 @@ pub const WENT_BACK_STEP: &str = "went-back";
 /// Begin the lines of a declaration. Released servers ignore such a line, as if its beginning were cut.
 const FROM: &str = "…from: ";
 const PATH: &str = "…path: ";
+/// Begins the line of a [`Fact`], likewise.
+const FACT: &str = "…fact: ";
 /// The service of the steps that are about the whole node. No declared service has a space in its name.
 const WHOLE_NODE: &str = "working copy";
+
+/// The exit status of a step whose program was not found, as in shells.
+pub const NOT_FOUND_STATUS: i32 = 127;
+
+/// A typed part of an agent's report. Of two about the same thing, the later one counts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Fact {
+    /// The accepted revisions. A healthy report is about them, and need not say so.
+    Runs(BTreeMap<String, Head>),
+    Service(String, ServiceState),
+    /// Without it, the cause is the first command that has failed.
+    Failure(NodeFailure),
+}
+
+impl From<Fact> for StepReport {
+    fn from(fact: Fact) -> Self {
+        let json = serde_json::to_string(&fact).expect("its maps have strings as keys");
+        Self::remark(WHOLE_NODE, INSTALLS_STEP, format!("{FACT}{json}"))
+    }
+}
 
 /// What a service of a node uses of the repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,12 +71,28 @@ impl StepReport {
         self.step == INSTALLS_STEP && self.service != WHOLE_NODE
     }
 
+    /// True for a step that carries a [`Fact`].
+    pub fn is_fact(&self) -> bool {
+        self.step == INSTALLS_STEP && self.output.starts_with(FACT)
+    }
+
+    /// True for a command that was not run. Its output says why.
+    pub fn is_skipped(&self) -> bool {
+        self.is_command() && self.ok && self.exit.is_none() && !self.output.is_empty()
+    }
+
     fn remark(service: &str, step: &str, output: String) -> Self {
         Self { service: service.to_owned(), step: step.to_owned(), ok: true, exit: None, duration_ms: 0, output }
     }
 }
 
 impl NodeReport {
+    /// The facts that this build knows.
+    pub fn facts(&self) -> impl Iterator<Item = Fact> {
+        let steps = self.steps.iter().filter(|step| step.is_fact());
+        steps.filter_map(|step| serde_json::from_str(&step.output[FACT.len()..]).ok())
+    }
+
     /// The services of the node. Released agents declare none.
     pub fn declarations(&self) -> Vec<ServiceDeclaration> {
         let declaration = |step: &StepReport| {
@@ -87,6 +130,9 @@ mod tests {
         report.steps.extend(StepReport::installs(["nginx"]));
         report.steps.push(StepReport::declaring(&service));
         report.steps.extend(StepReport::went_back(&back));
+        let fact = Fact::Service("web".into(), ServiceState { reason: Some("one\ntwo".into()), ..Default::default() });
+        report.steps.push(fact.clone().into());
+        assert_eq!(report.facts().collect::<Vec<_>>(), [fact]);
         assert_eq!((report.declarations(), report.went_back()), (vec![service], back.to_vec()));
         assert_eq!(report.installs(), ["nginx"]);
         assert!(!report.steps.iter().any(StepReport::is_command));

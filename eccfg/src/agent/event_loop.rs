@@ -24,6 +24,7 @@ use super::control::trial::{Trial, Trials};
 use super::report::Reporter;
 use super::servers::Cluster;
 use super::services::debounce::Debounce;
+use super::services::health::Watcher;
 use super::stop::Stop;
 use super::update::attempt::Situation;
 use super::update::error::UpdaterError;
@@ -53,6 +54,7 @@ pub(super) struct Agent {
     /// check whether the servers have changed.
     pub(super) poll: watch::Sender<Duration>,
     pub(super) reporter: Reporter,
+    pub(super) watcher: Watcher,
     /// Changes with every SIGHUP.
     pub(super) reloads: watch::Receiver<u64>,
     /// Notified by the control command `update`.
@@ -102,6 +104,7 @@ impl Agent {
         let Some(wc) = self.open_or_create().await? else { return Ok(()) };
         let subcluster = self.identity.current().peer().subcluster.clone();
         let mut updater = Updater::new(wc, &self.node, &subcluster, stored, self.reporter.clone(), stop);
+        updater.turns = self.watcher.turns();
         updater.watch();
         self.configure(&mut updater);
         // The last run may have had invalid files.
@@ -143,7 +146,7 @@ impl Agent {
                     if let Some(target) = target.filter(|_| backoff.failures() > 1)
                         && persistent_error.has_to_report(&why)
                     {
-                        updater.report_stuck(&target, why.clone());
+                        updater.report_stuck(&target, why.clone(), error.failure());
                     }
                     self.set_status(&updater, Some(why));
                 }
@@ -164,10 +167,10 @@ impl Agent {
                     let _reload = matches!(event, Wake::Reload).then(service_manager::Reload::begin);
                     updater.report_edits(Scan::Full).await;
                     if self.follow_config(&event, &mut updater) {
-                        updater.forget_rejected();
+                        updater.retry_failed();
                     }
                 }
-                Wake::Retry => updater.forget_rejected(),
+                Wake::Retry => updater.retry_failed(),
                 Wake::Revert(mut request) => {
                     if let Some(request) = request.discard.take() {
                         discard(request, &mut updater).await;
@@ -297,6 +300,8 @@ impl Agent {
         match self.load_config(event) {
             Ok(config) => {
                 config.template_limits().apply();
+                self.watcher.watch(&config.services);
+                locked(&self.status).settings_error = None;
                 self.config = config;
                 self.poll.send_replace(self.config.boot.poll.get());
                 tracing::info!("read boot.toml and agent.toml again");
@@ -304,6 +309,7 @@ impl Agent {
             }
             Err(error) => {
                 tracing::error!(error = %Chain(&error), "boot.toml and agent.toml stay as they were");
+                locked(&self.status).settings_error = Some(Chain(&error).to_string());
                 Err(error)
             }
         }
@@ -334,8 +340,8 @@ impl Agent {
         let mut status = locked(&self.status);
         status.target = self.target();
         let record = updater.record.get();
-        status.report.clone_from(&record.report);
-        let report = record.report.as_ref();
+        status.report = self.reporter.shown(record.report.as_ref());
+        let report = status.report.as_ref();
         let failed = report.filter(|report| matches!(report.state, ReportState::Refused | ReportState::Failed));
         service_manager::set_status(&match (&last_error, failed) {
             (Some(error), _) => format!("tries again: {error}"),

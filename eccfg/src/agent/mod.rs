@@ -54,8 +54,10 @@ use install::Installer;
 use report::Reporter;
 use servers::Cluster;
 use services::activated::ActivatedServices;
+use services::health::{self, Watcher};
 use services::leftover;
 use services::step::TERM_GRACE;
+use services::turns::Turns;
 use stop::Stop;
 use update::record::RecordFile;
 use update::updater::Stored;
@@ -122,6 +124,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     cluster::os::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
     let _lock = acquire(&data, &node).await?;
     leftover::end(&data, &options.wc, TERM_GRACE).await;
+    health::end_leftovers(&data, &options.wc).await;
     let way_back = WayBack::open(&data, Instant::now()).map_err(|error| AgentError::Record(Box::new(error)))?;
     let record = RecordFile::open(&data).map_err(|error| AgentError::Record(Box::new(error)))?;
     let is_new = record.get().applied.is_empty();
@@ -141,8 +144,18 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let (sender, mut delegated) = mpsc::channel(DELEGATED_QUEUE);
     let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
     let (targets, outage, following) = follow::follow(client.clone(), &node, seen, polls, requests, stop.clone());
-    let (reporter, reporting) = Reporter::new(client.clone(), node.clone());
+    let (reporter, reporting) = Reporter::new(client.clone(), node.clone(), &data);
     reporter.declare(&config.services.declarations());
+    let environment = health::Environment {
+        node: node.clone(),
+        wc: options.wc.clone(),
+        data: data.clone(),
+        reporter: reporter.clone(),
+        turns: Turns::default(),
+        stop: Stop::new(&shutdown),
+    };
+    let mut watcher = Watcher::new(environment);
+    watcher.watch(&config.services);
     shutdown.spawn(following);
     shutdown.spawn(reporting);
     shutdown.spawn(Arc::clone(&identity).watch(stop.clone()));
@@ -152,7 +165,11 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     }
     shutdown.spawn(Renewer::new(Arc::clone(&identity)).run(client.clone(), stop.clone()));
 
-    let status = AgentStatus { node: node.clone(), report: record.get().report.clone(), ..AgentStatus::default() };
+    let status = AgentStatus {
+        node: node.clone(),
+        report: reporter.shown(record.get().report.as_ref()),
+        ..AgentStatus::default()
+    };
     let status = Arc::new(Mutex::new(status));
     let updates = Arc::new(Notify::new());
     let socket = cluster::control::Server::bind(&cluster::control::ServerOptions::new(PROGRAM, &node))
@@ -164,6 +181,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let commands = Commands {
         status: Arc::clone(&status),
         outage,
+        outbox: reporter.subscribe(),
         updates: Arc::clone(&updates),
         retries: Arc::clone(&retries),
         shutdown: shutdown.clone(),
@@ -196,6 +214,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         retries,
         poll,
         reporter,
+        watcher,
         reloads: shutdown.reloads(),
         updates,
         reverts,

@@ -8,15 +8,19 @@
 //! working copy do not report by themselves.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster::api::{ClientError, NodeReport, ServiceDeclaration, StepReport};
+use cluster::api::{ClientError, Fact, NodeReport, ServiceDeclaration, StepReport};
 use cluster::backoff::Backoff;
 use cluster::client::{ApiClient, Call, escape};
 use cluster::control::{self, ControlError};
+use cluster::sync::locked;
 use cluster::version;
 use tokio::sync::watch;
 
+use super::services::states::{States, StatesFile};
 use crate::client::random_key;
 
 /// The daemons that read the working copy.
@@ -29,6 +33,7 @@ const OLD_DAEMON_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(crate) struct Reporter {
     outbox: watch::Sender<Outbox>,
+    file: Arc<Mutex<StatesFile>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -36,12 +41,16 @@ pub(crate) struct Outbox {
     newest: Option<NodeReport>,
     /// The steps that declare the node's services. Only the servers get them.
     declarations: Vec<StepReport>,
+    pub(crate) states: States,
 }
 
 impl Outbox {
     /// The report that the servers should have.
     pub(crate) fn report(&self) -> Option<NodeReport> {
         let mut report = self.newest.clone()?;
+        self.states.amend(&mut report);
+        let services = self.states.services.clone().into_iter();
+        report.steps.extend(services.map(|(name, state)| StepReport::from(Fact::Service(name, state))));
         report.steps.extend(self.declarations.iter().cloned());
         Some(report)
     }
@@ -50,19 +59,51 @@ impl Outbox {
 impl Reporter {
     /// Returns a reporter, and the task that delivers its reports. The task ends when the last reporter is
     /// dropped, not at shutdown: the report of an update that is running then is still delivered.
-    pub(crate) fn new(client: ApiClient, node: String) -> (Reporter, impl Future<Output = ()>) {
-        let (reporter, outbox) = Reporter::without_delivery();
+    pub(crate) fn new(client: ApiClient, node: String, data: &Path) -> (Reporter, impl Future<Output = ()> + use<>) {
+        let (reporter, outbox) = Reporter::without_delivery(data);
         (reporter, deliver(client, node, outbox))
     }
 
-    pub(crate) fn without_delivery() -> (Reporter, watch::Receiver<Outbox>) {
-        let (outbox, receiver) = watch::channel(Outbox::default());
-        (Reporter { outbox }, receiver)
+    pub(crate) fn without_delivery(data: &Path) -> (Reporter, watch::Receiver<Outbox>) {
+        let file = StatesFile::open(data);
+        let (outbox, receiver) = watch::channel(Outbox { states: file.stored.clone(), ..Outbox::default() });
+        (Reporter { outbox, file: Arc::new(Mutex::new(file)) }, receiver)
     }
 
     /// Queues a report; it replaces one that was not delivered yet.
     pub(crate) fn send(&self, report: NodeReport) {
         self.outbox.send_modify(|outbox| outbox.newest = Some(report));
+    }
+
+    /// For readers, which must not keep the delivery from ending.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Outbox> {
+        self.outbox.subscribe()
+    }
+
+    pub(crate) fn states(&self) -> States {
+        self.outbox.borrow().states.clone()
+    }
+
+    /// Changes the states of services. The newest report is sent again if that changes it. Blocks if something begins
+    /// or ends to be wrong.
+    pub(crate) fn change_states(&self, change: impl FnOnce(&mut States)) {
+        let mut file = locked(&self.file);
+        let mut states = self.states();
+        change(&mut states);
+        file.store(states.clone());
+        self.outbox.send_if_modified(|outbox| {
+            let before = outbox.report();
+            outbox.states = states;
+            outbox.report() != before
+        });
+    }
+
+    /// A recorded report as it holds now, for the control socket.
+    pub(crate) fn shown(&self, recorded: Option<&NodeReport>) -> Option<NodeReport> {
+        let mut report = recorded?.clone();
+        self.states().amend(&mut report);
+        report.steps.retain(|step| !step.is_fact());
+        Some(report)
     }
 
     /// Sends these services with every report. If they have changed, the newest one is sent again.

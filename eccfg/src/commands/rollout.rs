@@ -186,6 +186,7 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
         reason: None,
         behind: None,
         blocked: false,
+        at_once: true,
         rings: vec![all],
     }]
 }
@@ -215,7 +216,12 @@ fn show(
     }
     let at = if stage.subcluster == rollout.repo { String::new() } else { format!(" in {}", stage.subcluster) };
     let why = stage.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let title = format!("Revision {} of {}{at} is {}", rollout.revision, rollout.repo, stage.state);
+    let is_missing = |node: &&&RolloutNode| !matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual);
+    let state = match (stage.state, nodes.values().filter(is_missing).count()) {
+        (RolloutStage::Done, missing @ 1..) => format!("not healthy on {missing} of its nodes"),
+        (state, _) => state.to_string(),
+    };
+    let title = format!("Revision {} of {}{at} is {state}", rollout.revision, rollout.repo);
     let title = cx.ui.styled(Style::Bold, &title);
     cx.ui.line(format!("{title}{why}"))?;
     if stage.state == RolloutStage::Reverted {
@@ -228,7 +234,7 @@ fn show(
         let (mut count, mut healthy) = (0, 0);
         for node in with_agent {
             count += 1;
-            healthy += usize::from(node.state == NodeHealth::Healthy);
+            healthy += usize::from(node.state == NodeHealth::Healthy && !node.degraded);
         }
         let state = match ring.reached {
             true => format!("{healthy} of {count} healthy"),
@@ -236,8 +242,10 @@ fn show(
         };
         cx.ui.line(format!("  {:width$}  [{}]  {state}", ring.name, bar(healthy, count)))?;
     }
-    for (name, node) in nodes.iter().filter(|(_, node)| node.state != NodeHealth::Healthy) {
+    for (name, node) in nodes.iter().filter(|(_, node)| node.state != NodeHealth::Healthy || !node.warnings.is_empty())
+    {
         cx.ui.line(format!("{name}  {}", progress(node)))?;
+        node.warnings.iter().try_for_each(|warning| cx.ui.line(format!("  {warning}")))?;
     }
     if let Some(left) = rollout.confirm_within {
         let (revision, option) = (rollout.revision, super::confirm::repo_option(&rollout.repo, cx));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use cluster::api::{Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState};
+use cluster::api::{Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceState};
 use cluster::error::Chain;
 use repos::RepoPath;
 use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy};
@@ -226,12 +226,16 @@ fn letter(kind: ChangeKind) -> (&'static str, Style) {
 fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), CommandError> {
     // What the reports below cannot say.
     let absent = node.health.filter(|health| matches!(health, NodeHealth::Silent | NodeHealth::Unknown));
+    if node.hidden {
+        return Ok(cx.ui.line(format!("Node {}: its reports are hidden from this account", node.name))?);
+    }
     if node.reports.is_empty() {
         return Ok(cx.ui.line(format!("Node {}: nothing was reported", node.name))?);
     }
     let target = node.target.as_ref().map(|target| target.serial);
     let serial = target.map(|serial| format!(", target {serial}")).unwrap_or_default();
-    cx.ui.line(format!("Node {}{serial}:", node.name))?;
+    let degraded = if node.degraded { ", degraded" } else { "" };
+    cx.ui.line(format!("Node {}{serial}{degraded}:", node.name))?;
     if let Some(health) = absent {
         let reason = node.reason.as_deref().filter(|_| health == NodeHealth::Unknown);
         let text = fleet::health(health, reason, node.heard);
@@ -247,6 +251,24 @@ fn print_node(args: &Args, node: &NodeInfo, cx: &mut Context<'_>) -> Result<(), 
     for report in &node.reports {
         print_report(args, report, target, cx)?;
     }
+    print_services(&node.services, cx)?;
+    if let Some(failure) = &node.failure {
+        if !node.runs.is_empty() {
+            let blamed =
+                failure.blamed.as_ref().map(|blamed| format!(", and has failed since {blamed}")).unwrap_or_default();
+            cx.ui.line(format!("  it runs {}{blamed}", fleet::revisions(&node.subcluster, &node.runs)))?;
+        }
+        cx.ui.note(failure.remedy(&node.name));
+    }
+    Ok(())
+}
+
+fn print_services(services: &BTreeMap<String, ServiceState>, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    for (name, service) in services {
+        let line = fleet::one_line(&format!("service {name} is {service}"));
+        let line = if service.needs_attention() { cx.ui.styled(Style::Red, &line) } else { line };
+        cx.ui.line(format!("  {line}"))?;
+    }
     Ok(())
 }
 
@@ -256,6 +278,7 @@ fn print_agent(args: &Args, agent: &AgentStatus, cx: &mut Context<'_>) -> Result
     if let Some(report) = &agent.report {
         print_report(args, report, agent.target.as_ref().map(|target| target.serial), cx)?;
     }
+    print_services(&agent.health, cx)?;
     if let Some(error) = &agent.last_error {
         cx.ui.line(format!("  {error}"))?;
     }
@@ -278,6 +301,10 @@ fn print_report(
         cx.ui.line(format!("    {line}"))?;
     }
     for step in report.steps.iter().filter(|step| step.is_command()) {
+        if step.is_skipped() {
+            cx.ui.line(format!("    {} {}: skipped: {}", step.service, step.step, fleet::one_line(&step.output)))?;
+            continue;
+        }
         let outcome = match (step.ok, step.exit) {
             (true, _) => "ok".to_owned(),
             (false, Some(exit)) => format!("failed with status {exit}"),

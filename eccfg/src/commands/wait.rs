@@ -143,6 +143,7 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
     let (mut nodes, mut messages, mut first) = (Vec::new(), Vec::new(), None);
     for rollout in rollouts {
         let (repo, revision) = (&rollout.repo, rollout.revision);
+        rollout.warnings().for_each(|warning| cx.ui.warning(warning));
         let followers: Vec<_> = rollout.nodes.iter().filter(|(_, node)| node.state != NodeHealth::Manual).collect();
         let (count, by_hand) = (followers.len(), rollout.nodes.len() - followers.len());
         let bad: Vec<_> = followers.into_iter().filter(|(_, node)| node.state != NodeHealth::Healthy).collect();
@@ -158,16 +159,20 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
         } else if count == 0 {
             cx.ui.note(format!("no node that follows {repo} has an agent"));
         } else if bad.is_empty() {
-            cx.ui.progress(format!("Revision {revision} of {repo} is healthy on {count} node{plural}"))?;
+            let degraded = rollout.degraded_suffix();
+            cx.ui.progress(format!("Revision {revision} of {repo} is healthy on {count} node{plural}{degraded}"))?;
+            if let Some(note) = rollout.unused_note() {
+                cx.ui.note(note);
+            }
             note_to_come(rollout, cx);
         } else {
             messages
                 .push(format!("revision {revision} of {repo} is not healthy on {} of {count} node{plural}", bad.len()));
-            first = first.or_else(|| bad.first().map(|(name, _)| (*name).clone()));
+            first = first.or(bad.first().copied());
             nodes.extend(bad.iter().map(|(name, node)| format!("{name}  {}", progress(node))));
         }
     }
-    let Some(first) = first else {
+    let Some((first, node)) = first else {
         let Some(Rollout { repo, revision, .. }) =
             rollouts.iter().find(|rollout| all_rings && has_rings_to_come(rollout))
         else {
@@ -183,9 +188,10 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
         Some(Rollout { repo, revision, .. }) => {
             format!("`eccfg rollout {revision} --repo {repo}` shows whether the cluster reverts it")
         }
-        None => format!(
-            "`eccfg status --node {first}` shows more; `eccfg node retry {first}` tries a failed revision again"
-        ),
+        None => {
+            let remedy = node.failure.as_ref().map(|failure| format!("; {}", failure.remedy(first)));
+            format!("`eccfg status --node {first}` shows more{}", remedy.unwrap_or_default())
+        }
     };
     Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
 }

@@ -1,7 +1,9 @@
 //! One node: what it runs, why it does not, and its documents and files as it gets them.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster::api::{EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport};
+use cluster::api::{
+    EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, ServiceHealth, StepReport,
+};
 use cluster::client::{escape, escape_path};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
@@ -16,7 +18,10 @@ use super::daemons::Notices;
 use super::examination::{Finding, latest_findings, summary};
 use super::frame::{Page, Section};
 use super::overview;
-use super::parts::{Tone, ago, badge, end_of, file_address, health, heard, highlighted, lines, revision, source};
+use super::parts::{
+    Tone, ago, badge, end_of, file_address, heard, highlighted, lines, revision, source, state_badge, state_of,
+    with_code,
+};
 use super::submission::Submission;
 use super::visit::Visit;
 
@@ -93,10 +98,14 @@ impl Page for Node {
             h1 { (info.name) }
             // That it is silent causes no event.
             div #live data-live data-every="10" {
-                p { (health(info.health)) " " span.quiet { "heard " (heard(info.heard)) } }
+                p {
+                    (state_badge(state_of(info))) " "
+                    span.quiet { @if info.hidden { "Your account may not see its reports." } @else { "heard " (heard(info.heard)) } }
+                }
                 @if let Some(reason) = &info.reason {
                     @if info.health != Some(NodeHealth::Healthy) { pre.reason tabindex="0" { (reason) } }
                 }
+                @if let Some(failure) = &info.failure { p.hint { "Remedy: " (with_code(&failure.remedy(&info.name))) } }
                 @if self.may_retry && info.health == Some(NodeHealth::Failed) {
                     form method="post" action={ "/nodes/" (escape(&info.name)) "/retry" } {
                         input type="hidden" name="csrf" value=(visit.csrf());
@@ -106,6 +115,7 @@ impl Page for Node {
                 }
                 (self.notices.show())
                 (self.facts())
+                @if !info.services.is_empty() { (self.services()) }
                 @if !info.edited.is_empty() {
                     section {
                         h2 { "Edited by hand" }
@@ -130,6 +140,10 @@ impl Node {
                 dt { "Subcluster" } dd { a href={ "/configuration/" (escape(&info.subcluster)) } { (info.subcluster) } }
                 dt { "Role" } dd { @match info.role { Some(role) => { (role) } None => { "has not joined" } } }
                 @if let Some(address) = &info.address { dt { "Address" } dd { (address) } }
+                @if !info.runs.is_empty() {
+                    dt { "Runs" }
+                    dd { @for (repo, head) in &info.runs { span.item { (revision(repo, head)) } } }
+                }
                 @if let Some(target) = &info.target {
                     dt { "Target" }
                     dd { @for (repo, head) in &target.repos { span.item { (revision(repo, head)) } } }
@@ -139,6 +153,28 @@ impl Node {
                 @if !self.findings.is_empty() {
                     dt { a href="/examination" { "Examination" } }
                     dd { (summary(&self.findings)) }
+                }
+            }
+        }
+    }
+
+    fn services(&self) -> Markup {
+        let tone = |state| match state {
+            ServiceHealth::Healthy => Tone::Good,
+            ServiceHealth::Failing => Tone::Bad,
+            ServiceHealth::Unknown => Tone::Plain,
+        };
+        html! {
+            section {
+                h2 { "Services" }
+                ul.plain {
+                    @for (name, service) in &self.info.services {
+                        li {
+                            (name) " " (badge(tone(service.state), &service.state.to_string()))
+                            @for step in &service.skipped { " " (badge(Tone::Warn, &format!("{step} skipped"))) }
+                            @if let Some(reason) = &service.reason { " " span.quiet { (reason) } }
+                        }
+                    }
                 }
             }
         }
@@ -200,9 +236,11 @@ impl Node {
                 }
                 @if !report.detail.is_empty() && Some(&report.detail) != reason { pre.reason tabindex="0" { (report.detail) } }
                 @for step in commands {
-                    details.step open[!step.ok] {
+                    details.step open[!step.ok || step.is_skipped()] {
                         summary {
-                            (badge(if step.ok { Tone::Good } else { Tone::Bad }, &step.step)) " " (step.service)
+                            @if step.is_skipped() { (badge(Tone::Warn, &format!("{} skipped", step.step))) }
+                            @else { (badge(if step.ok { Tone::Good } else { Tone::Bad }, &step.step)) }
+                            " " (step.service)
                             " " span.quiet {
                                 (step.duration_ms) " ms"
                                 @if let Some(exit) = step.exit.filter(|exit| *exit != 0) { ", exit state " (exit) }

@@ -6,12 +6,11 @@ use cluster::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::ApiError;
-use ecconfigd_api::terms::AGENT;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Page, Section};
-use super::parts::{health, heard};
+use super::parts::{heard, state_badge, state_of};
 use super::visit::Visit;
 
 /// Which nodes to show.
@@ -36,7 +35,8 @@ impl Filter {
             && match self.show.as_str() {
                 "" => true,
                 "edited" => !node.edited.is_empty(),
-                state => node.health.is_some_and(|health| health.to_string() == state),
+                "degraded" => node.degraded,
+                state => state_of(node).1 == state,
             }
     }
 }
@@ -62,9 +62,10 @@ pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<R
 }
 
 /// The choices of the filter: value and text.
-const STATES: [(&str, &str); 8] = [
+const STATES: [(&str, &str); 9] = [
     ("", "all states"),
     ("healthy", "healthy"),
+    ("degraded", "degraded"),
     ("pending", "pending"),
     ("failed", "failed"),
     ("silent", "silent"),
@@ -119,7 +120,7 @@ impl Nodes {
         // Little markup for each: a page has hundreds.
         html! {
             table.nodes {
-                thead { tr { th { "Node" } th { "State" } th { "Revision" } th { "Heard" } th { "Subcluster" } } }
+                thead { tr { th { "Node" } th { "State" } th { "Runs" } th { "Heard" } th { "Subcluster" } } }
                 tbody { @for node in self.nodes.iter().take(SHOWN) { (row(node)) } }
             }
         }
@@ -127,18 +128,26 @@ impl Nodes {
 }
 
 fn row(node: &NodeInfo) -> Markup {
-    let report = node.reports.iter().find(|report| report.program == AGENT);
-    let revision = report.and_then(|report| report.repos.get(&node.subcluster)).map(|head| head.revision);
+    let runs = node.runs.get(&node.subcluster).map(|head| head.revision);
+    let target = node.target.as_ref().and_then(|target| target.repos.get(&node.subcluster)).map(|head| head.revision);
     let reason = node.reason.as_deref().filter(|_| node.health != Some(NodeHealth::Healthy));
     html! {
         tr {
             th scope="row" { a href={ "/nodes/" (escape(&node.name)) } { (node.name) } }
             td {
-                (health(node.health))
+                (state_badge(state_of(node)))
                 @if let Some(reason) = reason { " " span.reason { (first_line(reason)) } }
+                @for (name, service) in node.services.iter().filter(|(_, service)| service.needs_attention()).take(1) {
+                    " " span.reason { (first_line(&format!("{name} is {service}"))) }
+                }
                 @if !node.edited.is_empty() { " " span.reason { (node.edited.len()) " edited by hand" } }
             }
-            td { @if let Some(revision) = revision { "r" (revision) } }
+            td {
+                @if let Some(runs) = runs {
+                    "r" (runs)
+                    @if let Some(target) = target.filter(|target| *target != runs) { ", target r" (target) }
+                }
+            }
             td { @if node.health.is_some() { (heard(node.heard)) } }
             td { (node.subcluster) @if let Some(role) = node.role { ", " (role) } }
         }

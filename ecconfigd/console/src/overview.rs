@@ -1,36 +1,35 @@
 //! The overview: is all well, and if not, what is wrong and how to mend it.
 
+mod arrivals;
 mod concerns;
 mod programs;
 mod servers;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster::api::{ClusterInfo, Head, LogEntry, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo, ReportState};
+use cluster::api::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo};
 use cluster::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
-use ecconfigd_api::terms::{AGENT, coarse};
-use futures::future::join_all;
+use ecconfigd_api::terms::coarse;
 use maud::{Markup, html};
 use serde::Serialize;
 
+use self::arrivals::{Arrival, newest_commits};
 use self::concerns::concerns;
 use self::programs::{Coverage, Lag, LatestSummary, Owned};
 pub(super) use self::programs::{DaemonSummary, heard};
 use super::examination::{self, EXAMINED, latest_findings};
 use super::frame::{Page, Section};
 use super::latest::Age;
-use super::parts::{Concern, Tone, ago, badge, commit_link, person, subject};
+use super::parts::{Concern, Tone, badge, state_of};
 use super::visit::Visit;
 use super::{Console, login};
 
-/// Commits on the page, of all repositories together.
-const COMMITS: usize = 6;
 /// Virtual addresses and logs on the page.
 const ADDRESSES: usize = 8;
 const LOGS: usize = 8;
@@ -62,18 +61,18 @@ struct NodeState {
     name: String,
     health: Option<NodeHealth>,
     reason: Option<String>,
+    degraded: bool,
+    hidden: bool,
+    #[serde(skip)]
+    shown: (Tone, String),
 }
 
-/// A commit, and how far it got.
-#[derive(Serialize)]
-struct Arrival {
-    repo: String,
-    #[serde(flatten)]
-    commit: LogEntry,
-    healthy: usize,
-    failed: usize,
-    /// Nodes with an agent that the commit concerns.
-    nodes: usize,
+impl From<NodeInfo> for NodeState {
+    fn from(node: NodeInfo) -> Self {
+        let shown = state_of(&node);
+        let NodeInfo { name, health, reason, degraded, hidden, .. } = node;
+        Self { name, health, reason, degraded, hidden, shown }
+    }
 }
 
 /// The overview, or the form for the login.
@@ -112,8 +111,7 @@ pub(super) async fn page(
     concerns.extend(findings.iter().flat_map(|findings| examination::concerns(&findings.answer, &cluster.node)));
     concerns.sort_by_key(|concern| concern.tone);
     let (addresses, logs) = (heard.addresses.clone(), heard.logs.clone());
-    let nodes = nodes.into_iter().map(|NodeInfo { name, health, reason, .. }| NodeState { name, health, reason });
-    let nodes = nodes.collect();
+    let nodes = nodes.into_iter().map(NodeState::from).collect();
     Ok(visit.show(&Overview { concerns, daemons, age, examined, cluster, servers, nodes, commits, addresses, logs }))
 }
 
@@ -129,42 +127,6 @@ async fn member_states(visit: &Visit) -> Result<Vec<MemberState>, ApiError> {
         // With the reason, if there is one.
         None => visit.get(ADDRESS).await,
     }
-}
-
-async fn newest_commits(visit: &Visit, repos: &[RepoInfo], nodes: &[NodeInfo]) -> Vec<Arrival> {
-    let logs = join_all(repos.iter().map(|repo| log(visit, &repo.name))).await;
-    let all = repos.iter().zip(logs).flat_map(|(repo, log)| log.into_iter().map(|commit| (repo.name.clone(), commit)));
-    let mut commits: Vec<(String, LogEntry)> = all.collect();
-    commits.sort_by(|(_, one), (_, other)| other.time.cmp(&one.time));
-    commits.truncate(COMMITS);
-    let mut blamed = BTreeSet::new();
-    commits.into_iter().map(|(repo, commit)| arrival(repo, commit, nodes, &mut blamed)).collect()
-}
-
-async fn log(visit: &Visit, repo: &str) -> Vec<LogEntry> {
-    let path = format!("/api/v1/repos/{}/log?limit={COMMITS}&first_parent=true", escape(repo));
-    visit.get(&path).await.unwrap_or_default()
-}
-
-/// How far a commit got. A node that failed blames the newest commit that it has tried: it goes on with those
-/// before. `blamed` has the nodes whose failure an earlier call has counted.
-fn arrival<'a>(repo: String, commit: LogEntry, nodes: &'a [NodeInfo], blamed: &mut BTreeSet<&'a str>) -> Arrival {
-    let mut arrival = Arrival { repo, commit, healthy: 0, failed: 0, nodes: 0 };
-    for node in nodes.iter().filter(|node| arrival.repo == "global" || node.subcluster == arrival.repo) {
-        let Some(report) = node.reports.iter().find(|report| report.program == AGENT) else { continue };
-        arrival.nodes += 1;
-        let at = report.repos.get(&arrival.repo).map(|Head { revision, .. }| *revision);
-        if at < arrival.commit.revision || arrival.commit.revision.is_none() {
-            continue;
-        }
-        match report.state {
-            ReportState::Healthy => arrival.healthy += 1,
-            ReportState::Failed | ReportState::Refused if blamed.insert(&node.name) => arrival.failed += 1,
-            ReportState::Failed | ReportState::Refused => arrival.healthy += 1,
-            ReportState::Fetched | ReportState::Checked | ReportState::Applied => {}
-        }
-    }
-    arrival
 }
 
 impl Page for Overview {
@@ -199,7 +161,7 @@ impl Page for Overview {
                 }
                 section aria-labelledby="commits" {
                     h2 #commits { a href="/configuration" { "Last commits" } }
-                    (self.commit_list())
+                    (arrivals::list(&self.commits))
                 }
             }
         }
@@ -261,24 +223,14 @@ impl Overview {
 
     /// One square for each node, so that three hundred fit into one look.
     fn node_map(&self) -> Markup {
-        let count = |tone: Tone| self.nodes.iter().filter(|node| node.health.map(Tone::from) == Some(tone)).count();
-        let words = [
-            (Tone::Good, "healthy"),
-            (Tone::Busy, "pending"),
-            (Tone::Bad, "failed or silent"),
-            (Tone::Warn, "unknown"),
-            (Tone::Plain, "by hand"),
-        ];
+        let mut counts = BTreeMap::<_, usize>::new();
+        self.nodes.iter().for_each(|node| *counts.entry(&node.shown).or_default() += 1);
         html! {
-            p.counts {
-                @for (tone, word) in words {
-                    @if count(tone) > 0 { (badge(tone, &format!("{} {word}", count(tone)))) " " }
-                }
-            }
+            p.counts { @for ((tone, word), count) in counts { (badge(*tone, &format!("{count} {word}"))) " " } }
             ul.map {
                 @for node in &self.nodes {
                     li {
-                        @let tone = node.health.map_or(Tone::Plain, Tone::from);
+                        @let tone = node.shown.0;
                         a class=(tone.class()) href={ "/nodes/" (escape(&node.name)) } title=[node.reason.as_deref()] {
                             (node.name)
                         }
@@ -330,82 +282,5 @@ impl Overview {
             ul.plain { @for lag in self.logs.iter().take(LOGS) { li { (lag.log) " " (lag.state()) } } }
             @if self.logs.len() > LOGS { p.quiet { "and " (self.logs.len() - LOGS) " more" } }
         }
-    }
-
-    fn commit_list(&self) -> Markup {
-        html! {
-            @if self.commits.is_empty() { p.empty { "No commits yet." } }
-            ul.commits {
-                @for arrival in &self.commits {
-                    li {
-                        span { (arrival.repo) " " (commit_link(&arrival.repo, &arrival.commit)) }
-                        span.subject { (subject(&arrival.commit.message)) }
-                        span.quiet {
-                            (person(arrival.commit.pushed_by.as_deref().unwrap_or(&arrival.commit.author)))
-                            ", " (ago(&arrival.commit.time))
-                        }
-                        (arrival.progress())
-                    }
-                }
-            }
-        }
-    }
-}
-
-impl Arrival {
-    fn progress(&self) -> Markup {
-        let words = match (self.failed, self.healthy) {
-            _ if self.nodes == 0 => "no agents".to_owned(),
-            (0, healthy) if healthy == self.nodes => format!("on all {}", self.nodes),
-            (0, healthy) => format!("on {healthy} of {}", self.nodes),
-            (failed, healthy) => format!("on {healthy} of {}, {failed} failed", self.nodes),
-        };
-        html! {
-            span.progress {
-                @if self.nodes > 0 {
-                    @let label = format!("Nodes with {}", subject(&self.commit.message));
-                    meter min="0" max=(self.nodes) value=(self.healthy) aria-label=(label) {}
-                }
-                " " (words)
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use serde_json::json;
-
-    use super::*;
-
-    fn node(name: &str, subcluster: &str, revision: u64, state: &str) -> NodeInfo {
-        let head = json!({ "revision": revision, "commit": "" });
-        let report = json!({ "program": "agent", "serial": 1, "repos": { "default": head }, "state": state });
-        serde_json::from_value(json!({ "name": name, "subcluster": subcluster, "reports": [report] })).unwrap()
-    }
-
-    #[test]
-    fn commit_has_arrived_where_its_revision_runs() {
-        let nodes = [
-            node("n1", "default", 4, "healthy"),
-            node("n2", "default", 3, "healthy"),
-            node("n3", "default", 4, "failed"),
-            node("n4", "default", 5, "healthy"),
-            node("n5", "east", 4, "healthy"),
-        ];
-        let mut blamed = BTreeSet::new();
-        let mut commit = |revision: Option<u64>| {
-            let commit = json!({
-                "revision": revision, "commit": "", "parents": [], "author": "", "committer": "", "time": "", "message": "",
-            });
-            let commit = serde_json::from_value(commit).unwrap();
-            let arrival = arrival("default".into(), commit, &nodes, &mut blamed);
-            (arrival.healthy, arrival.failed, arrival.nodes)
-        };
-        assert_eq!(commit(Some(4)), (2, 1, 4));
-        assert_eq!(commit(Some(3)), (4, 0, 4), "n3 goes on with it");
-        assert_eq!(commit(Some(6)), (0, 0, 4));
-        assert_eq!(commit(None), (0, 0, 4));
     }
 }

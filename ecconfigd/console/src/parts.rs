@@ -7,7 +7,7 @@ mod source;
 
 use std::time::Duration;
 
-use cluster::api::{Head, LogEntry, NodeHealth};
+use cluster::api::{Head, LogEntry, NodeHealth, NodeInfo, Rollout, RolloutNode};
 use cluster::client::{escape, escape_path};
 use cluster::units::HumanDuration;
 use maud::{Markup, html};
@@ -58,11 +58,29 @@ pub(super) fn badge(tone: Tone, text: &str) -> Markup {
     html! { span class={ "badge " (tone.class()) } { (text) } }
 }
 
-pub(super) fn health(health: Option<NodeHealth>) -> Markup {
-    match health {
-        Some(health) => badge(health.into(), &health.to_string()),
-        None => badge(Tone::Plain, "not joined"),
+/// The tone and the word for the state of a node.
+fn health(health: NodeHealth, degraded: bool) -> (Tone, String) {
+    (if degraded { Tone::Bad } else { health.into() }, health.word(degraded))
+}
+
+/// The same for a node whose state may be absent.
+pub(super) fn state_of(node: &NodeInfo) -> (Tone, String) {
+    match node.health {
+        Some(state) => health(state, node.degraded),
+        None => (Tone::Plain, if node.hidden { "hidden" } else { "not joined" }.to_owned()),
     }
+}
+
+/// The same for a revision on a node.
+pub(super) fn state_in(rollout: &Rollout, node: &RolloutNode) -> (Tone, String) {
+    match node.failure.as_ref().and_then(|failure| failure.blocker_of(&rollout.repo, rollout.revision)) {
+        Some(_) => (Tone::Warn, "blocked".to_owned()),
+        None => health(node.state, node.degraded),
+    }
+}
+
+pub(super) fn state_badge((tone, word): (Tone, String)) -> Markup {
+    badge(tone, &word)
 }
 
 /// How long ago a time of the API was, with the time itself.

@@ -20,7 +20,7 @@ use maud::{Markup, html};
 use serde::Serialize;
 
 use super::frame::{Page, Section};
-use super::parts::{Tone, ago, badge, end_of, person, repo_address, subject};
+use super::parts::{Tone, ago, badge, end_of, person, repo_address, state_in, subject};
 use super::submission::Submission;
 use super::visit::Visit;
 
@@ -52,40 +52,47 @@ struct Newest {
 #[serde(transparent)]
 struct Rollouts {
     repos: Vec<Newest>,
+    /// Why other repositories are not shown.
+    #[serde(skip)]
+    missing: Vec<String>,
 }
 
 pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
     let repos: Vec<RepoInfo> = visit.get("/api/v1/repos").await?;
-    let newest = repos.iter().filter(|repo| repo.revision > 0).map(|repo| newest(&visit, repo));
-    let mut repos: Vec<Newest> = join_all(newest).await.into_iter().flatten().collect();
+    let committed = || repos.iter().filter(|repo| repo.revision > 0);
+    let answers = join_all(committed().map(|repo| newest(&visit, repo))).await;
+    let (mut shown, mut missing) = (Vec::new(), Vec::new());
+    for (repo, answer) in committed().zip(answers) {
+        match answer {
+            Ok(newest) => shown.push(newest),
+            Err(error) if error.code() == Code::Forbidden => {
+                missing.push(format!("The rollout of {} is hidden from your account.", repo.name))
+            }
+            Err(error) => missing.push(format!("The rollout of {} is unknown: {}", repo.name, error.problem().detail)),
+        }
+    }
+    if repos.is_empty() {
+        missing.push("All repositories are hidden from your account.".to_owned());
+    }
+    let mut repos = shown;
     repos.sort_by_key(|newest| std::cmp::Reverse(newest.commit.as_ref().map(|commit| commit.time.clone())));
     let has_failed = |newest: &Newest| newest.rollout.nodes.values().any(|node| node.state == NodeHealth::Failed);
     if repos.iter().any(has_failed) {
         let nodes: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
-        attribute(&nodes, &mut repos);
+        repos.iter_mut().for_each(|newest| explain(&nodes, newest));
     }
-    Ok(visit.show(&Rollouts { repos }))
+    Ok(visit.show(&Rollouts { repos, missing }))
 }
 
-/// Attributes the failure that a node reports to the newest commit: it goes on with those before. A conflict,
-/// or a rollout that has stopped, is a failure of its own repository, also on nodes that are healthy.
-fn attribute(nodes: &[NodeInfo], repos: &mut [Newest]) {
+/// Finds the text for each node that has failed with a revision: its own output, unless another revision, a conflict or
+/// a stopped rollout is the reason.
+fn explain(nodes: &[NodeInfo], newest: &mut Newest) {
+    let Rollout { repo, revision, nodes: states, .. } = &newest.rollout;
     for node in nodes {
-        let is_reported = |reason: &str| node.reason.as_ref().is_some_and(|why| why.starts_with(reason));
-        let mut is_attributed = false;
-        for newest in repos.iter_mut() {
-            let at = newest.rollout.nodes.get(&node.name).filter(|at| at.state == NodeHealth::Failed);
-            let Some(at) = at else { continue };
-            let failure = match &at.reason {
-                Some(reason) if !is_reported(reason) => reason.clone(),
-                _ if is_attributed => continue,
-                _ => {
-                    is_attributed = true;
-                    reported(node)
-                }
-            };
-            newest.failures.insert(node.name.clone(), failure);
-        }
+        let Some(at) = states.get(&node.name).filter(|at| at.state == NodeHealth::Failed) else { continue };
+        let is_own = at.failure.as_ref().is_some_and(|failure| failure.blocker_of(repo, *revision).is_none());
+        let text = if is_own && !node.hidden { reported(node) } else { at.reason.clone().unwrap_or_default() };
+        newest.failures.insert(node.name.clone(), text);
     }
 }
 
@@ -97,19 +104,18 @@ fn reported(node: &NodeInfo) -> String {
     if output.is_empty() { node.reason.clone().unwrap_or_else(|| "no reason is known".into()) } else { output }
 }
 
-/// `None` for a repository that the user may not see in whole.
-async fn newest(visit: &Visit, repo: &RepoInfo) -> Option<Newest> {
+async fn newest(visit: &Visit, repo: &RepoInfo) -> Result<Newest, ApiError> {
     let (name, revision) = (escape(&repo.name), repo.revision);
-    let rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}")).await.ok()?;
+    let rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}")).await?;
     // Without its difference, which may be large.
     let log: Option<Vec<LogEntry>> =
         visit.get(&format!("/api/v1/repos/{name}/log?limit=1&revision={revision}")).await.ok();
     let commit = log.and_then(|mut log| log.pop());
-    let name: RepoName = repo.name.parse().ok()?;
+    let name: RepoName = repo.name.parse().map_err(|error| ApiError::internal(&error))?;
     let policy = rollout_policy::FILE.as_bytes();
     let (may_change, may_promote) =
         (visit.may(Action::WritePath(&name, policy)), visit.may(Action::Control(&name, policy)));
-    Some(Newest { rollout, failures: BTreeMap::new(), commit, may_change, may_promote })
+    Ok(Newest { rollout, failures: BTreeMap::new(), commit, may_change, may_promote })
 }
 
 pub(super) async fn change(
@@ -156,8 +162,9 @@ impl Page for Rollouts {
         html! {
             h1 { "Rollouts" }
             div #live data-live data-every="2" {
-                @if self.repos.is_empty() { p.empty { "Nothing was committed yet." } }
+                @if self.repos.is_empty() && self.missing.is_empty() { p.empty { "Nothing was committed yet." } }
                 @for newest in &self.repos { (newest.section(visit)) }
+                @for why in &self.missing { p.empty { (why) } }
             }
             p.hint { "With " code { ".rollout.toml" } " in a repository, its nodes get a revision in rings, and a failure undoes it." }
         }
@@ -185,10 +192,18 @@ impl Newest {
     }
 
     fn state(&self) -> Markup {
-        match self.rollout.state {
-            _ if !self.failures.is_empty() => badge(Tone::Bad, &format!("{} failed", self.failures.len())),
-            RolloutState::Running => badge(Tone::Busy, "running"),
-            RolloutState::Done => badge(Tone::Good, "done"),
+        let Rollout { nodes, subclusters, state, confirm_within, .. } = &self.rollout;
+        let states: Vec<_> = nodes.values().map(|node| state_in(&self.rollout, node)).collect();
+        if let Some(worst @ (Tone::Bad | Tone::Warn, word)) = states.iter().min() {
+            return badge(worst.0, &format!("{} {word}", states.iter().filter(|state| *state == worst).count()));
+        }
+        // `state` is only about the rings that have begun.
+        match subclusters.iter().map(|stage| stage.state).find(|stage| *stage != RolloutStage::Done) {
+            Some(stage @ (RolloutStage::Stopped | RolloutStage::Reverted)) => badge(Tone::Bad, &stage.to_string()),
+            Some(stage) => badge(Tone::Busy, &stage.to_string()),
+            None if *state == RolloutState::Running => badge(Tone::Busy, "running"),
+            None if confirm_within.is_some() => badge(Tone::Busy, "unconfirmed"),
+            None => badge(Tone::Good, "done"),
         }
     }
 
@@ -214,6 +229,7 @@ impl Newest {
         let (tone, steps): (Tone, &[(&str, &str)]) = match subcluster.state {
             RolloutStage::Waiting if subcluster.blocked => (Tone::Bad, &[("resume", "Go on")]),
             RolloutStage::Waiting => (Tone::Plain, &[]),
+            RolloutStage::Running if subcluster.at_once => (Tone::Busy, &[]),
             RolloutStage::Running => {
                 (Tone::Busy, &[("pause", "Pause"), ("promote", "Next ring now"), ("abort", "Stop and revert")])
             }
@@ -247,31 +263,23 @@ impl Newest {
     fn map<'a>(&self, names: impl ExactSizeIterator<Item = &'a String>) -> Markup {
         let has_space = names.len() <= SQUARES;
         let states: Vec<_> = names.map(|name| (name, self.state_of(name))).collect();
-        let shown = |state: &Option<NodeHealth>| has_space || state.is_some_and(|state| state != NodeHealth::Healthy);
+        let shown = |tone: Tone| has_space || !matches!(tone, Tone::Good | Tone::Plain);
         html! {
             ul.map {
-                @for (name, state) in states.iter().filter(|(_, state)| shown(state)).take(SQUARES) {
-                    @let (class, words) = match state {
-                        Some(state) => (Tone::from(*state).class(), state.to_string()),
-                        None => (Tone::Plain.class(), "to come".to_owned()),
-                    };
-                    li { a class=(class) href={ "/nodes/" (escape(name)) } title={ (name) ": " (words) } { (name) } }
+                @for (name, (tone, words)) in states.iter().filter(|(_, (tone, _))| shown(*tone)).take(SQUARES) {
+                    li { a class=(tone.class()) href={ "/nodes/" (escape(name)) } title={ (name) ": " (words) } { (name) } }
                 }
             }
             @if !has_space {
-                @let healthy = states.iter().filter(|(_, state)| *state == Some(NodeHealth::Healthy)).count();
+                @let healthy = states.iter().filter(|(_, (tone, _))| *tone == Tone::Good).count();
                 p.quiet { (healthy) " of " (states.len()) " nodes are healthy" }
             }
         }
     }
 
-    /// `None` for a node that the revision has not reached.
-    fn state_of(&self, name: &str) -> Option<NodeHealth> {
-        match self.rollout.nodes.get(name).map(|node| node.state) {
-            // It failed with a later commit of another repository.
-            Some(NodeHealth::Failed) if !self.failures.contains_key(name) => Some(NodeHealth::Healthy),
-            state => state,
-        }
+    fn state_of(&self, name: &str) -> (Tone, String) {
+        let node = self.rollout.nodes.get(name);
+        node.map_or_else(|| (Tone::Plain, "to come".to_owned()), |node| state_in(&self.rollout, node))
     }
 
     fn steps(&self, visit: &Visit, steps: &[(&str, &str)]) -> Markup {
@@ -310,30 +318,37 @@ mod tests {
 
     use super::*;
 
+    fn newest(node: &serde_json::Value, stage: &str) -> Newest {
+        let stages = json!([{ "subcluster": "default", "state": stage, "rings": [] }]);
+        let rollout = json!({ "repo": "default", "revision": 3, "state": "done", "nodes": { "n1": node }, "subclusters": stages });
+        let rollout = serde_json::from_value(rollout).unwrap();
+        Newest { rollout, failures: BTreeMap::new(), commit: None, may_change: false, may_promote: false }
+    }
+
     #[test]
-    fn failure_belongs_to_the_newest_commit() {
-        let newest = |repo: &str| {
-            let nodes = json!({ "n1": { "state": "failed" }, "n2": { "state": "healthy" } });
-            let rollout = json!({ "repo": repo, "revision": 3, "state": "running", "nodes": nodes });
-            let rollout = serde_json::from_value(rollout).unwrap();
-            Newest { rollout, failures: BTreeMap::new(), commit: None, may_change: false, may_promote: false }
-        };
+    fn output_belongs_to_the_blamed_revision() {
         let step = |name: &str, ok: bool| json!({ "service": "web", "step": name, "ok": ok, "output": name });
         let report = json!({
             "program": "agent", "serial": 1, "state": "failed", "steps": [step("check", true), step("reload", false)],
         });
-        let node = json!({ "name": "n1", "subcluster": "default", "health": "failed", "reports": [report] });
-        let mut repos = [newest("default"), newest("global")];
-        let node: NodeInfo = serde_json::from_value(node).unwrap();
-        attribute(std::slice::from_ref(&node), &mut repos);
-        assert_eq!(repos[0].failures, BTreeMap::from([("n1".into(), "reload".into())]));
-        assert!(repos[1].failures.is_empty());
+        let nodes = json!([{ "name": "n1", "subcluster": "default", "reports": [report] }]);
+        let nodes: Vec<NodeInfo> = serde_json::from_value(nodes).unwrap();
+        let blaming =
+            |revision: u64| json!({ "cause": "change", "blamed": { "repo": "default", "revision": revision } });
+        for (failure, text, word) in
+            [(blaming(3), "reload", "1 failed"), (blaming(2), "why", "1 blocked"), (json!(null), "why", "1 failed")]
+        {
+            let mut newest = newest(&json!({ "state": "failed", "reason": "why", "failure": failure }), "done");
+            explain(&nodes, &mut newest);
+            assert_eq!(newest.failures["n1"], text);
+            assert!(newest.state().into_string().contains(word), "{word}");
+        }
+    }
 
-        // The node is healthy with its former configuration.
-        let mut reverted = [newest("default")];
-        let at = reverted[0].rollout.nodes.get_mut("n1").unwrap();
-        at.reason = Some("the rollout has stopped: n2 failed".into());
-        attribute(&[NodeInfo { health: Some(NodeHealth::Healthy), reports: Vec::new(), ..node }], &mut reverted);
-        assert_eq!(reverted[0].failures["n1"], "the rollout has stopped: n2 failed");
+    #[test]
+    fn rollout_is_done_only_after_its_last_ring() {
+        for stage in ["running", "paused", "waiting", "done"] {
+            assert!(newest(&json!({ "state": "healthy" }), stage).state().into_string().contains(stage), "{stage}");
+        }
     }
 }

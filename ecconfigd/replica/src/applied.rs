@@ -4,15 +4,21 @@
 //! A report alone proves little, because a stopped agent leaves its last one behind. So a node counts as
 //! healthy only while its agent is heard. Pure decisions; [`crate::core::Core`] has the facts.
 
+mod evidence;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster::api::{EDITS_STEP, MANUAL_STEP, NodeHealth, NodeReport, ReportState, RolloutNode, Target};
+use cluster::api::{
+    EDITS_STEP, FailureCause, Head, MANUAL_STEP, NodeFailure, NodeHealth, NodeReport, ReportState, RolloutNode,
+    ServiceHealth, ServiceState, Target,
+};
 use cluster::units::HumanDuration;
 use cluster::version;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use self::evidence::Evidence;
 use crate::entry::{NodeName, ReportRecord};
 pub use cluster::text::printable;
 
@@ -75,6 +81,7 @@ pub struct Agent {
     report: Option<NodeReport>,
     heard: Option<Duration>,
     presence: Presence,
+    evidence: Evidence,
 }
 
 impl Agent {
@@ -94,7 +101,8 @@ impl Agent {
             (_, Some(why)) => Presence::Unknown(why.clone()),
             (_, None) => Presence::Silent,
         };
-        Agent { report, heard, presence }
+        let evidence = report.as_ref().map(Evidence::of).unwrap_or_default();
+        Agent { report, heard, presence, evidence }
     }
 
     /// False for a node without an agent, as far as the cluster knows.
@@ -122,6 +130,36 @@ impl Agent {
     pub fn installs(&self) -> Vec<String> {
         let directories = self.report.iter().flat_map(NodeReport::installs);
         directories.map(|directory| printable(&directory)).collect()
+    }
+
+    /// The revisions that the node's services have accepted last. Empty if that is not known.
+    pub fn runs(&self) -> &BTreeMap<String, Head> {
+        &self.evidence.runs
+    }
+
+    /// The revisions that the newest report is about.
+    pub(crate) fn tried(&self) -> Option<&BTreeMap<String, Head>> {
+        self.report.as_ref().map(|report| &report.repos)
+    }
+
+    /// The node's services. An agent reports only changes, so its word holds only while it is heard.
+    pub fn services(&self) -> BTreeMap<String, ServiceState> {
+        let mut services = self.evidence.services.clone();
+        for service in services.values_mut().filter(|_| self.presence != Presence::Heard) {
+            let reason = Some("its agent is not heard".to_owned());
+            *service = ServiceState { reason, unit: service.unit.take(), ..ServiceState::default() };
+        }
+        services
+    }
+
+    pub fn is_degraded(&self) -> bool {
+        self.services().values().any(|service| service.state == ServiceHealth::Failing)
+    }
+
+    /// Why the newest report is a failure, without a [blamed revision](crate::core::Effects::blame).
+    pub fn failure(&self) -> Option<NodeFailure> {
+        failure(self.report.as_ref()?)?;
+        Some(self.evidence.failure.clone().unwrap_or_else(|| FailureCause::Other.into()))
     }
 
     /// True if the node's working copy moves only by hand.
@@ -161,9 +199,17 @@ impl Agent {
         let at = self.report.as_ref().and_then(|report| report.repos.get(repo)).map(|head| head.revision);
         let (state, reason) = self.rollout_state(repo, revision, at, target);
         // An answer has thousands of nodes, and the whole text is in the node's report.
-        let reason =
-            reason.map(|reason| reason.lines().next().unwrap_or_default().chars().take(REASON_CHARS).collect());
-        RolloutNode { state, revision: at, reason, heard: self.heard() }
+        let reason = reason.as_deref().map(first_line);
+        let services = self.services().into_iter().filter(|(_, service)| service.needs_attention());
+        RolloutNode {
+            state,
+            revision: at,
+            reason,
+            heard: self.heard(),
+            degraded: self.is_degraded(),
+            warnings: services.map(|(name, service)| format!("{name} is {service}")).collect(),
+            failure: self.failure().filter(|_| state == NodeHealth::Failed && at >= Some(revision)),
+        }
     }
 
     fn rollout_state(
@@ -182,6 +228,9 @@ impl Agent {
         // A freeze raises the serial and keeps the revisions.
         let newest = target.is_none_or(|target| report.serial >= target.serial || report.repos == target.repos);
         match at {
+            Some(at) if at >= revision && self.evidence.still_runs(repo, revision, report) => {
+                (NodeHealth::Healthy, None)
+            }
             Some(at) if at >= revision => match progress(report) {
                 // A newer target includes the revision, and is about to be tried.
                 (NodeHealth::Failed, reason) if !newest && !self.is_manual() => (NodeHealth::Pending, reason),
@@ -221,6 +270,11 @@ fn failure(report: &NodeReport) -> Option<String> {
     })
 }
 
+/// The first line of a node's text, for a message.
+pub(crate) fn first_line(text: &str) -> String {
+    printable(text.lines().next().unwrap_or_default()).chars().take(REASON_CHARS).collect()
+}
+
 /// The time since a report. The servers' clocks differ a little, so it may seem to be in the future.
 fn age(time: &str, now: OffsetDateTime) -> Option<Duration> {
     let time = OffsetDateTime::parse(time, &Rfc3339).ok()?;
@@ -256,7 +310,7 @@ pub fn parse_reports(records: &[ReportRecord]) -> Vec<NodeReport> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster::api::Head;
+    use cluster::api::Fact;
 
     use super::*;
 
@@ -360,6 +414,15 @@ mod tests {
             assert_eq!(agent.health(Some(&frozen)).0, health);
             assert_eq!(agent.rollout("default", 3, Some(&frozen)).state, health);
         }
+    }
+
+    #[test]
+    fn services_of_a_silent_node_are_unknown() {
+        let mut report = report(3, 3, ReportState::Healthy, "");
+        let healthy = ServiceState { state: ServiceHealth::Healthy, ..ServiceState::default() };
+        report.steps.extend(["web", "no `name`"].map(|name| Fact::Service(name.into(), healthy.clone()).into()));
+        assert_eq!(agent(Some(1), Some(report.clone())).services(), [("web".to_owned(), healthy)].into());
+        assert_eq!(agent(Some(31), Some(report)).services()["web"].state, ServiceHealth::Unknown);
     }
 
     #[test]

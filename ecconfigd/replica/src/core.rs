@@ -21,6 +21,7 @@ mod contacts;
 mod data_dir;
 mod delegation;
 mod disk;
+mod effects;
 pub(crate) mod forward;
 pub(crate) mod health;
 mod idempotency;
@@ -69,6 +70,7 @@ pub use self::contacts::{AgentStream, Agents, OpenWatch, Retried};
 pub use self::data_dir::BOOTSTRAP_MARKER;
 pub use self::delegation::{Commands, CoreUplink, Order};
 pub use self::disk::{has_free_space, reports_full_disk};
+pub use self::effects::Effects;
 use self::forward::{LEADER_TIMEOUT, RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
 pub use self::idempotency::RequestKey;
@@ -109,6 +111,7 @@ struct Inner {
     /// `None` once the core stops.
     queue: Mutex<Option<CommitQueue>>,
     reports: reports::ReportQueue,
+    effects: effects::KnownEffects,
     readiness: watch::Sender<Readiness>,
     stopping: CancellationToken,
     /// Calls other members; `None` without an identity.

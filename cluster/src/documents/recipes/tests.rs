@@ -30,6 +30,7 @@ fn built_in_recipes_are_complete_on_every_system() {
             assert_eq!(service.name, name);
             assert!(!service.install.is_empty(), "{name} {system}");
             assert_eq!(service.check.is_some(), service.reload.is_some(), "{name} {system}");
+            assert_eq!(service.watch.unwrap().health.is_some(), service.reload.is_some(), "{name} {system}");
         }
     }
 }

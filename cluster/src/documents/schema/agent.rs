@@ -29,6 +29,12 @@ pub struct RawService {
     pub check: Option<Vec<String>>,
     pub reload: Option<Vec<String>>,
     pub verify: Option<Vec<String>>,
+    pub watch: Option<bool>,
+    pub health: Option<Vec<String>>,
+    pub health_interval: Option<HumanDuration>,
+    pub health_timeout: Option<HumanDuration>,
+    pub health_rise: Option<u32>,
+    pub health_fall: Option<u32>,
     pub stay_connected: Option<bool>,
     pub runs_commands: Option<bool>,
     pub settle: Option<HumanDuration>,
@@ -67,6 +73,8 @@ pub struct Service {
     pub reload: Option<Vec<String>>,
     /// argv that checks the service after the reload.
     pub verify: Option<Vec<String>>,
+    /// How the service is watched between changes; `None` if it is not.
+    pub watch: Option<Watch>,
     /// After the reload the node must still reach a server that it reached before.
     pub stay_connected: bool,
     /// The installed files can run commands, so that changing them needs the right `control`.
@@ -77,6 +85,19 @@ pub struct Service {
     pub timeout: HumanDuration,
     /// The time to wait for further changes before the first command.
     pub debounce: HumanDuration,
+}
+
+/// How a service is watched between changes. The units that its `reload` names count, too.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Watch {
+    /// argv that succeeds while the service works.
+    pub health: Option<Vec<String>>,
+    pub interval: HumanDuration,
+    pub timeout: HumanDuration,
+    /// Successes in a row that make a failing service healthy.
+    pub rise: u32,
+    /// Failures in a row that make a service failing.
+    pub fall: u32,
 }
 
 /// A directory of the layers whose files are installed on the machine.
@@ -114,6 +135,14 @@ const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(30);
 const DEFAULT_SETTLE: HumanDuration = HumanDuration::from_secs(1);
 /// Commits often come in pairs; one reload covers both.
 const DEFAULT_DEBOUNCE: HumanDuration = HumanDuration::from_millis(200);
+/// With these, even a service that hangs is failing within 90 seconds.
+const DEFAULT_WATCH: Watch = Watch {
+    health: None,
+    interval: HumanDuration::from_secs(30),
+    timeout: HumanDuration::from_secs(10),
+    rise: 2,
+    fall: 3,
+};
 
 impl Schema for Agent {
     const KIND: DocumentKind = DocumentKind::Agent;
@@ -147,15 +176,18 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
             }
         }
     }
+    let watch = resolve_watch(&raw, path, check);
     let entries = raw.install.unwrap_or_default().into_iter().enumerate();
     let install: Vec<_> =
         entries.map(|(index, raw)| resolve_install(raw, &path.key("install").index(index), check)).collect();
     let paths = raw.paths.unwrap_or_default();
-    if paths.is_empty() && install.is_empty() {
+    let has_steps = raw.check.is_some() || raw.reload.is_some() || raw.verify.is_some();
+    // A service that is only watched needs no files.
+    if paths.is_empty() && install.is_empty() && (has_steps || raw.health.is_none()) {
         check.missing(path, "paths");
     }
-    if raw.check.is_none() && raw.reload.is_none() && raw.verify.is_none() && install.is_empty() {
-        check.refuse(path, "a service needs at least one of install, check, reload and verify");
+    if !has_steps && raw.health.is_none() && install.is_empty() {
+        check.refuse(path, "a service needs at least one of install, check, reload, verify and health");
     }
     for (key, argv) in [("check", &raw.check), ("reload", &raw.reload), ("verify", &raw.verify)] {
         check_argv(argv.as_deref(), &path.key(key), check);
@@ -184,12 +216,35 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         check: raw.check,
         reload: raw.reload,
         verify: raw.verify,
+        watch,
         stay_connected: raw.stay_connected.unwrap_or(false),
         runs_commands: raw.runs_commands.unwrap_or(false),
         settle,
         timeout,
         debounce: raw.debounce.unwrap_or(DEFAULT_DEBOUNCE),
     }
+}
+
+fn resolve_watch(raw: &RawService, path: &KeyPath, check: &mut Checker<'_>) -> Option<Watch> {
+    check_argv(raw.health.as_deref(), &path.key("health"), check);
+    let watch = Watch {
+        health: raw.health.clone(),
+        interval: raw.health_interval.unwrap_or(DEFAULT_WATCH.interval),
+        timeout: raw.health_timeout.unwrap_or(DEFAULT_WATCH.timeout.min(raw.timeout.unwrap_or(DEFAULT_TIMEOUT))),
+        rise: raw.health_rise.unwrap_or(DEFAULT_WATCH.rise),
+        fall: raw.health_fall.unwrap_or(DEFAULT_WATCH.fall),
+    };
+    for (key, is_zero) in [
+        ("health_interval", watch.interval.get().is_zero()),
+        ("health_timeout", raw.health_timeout == Some(HumanDuration::default())),
+        ("health_rise", watch.rise == 0),
+        ("health_fall", watch.fall == 0),
+    ] {
+        if is_zero {
+            check.refuse(&path.key(key), format!("{key} must be more than 0"));
+        }
+    }
+    raw.watch.unwrap_or(true).then_some(watch)
 }
 
 fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> Install {

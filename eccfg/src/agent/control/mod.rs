@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use cluster::api::symptoms::{self, Symptom};
 use cluster::control::{Router, programs};
 use cluster::delegation::configuration::{self, ConfigArgs};
 use cluster::documents::{Checkout, Files as _, NodeConf};
@@ -16,8 +17,9 @@ use cluster::error::Failure;
 use cluster::os::shutdown::Shutdown;
 use cluster::sync::{blocking, locked};
 use serde_json::{Value, json};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
+use super::report::Outbox;
 use super::{PROGRAM, follow};
 use crate::local_agent::AgentStatus;
 
@@ -25,6 +27,7 @@ use crate::local_agent::AgentStatus;
 pub(crate) struct Commands {
     pub(crate) status: Arc<Mutex<AgentStatus>>,
     pub(crate) outage: follow::Outage,
+    pub(crate) outbox: watch::Receiver<Outbox>,
     pub(crate) updates: Arc<Notify>,
     pub(crate) retries: Arc<Notify>,
     pub(crate) shutdown: Shutdown,
@@ -35,15 +38,20 @@ pub(crate) struct Commands {
 
 impl Commands {
     pub(crate) fn router(self) -> Router {
-        let Commands { status, outage, updates, retries, shutdown, wc, subcluster } = self;
+        let Commands { status, outage, outbox, updates, retries, shutdown, wc, subcluster } = self;
         let (started, node) = (Instant::now(), locked(&status).node.clone());
         let now = move || {
             let mut status = locked(&status).clone();
             status.last_error = status.last_error.or_else(|| outage.borrow().clone());
+            status.health.clone_from(&outbox.borrow().states.services);
             status
         };
-        let info = now.clone();
+        let (info, symptoms) = (now.clone(), now.clone());
         let router = Router::new()
+            .command(symptoms::COMMAND, symptoms::HELP, move |_, _| {
+                let found = json!(symptoms_of(&symptoms()));
+                async { Ok(found) }
+            })
             .declare(&programs::agent::STATUS, move |_, _| {
                 let status = now();
                 async move { serde_json::to_value(status).map_err(|error| Failure::of(&error)) }
@@ -76,6 +84,15 @@ impl Commands {
             }
         })
     }
+}
+
+/// What the agent's reports do not say in a typed form.
+fn symptoms_of(status: &AgentStatus) -> Vec<Symptom> {
+    let refused = |error: &String| {
+        let error = error.split_whitespace().collect::<Vec<_>>().join(" ");
+        Symptom::new("agent-settings-refused", "", format!("the agent goes on with its former settings: {error}"))
+    };
+    status.settings_error.iter().map(refused).collect()
 }
 
 /// The names of the documents in the working copy, or one file as this node sees it.

@@ -174,6 +174,14 @@ pub(crate) fn stamp(path: &str) -> Result<Option<Stamp>, AccessError> {
     Ok(stat(path)?.map(stamp_of))
 }
 
+/// Whether `chattr +i` or `+a` keeps even root from replacing this file, or the files in this directory.
+pub(crate) fn is_immutable(path: &str) -> bool {
+    let found = fs::statx(fs::CWD, path, AtFlags::SYMLINK_NOFOLLOW, fs::StatxFlags::empty());
+    found.is_ok_and(|found| {
+        found.stx_attributes.intersects(fs::StatxAttributes::IMMUTABLE | fs::StatxAttributes::APPEND)
+    })
+}
+
 /// The state of a file or link; `None` if there is none.
 pub(crate) fn state(path: &str) -> Result<Option<FileState>, AccessError> {
     Ok(read(path)?.map(|(state, _)| state))

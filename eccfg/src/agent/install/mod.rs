@@ -17,6 +17,7 @@
 
 mod access;
 mod adopt;
+pub(crate) mod cause;
 mod change;
 mod decide;
 mod edits;
@@ -210,6 +211,12 @@ impl Installer {
             Ok(decided) => decided,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        let changed =
+            plan.changes.iter().map(|change| &change.path).chain(plan.directories.iter().map(|new| &new.path));
+        let touched: BTreeSet<&str> = changed.flat_map(|path| [path.as_str(), access::split(path).0]).collect();
+        if let Some(path) = touched.into_iter().find(|path| access::is_immutable(path)) {
+            return Ok(Err(Refusal::Immutable(path.to_owned())));
+        }
         let services = plan.services.keys().cloned().collect();
         let mut planned = Planned { services, emptied: plan.emptied.clone(), preview: None };
         if plan.changes.is_empty() {

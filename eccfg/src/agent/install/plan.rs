@@ -69,6 +69,8 @@ pub(crate) enum Refusal {
     /// In containers `/etc/hosts` is one.
     #[error("{0} is a mount point and cannot be replaced")]
     MountedFile(String),
+    #[error("{0} is immutable or append-only (see lsattr), and cannot be changed")]
+    Immutable(String),
     #[error(transparent)]
     Wanted(#[from] WantedError),
     #[error(transparent)]

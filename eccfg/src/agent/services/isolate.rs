@@ -28,6 +28,8 @@ pub const NAME: &str = "agent-isolate";
 /// The exit status when a check could not be isolated; `env(1)` and shells use 125 to 127 for their own
 /// failures, too.
 const CANNOT_ISOLATE: u8 = 125;
+/// [`cluster::api::NOT_FOUND_STATUS`].
+const NOT_FOUND: u8 = 127;
 
 /// Internal: run a check with the staged tree bound over the working copy
 #[derive(Debug, clap::Args)]
@@ -82,11 +84,15 @@ fn main(options: &Options) -> u8 {
         Err(error) => error,
     };
     let _ = writeln!(io::stderr(), "error: {}", Chain(&error));
-    let _ = writeln!(
-        io::stderr(),
-        "hint: checks need a private mount namespace: run the agent as root, or allow user namespaces"
-    );
-    CANNOT_ISOLATE
+    match error {
+        Error::Start(_, cause) if cause.kind() == io::ErrorKind::NotFound => NOT_FOUND,
+        Error::Namespace(_) | Error::IdMap(..) | Error::Bind { .. } => {
+            let hint = "checks need a private mount namespace: run the agent as root, or allow user namespaces";
+            let _ = writeln!(io::stderr(), "hint: {hint}");
+            CANNOT_ISOLATE
+        }
+        Error::Start(..) | Error::Preview(_) | Error::Enter(..) => CANNOT_ISOLATE,
+    }
 }
 
 /// The arguments, after the program's name, that run `command` isolated.
@@ -117,7 +123,7 @@ enum Error {
     Preview(#[from] PreviewError),
     #[error("cannot enter {over}: {cause}", over = .0.display(), cause = .1)]
     Enter(PathBuf, io::Error),
-    #[error("cannot start {program}: {cause}", program = .0.display(), cause = .1)]
+    #[error("{}", super::step::cannot_start(&.0.to_string_lossy(), .1))]
     Start(OsString, io::Error),
 }
 

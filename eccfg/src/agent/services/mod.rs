@@ -2,11 +2,14 @@
 
 pub(super) mod activated;
 pub(super) mod debounce;
+pub(super) mod health;
 pub mod isolate;
 pub(super) mod leftover;
 pub(super) mod running;
+pub(super) mod states;
 pub(super) mod step;
 pub(super) mod systemd;
+pub(super) mod turns;
 pub(super) mod verify;
 
 use std::collections::BTreeSet;
@@ -34,6 +37,8 @@ pub(crate) struct Service {
     pub(crate) reload: Vec<String>,
     /// Run after the reload; empty if there is nothing to verify.
     pub(crate) verify: Vec<String>,
+    /// `None` if it is not watched between changes.
+    pub(crate) watch: Option<agent::Watch>,
     /// After the reload the node must still reach a server that it reached before.
     pub(crate) stay_connected: bool,
     /// The installed files can run commands.
@@ -125,6 +130,7 @@ impl Service {
             check: document.check.clone().unwrap_or_default(),
             reload: document.reload.clone().unwrap_or_default(),
             verify: document.verify.clone().unwrap_or_default(),
+            watch: document.watch.clone(),
             stay_connected: document.stay_connected,
             runs_commands: document.runs_commands,
             settle: document.settle.get(),
@@ -146,6 +152,7 @@ mod tests {
             check: None,
             reload: None,
             verify: None,
+            watch: None,
             stay_connected: false,
             runs_commands: false,
             settle: Default::default(),

@@ -11,11 +11,11 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use cluster::api::StepReport;
+use cluster::api::{NOT_FOUND_STATUS, StepReport};
 use cluster::os::process_group::ProcessGroup;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
@@ -28,7 +28,7 @@ pub(crate) const OUTPUT_LIMIT_BYTES: usize = 16 * 1024;
 /// How long a command has between SIGTERM and SIGKILL.
 pub(crate) const TERM_GRACE: Duration = Duration::from_secs(2);
 
-/// When a command runs in an update.
+/// When a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StepKind {
     /// Before the exchange, on the staged tree.
@@ -37,6 +37,8 @@ pub(crate) enum StepKind {
     Reload,
     /// After the reload.
     Verify,
+    /// Between updates.
+    Health,
 }
 
 impl StepKind {
@@ -46,7 +48,18 @@ impl StepKind {
             StepKind::Check => "check",
             StepKind::Reload => "reload",
             StepKind::Verify => "verify",
+            StepKind::Health => "health",
         }
+    }
+
+    /// The variables that every command gets.
+    pub(crate) fn variables(self, node: &str, service: &str, wc: &Path) -> Vec<(String, OsString)> {
+        vec![
+            ("EC_NODE".into(), node.into()),
+            ("EC_SERVICE".into(), service.into()),
+            ("EC_STEP".into(), self.name().into()),
+            ("EC_WC".into(), wc.into()),
+        ]
     }
 }
 
@@ -91,22 +104,13 @@ impl Step {
                 running.iter_mut().zip(group.id()).for_each(|(running, pid)| running.started(pid));
                 self.supervise(group, output, remaining, stop, &mut report).await;
             }
-            Err(cause) => report.output = format!("cannot start {}: {cause}{}", self.name(), self.hint(&cause)),
+            Err(cause) => {
+                report.exit = (cause.kind() == io::ErrorKind::NotFound).then_some(NOT_FOUND_STATUS);
+                report.output = cannot_start(&self.name(), &cause);
+            }
         }
         report.duration_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         report
-    }
-
-    /// For a command line that was written as one string.
-    fn hint(&self, cause: &io::Error) -> String {
-        let name = self.name();
-        let mut words = name.split_whitespace();
-        match (words.next(), words.next()) {
-            (Some(first), Some(second)) if cause.kind() == io::ErrorKind::NotFound => {
-                format!("; each word is a string of its own: [\"{first}\", \"{second}\", …]")
-            }
-            _ => String::new(),
-        }
     }
 
     fn name(&self) -> String {
@@ -169,6 +173,32 @@ impl Step {
         }
         report.output = tail.into_text();
     }
+}
+
+/// Why a program could not be started.
+pub(super) fn cannot_start(program: &str, cause: &io::Error) -> String {
+    let hint = match program.split_whitespace().collect::<Vec<_>>()[..] {
+        _ if cause.kind() != io::ErrorKind::NotFound => String::new(),
+        // The command line was written as one string.
+        [first, second, ..] => format!("; each word is a string of its own: [\"{first}\", \"{second}\", …]"),
+        _ => "; the program is not installed, or not on the agent's PATH".to_owned(),
+    };
+    format!("cannot start {program}: {cause}{hint}")
+}
+
+/// Why a command has failed, in one line. `None` if it has not.
+pub(crate) fn why_failed(report: &StepReport) -> Option<String> {
+    let status = report.exit.map(|exit| format!("exit status {exit}"));
+    (!report.ok).then(|| reason_in(report).map(str::to_owned).or(status).unwrap_or_default())
+}
+
+/// The line of a failed command's output that says why. Many programs end with a summary such as "test failed".
+fn reason_in(report: &StepReport) -> Option<&str> {
+    const WORDS: [&str; 8] = ["error", "emerg", "alert", "fatal", "fail", "invalid", "unknown", "bad "];
+    let has_reason = |line: &&str| WORDS.iter().any(|word| line.to_ascii_lowercase().contains(word));
+    // A command that was ended has the agent's remark at the end.
+    let found = report.output.lines().find(has_reason).filter(|_| report.exit.is_some());
+    found.or_else(|| report.output.lines().next_back())
 }
 
 /// Has what the command's descendants still write read and dropped, until the last of them has closed the pipe.
@@ -271,6 +301,23 @@ mod tests {
     }
 
     const LONG: Duration = Duration::from_secs(30);
+
+    #[tokio::test]
+    async fn reason_is_the_first_error() {
+        let failed = shell("false", LONG).run(&Stop::never()).await;
+        for (output, exit, expected) in [
+            (
+                "nginx: [emerg] unknown directive \"x\" in a:1\nnginx: test failed",
+                Some(1),
+                "nginx: [emerg] unknown directive \"x\" in a:1",
+            ),
+            ("checking\nnot good", Some(1), "not good"),
+            ("error: slow\nended after its timeout of 1s", None, "ended after its timeout of 1s"),
+        ] {
+            let report = StepReport { exit, output: output.to_owned(), ..failed.clone() };
+            assert_eq!(reason_in(&report), Some(expected));
+        }
+    }
 
     #[tokio::test]
     async fn output_and_exit_status_are_reported() {

@@ -13,6 +13,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use cluster::api::{ServiceHealth, ServiceState};
+
 /// systemd answers from memory, in some milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Exists where systemd is the service manager (`sd_booted(3)`).
@@ -103,6 +105,22 @@ impl UnitCommand {
         }
         let program = argv[..=systemctl].iter().chain(options).cloned().collect();
         Some(UnitCommand { program, verb: (*verb).clone(), units: units.iter().map(|unit| (*unit).clone()).collect() })
+    }
+
+    /// The units of a `reload`, to read their state again and again.
+    pub(crate) fn for_watching(reload: &[String]) -> Option<UnitCommand> {
+        let mut command = Self::parse(reload)?;
+        // Every user may read the state, and sudo would log each call.
+        let systemctl = command.program.iter().position(|word| Path::new(word).ends_with("systemctl"))?;
+        command.program.drain(..systemctl);
+        Some(command)
+    }
+
+    /// The state of the unit that is doing worst. `None` if systemd does not answer, or no unit has to run.
+    pub(crate) async fn condition(&self) -> Option<ServiceState> {
+        let units = self.show().await?;
+        let states = self.units.iter().zip(&units).filter_map(|(name, unit)| unit.condition(name));
+        states.min_by_key(|found| (!found.unit_down, found.state == ServiceHealth::Healthy))
     }
 
     /// The present state of each unit. `None` where systemd does not answer.
@@ -242,6 +260,34 @@ impl Unit {
         }
     }
 
+    /// `None` for a oneshot unit during or between its runs.
+    fn condition(&self, name: &str) -> Option<ServiceState> {
+        let found = |state, what: Option<&str>| ServiceState {
+            state,
+            reason: what.map(|what| format!("the unit {name} {what}")),
+            unit: Some(name.to_owned()),
+            unit_down: state == ServiceHealth::Failing,
+            skipped: Vec::new(),
+        };
+        let what = match (self.get("ActiveState"), self.get("LoadState")) {
+            ("active" | "reloading" | "refreshing", _) => return Some(found(ServiceHealth::Healthy, None)),
+            ("", _) => return None,
+            (_, "not-found") => "does not exist",
+            (_, "masked") => "is masked",
+            _ if self.has_failed() => "has failed",
+            _ if self.get("SubState").starts_with("auto-restart") => "restarts again and again",
+            _ if self.is_oneshot() => return None,
+            ("activating", _) => "has not finished its start",
+            _ if !self.get("TriggeredBy").is_empty() => {
+                let what = format!("does not run, and {} may start it", self.get("TriggeredBy"));
+                return Some(found(ServiceHealth::Unknown, Some(&what)));
+            }
+            _ if self.get("UnitFileState") == "disabled" => "is disabled and does not run",
+            _ => "is stopped",
+        };
+        Some(found(ServiceHealth::Failing, Some(what)))
+    }
+
     fn is_oneshot(&self) -> bool {
         self.get("Type") == "oneshot" && self.get("RemainAfterExit") != "yes"
     }
@@ -309,6 +355,24 @@ mod tests {
             "sh -c systemctl reload nginx",
         ] {
             assert_eq!(parse(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn only_a_running_unit_is_healthy() {
+        for (properties, expected) in [
+            ("active UnitFileState=disabled", "healthy"),
+            ("inactive", "failing: the unit a is stopped"),
+            ("failed", "failing: the unit a has failed"),
+            ("inactive LoadState=masked", "failing: the unit a is masked"),
+            ("inactive LoadState=not-found", "failing: the unit a does not exist"),
+            ("activating SubState=auto-restart", "failing: the unit a restarts again and again"),
+            ("inactive Type=oneshot RemainAfterExit=yes", "failing: the unit a is stopped"),
+            ("inactive Type=oneshot", ""),
+            ("inactive TriggeredBy=a.socket", "unknown: the unit a does not run, and a.socket may start it"),
+        ] {
+            let unit = Unit::parse(&format!("ActiveState={}", properties.replace(' ', "\n")));
+            assert_eq!(unit.condition("a").map(|found| found.to_string()).unwrap_or_default(), expected);
         }
     }
 

@@ -120,7 +120,7 @@ fn start(
         uplink: Uplink::new(client.clone(), None, &data),
         data,
     };
-    let (reporter, outbox) = Reporter::without_delivery();
+    let (reporter, outbox) = Reporter::without_delivery(&stored.data);
     stored.record.get().report.iter().for_each(|report| reporter.send(report.clone()));
     let wc = WorkingCopy::open(&dir.join("wc")).unwrap();
     let mut updater = Updater::new(wc, name, "default", stored, reporter, Stop::never());

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster::api::{NodeReport, ReportState, StepReport, Target};
+use cluster::api::{NodeReport, ReportState, ServiceState, StepReport, Target};
 use cluster::os::service_manager;
 use cluster::sync::locked;
 
@@ -15,8 +15,8 @@ use crate::agent::fault;
 use crate::agent::services::isolate::{self, View};
 use crate::agent::services::leftover::since_boot;
 use crate::agent::services::running::Units;
-use crate::agent::services::step::{Step, StepKind};
-use crate::agent::services::systemd::{self, Past};
+use crate::agent::services::step::{Step, StepKind, why_failed};
+use crate::agent::services::systemd::{self, Past, UnitCommand};
 use crate::agent::services::{Service, verify};
 use crate::agent::stop::Stop;
 
@@ -49,6 +49,7 @@ impl Updater {
             step.arg0 = Some("eccfg".into());
             // The working copy itself is entered only after the staged tree has been bound over it.
             step.cwd = PathBuf::from("/");
+            let _turn = self.turns.of(&service.name).for_update().await;
             let report = step.run(stop).await;
             if let Some(why) = self.record_step(report, steps).await? {
                 return Ok(Some(why));
@@ -82,6 +83,11 @@ impl Updater {
         let emptied = locked(&self.installer).emptied();
         for service in services.iter().filter(|_| self.reload) {
             let failure = self.activate_service(service, target, reached.as_ref(), steps).await?;
+            if let Some(why) =
+                failure.clone().filter(|_| on_failure == OnFailure::Continue && !emptied.contains(&service.name))
+            {
+                self.mark_unverified(service, why, steps, target);
+            }
             // It may be unable to run without a file, as before its first one.
             failures.extend(failure.filter(|_| !(emptied.contains(&service.name) && on_failure == OnFailure::Stop)));
             if !failures.is_empty() && on_failure == OnFailure::Stop {
@@ -112,6 +118,7 @@ impl Updater {
             !service.verify.is_empty() && accepted.steps.iter().any(|step| is_its(step) && step.ok)
         };
         for service in self.services.0.iter().filter(has_passed) {
+            let _turn = self.turns.of(&service.name).for_update().await;
             let step = self.verify_step(service, target);
             if step.run(&self.stop).await.ok {
                 continue;
@@ -135,14 +142,20 @@ impl Updater {
         step
     }
 
-    async fn activate_service(
+    pub(super) async fn activate_service(
         &self,
         service: &Service,
         target: &Target,
         reached: Option<&Reached>,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
-        locked(&self.reloaded).insert(service.name.clone(), since_boot());
+        let turn = self.turns.of(&service.name);
+        let _guard = turn.for_update().await;
+        turn.reloaded.notify_one();
+        // Without its `reload`, a service that has one is verified against the last.
+        if self.services.0.iter().any(|declared| declared.name == service.name && declared.reload == service.reload) {
+            locked(&self.reloaded).insert(service.name.clone(), since_boot());
+        }
         let mut units = Units::default();
         if !service.reload.is_empty() {
             let is_loaded = self.reload(service, target, steps).await?;
@@ -163,6 +176,9 @@ impl Updater {
             && let Some(report) = self.uplink.verify(reached, service, &self.stop).await
         {
             failure = self.record_step(report, steps).await?;
+        }
+        if failure.is_none() {
+            self.reporter.change_states(|states| drop(states.unverified.remove(&service.name)));
         }
         fault::point("agent.verified");
         Ok(failure)
@@ -189,6 +205,7 @@ impl Updater {
             tracing::warn!(service = service.name, why, "not reloaded");
             steps.push(left_alone(&service.name, why));
         }
+        self.note_skipped(service, &plan).await;
         if let Some(command) = &plan.prepare {
             tracing::info!(service = service.name, "starting a service that does not run");
             let _ = step(command).run(&self.stop).await;
@@ -202,15 +219,30 @@ impl Updater {
         Ok(if plan.commands.is_empty() { Reloaded::LeftAlone } else { Reloaded::Done(Units::new(plan.acted_on)) })
     }
 
+    /// Records which steps of a service are skipped. Its state is known at once then, so that a client which waits for
+    /// the update learns it.
+    async fn note_skipped(&self, service: &Service, plan: &systemd::Plan) {
+        let skips_verify = plan.commands.is_empty() && !service.verify.is_empty();
+        let steps = [(StepKind::Reload, !plan.left_alone.is_empty()), (StepKind::Verify, skips_verify)];
+        let skipped: Vec<String> = steps.iter().filter(|(_, is)| *is).map(|(kind, _)| kind.name().to_owned()).collect();
+        let found = match UnitCommand::for_watching(&service.reload) {
+            _ if skipped.is_empty() => None,
+            Some(units) if service.watch.is_some() => units.condition().await,
+            _ => Some(ServiceState { reason: Some(plan.left_alone.join(", ")), ..ServiceState::default() }),
+        };
+        self.reporter.change_states(|states| {
+            if let Some(known) = states.services.get_mut(&service.name) {
+                // What was said about skipped steps of an earlier update is outdated.
+                let kept = if known.skipped.is_empty() { known.clone() } else { ServiceState::default() };
+                *known = ServiceState { skipped, ..found.unwrap_or(kept) };
+            }
+        });
+    }
+
     fn step(&self, service: &Service, kind: StepKind, command: &[String], target: &Target) -> Step {
-        let mut env: Vec<(String, OsString)> = vec![
-            ("EC_NODE".into(), self.node.clone().into()),
-            ("EC_SERVICE".into(), service.name.clone().into()),
-            ("EC_STEP".into(), kind.name().into()),
-            ("EC_WC".into(), self.wc.root().into()),
-            ("EC_SERIAL".into(), target.serial.to_string().into()),
-            ("EC_CHANGED".into(), self.changes_file(&service.name).into()),
-        ];
+        let mut env = kind.variables(&self.node, &service.name, self.wc.root());
+        env.push(("EC_SERIAL".into(), target.serial.to_string().into()));
+        env.push(("EC_CHANGED".into(), self.changes_file(&service.name).into()));
         if let Some(outer) = self.wc.mounts().first()
             && let Some(head) = target.repos.get(&outer.name)
         {
@@ -252,23 +284,10 @@ impl Updater {
             );
             return Err(Interrupted);
         }
-        let why = (!report.ok).then(|| {
-            let status = report.exit.map(|exit| format!("exit status {exit}"));
-            let reason = reason_in(&report).map(str::to_owned).or(status).unwrap_or_default();
-            format!("{} of {} failed: {reason}", report.step, report.service)
-        });
+        let why = why_failed(&report).map(|reason| format!("{} of {} failed: {reason}", report.step, report.service));
         steps.push(report);
         Ok(why)
     }
-}
-
-/// The line of a failed command's output that says why. Many programs end with a summary such as "test failed".
-fn reason_in(report: &StepReport) -> Option<&str> {
-    const WORDS: [&str; 8] = ["error", "emerg", "alert", "fatal", "fail", "invalid", "unknown", "bad "];
-    let has_reason = |line: &&str| WORDS.iter().any(|word| line.to_ascii_lowercase().contains(word));
-    // A command that was ended has the agent's remark at the end.
-    let found = report.output.lines().find(has_reason).filter(|_| report.exit.is_some());
-    found.or_else(|| report.output.lines().next_back())
 }
 
 enum Reloaded {
@@ -293,10 +312,10 @@ fn left_alone(service: &str, why: String) -> StepReport {
 
 /// Why a `reload` was not run, if it was not.
 fn remark(step: &StepReport) -> Option<&str> {
-    (is_reload(step) && step.ok && step.exit.is_none()).then_some(step.output.as_str())
+    (is_reload(step) && step.is_skipped()).then_some(step.output.as_str())
 }
 
-fn is_reload(step: &StepReport) -> bool {
+pub(super) fn is_reload(step: &StepReport) -> bool {
     step.step == StepKind::Reload.name()
 }
 
@@ -315,25 +334,4 @@ fn isolated(view: View<'_>, command: &[String]) -> Vec<OsString> {
     let mut argv = vec![OsString::from("/proc/self/exe")];
     argv.extend(isolate::arguments(view, command));
     argv
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reason_is_the_first_error() {
-        for (output, exit, expected) in [
-            (
-                "nginx: [emerg] unknown directive \"x\" in a:1\nnginx: test failed",
-                Some(1),
-                "nginx: [emerg] unknown directive \"x\" in a:1",
-            ),
-            ("checking\nnot good", Some(1), "not good"),
-            ("error: slow\nended after its timeout of 1s", None, "ended after its timeout of 1s"),
-        ] {
-            let report = StepReport { exit, output: output.to_owned(), ..left_alone("web", String::new()) };
-            assert_eq!(reason_in(&report), Some(expected));
-        }
-    }
 }

@@ -90,7 +90,11 @@ impl Updater {
         match outcome {
             Outcome::Early(remaining) => return Ok(Some(remaining)),
             Outcome::Interrupted => {}
-            Outcome::Healthy | Outcome::Rejected => self.settle_way_back(newest).await?,
+            Outcome::Healthy | Outcome::Rejected => {
+                self.settle_way_back(newest).await?;
+                // After an interruption it is still due at the next start.
+                let _ = self.recover().await;
+            }
         }
         Ok(None)
     }

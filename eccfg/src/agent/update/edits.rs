@@ -177,7 +177,7 @@ pub(crate) fn known(report: Option<&NodeReport>) -> Option<StepReport> {
 }
 
 fn find(report: &NodeReport, name: &str) -> Option<StepReport> {
-    report.steps.iter().find(|step| step.step == name).cloned()
+    report.steps.iter().find(|step| step.step == name && !step.is_fact()).cloned()
 }
 
 /// The report with this step `name`, or without one; `None` if that is what it has already.
@@ -185,7 +185,7 @@ fn replaced(report: &NodeReport, name: &str, step: Option<StepReport>) -> Option
     if find(report, name) == step {
         return None;
     }
-    let steps = report.steps.iter().filter(|step| step.step != name).cloned().chain(step).collect();
+    let steps = report.steps.iter().filter(|step| step.step != name || step.is_fact()).cloned().chain(step).collect();
     Some(NodeReport { steps, ..report.clone() })
 }
 

@@ -1,13 +1,13 @@
 //! Why the agent cannot go on with an update, in words for an operator.
 
-use std::io;
 use std::path::PathBuf;
 
+use cluster::api::{FailureCause, NodeFailure};
 use cluster::error::Chain;
 use repos::worktree::WorktreeError;
 
 use super::record::RecordError;
-use crate::agent::install::InstallError;
+use crate::agent::install::{InstallError, cause};
 use crate::update;
 
 /// The agent itself cannot go on with this update; it is tried again with a backoff.
@@ -33,19 +33,25 @@ impl UpdaterError {
         matches!(self, UpdaterError::Update(update::UpdateError::Server(error)) if error.is_temporary())
     }
 
+    pub(crate) fn failure(&self) -> NodeFailure {
+        let path = match self {
+            UpdaterError::Record(RecordError::Write(path, _)) | UpdaterError::Worktree(path, _) => Some(path.as_path()),
+            UpdaterError::Install(error) => error.directory(),
+            _ => None,
+        };
+        cause::of_disk(self, path).unwrap_or_else(|| FailureCause::Other.into())
+    }
+
     /// The error with its causes, and with what the operator can do about it. Attempts that fail for the same
     /// reason have the same text.
     pub(crate) fn explain(&self) -> String {
-        if is_disk_full(self) {
-            // Which file it was that did not fit differs from attempt to attempt.
-            let place = match self {
-                UpdaterError::Record(RecordError::Write(path, _)) | UpdaterError::Worktree(path, _) => {
-                    path.display().to_string()
-                }
-                UpdaterError::Install(_) => "the installed files".to_owned(),
-                _ => "the working copy".to_owned(),
-            };
-            return format!("no space is left on the disk of {place}");
+        let NodeFailure { cause, path, .. } = self.failure();
+        // Which file it was differs from attempt to attempt.
+        let place = path.as_deref().unwrap_or("the working copy");
+        match cause {
+            FailureCause::DiskFull => return format!("no space is left on the disk of {place}"),
+            FailureCause::DiskReadOnly => return format!("the disk of {place} is read-only"),
+            _ => {}
         }
         let hint = match self {
             UpdaterError::Worktree(_, error) | UpdaterError::Update(update::UpdateError::Worktree(error)) => {
@@ -56,12 +62,6 @@ impl UpdaterError {
         let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
         format!("{}{hint}", Chain(self))
     }
-}
-
-fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut causes = std::iter::successors(Some(error), |error| error.source());
-    let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
-    causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|error| full.contains(&error.kind())))
 }
 
 pub(crate) fn with_hint(error: &WorktreeError) -> String {

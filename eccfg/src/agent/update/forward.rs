@@ -17,7 +17,7 @@
 
 use std::collections::BTreeSet;
 
-use cluster::api::{ReportState, StepReport, Target};
+use cluster::api::{Fact, FailureCause, ReportState, StepReport, Target};
 use cluster::error::Chain;
 use repos::worktree::Staged;
 
@@ -57,7 +57,7 @@ enum Verdict {
     /// The node has all of it already.
     Done,
     /// Edits by hand are in the way.
-    Blocked(String),
+    Blocked(Failure),
     Refused(Failure),
     /// The update ends like this for now.
     Postponed(Outcome),
@@ -86,7 +86,7 @@ impl Updater {
                     ReportState::Refused,
                     Rejection::blocked(self.base()?),
                     why,
-                    Vec::new(),
+                    vec![Fact::Failure(FailureCause::Edits.into()).into()],
                 ));
             }
         };
@@ -135,9 +135,10 @@ impl Updater {
         let target = update.target;
         let planned = match self.plan_installation(update).await? {
             Ok(planned) => planned,
-            Err(refusal) if refusal.is_edit() => return Ok(Verdict::Blocked(Chain(&refusal).to_string())),
             Err(refusal) => {
-                return Ok(Verdict::Refused(Failure { message: Chain(&refusal).to_string(), steps: Vec::new() }));
+                let steps = vec![Fact::Failure(refusal.failure(&self.services.install_targets())).into()];
+                let failure = Failure { message: Chain(&refusal).to_string(), steps };
+                return Ok(if refusal.is_edit() { Verdict::Blocked(failure) } else { Verdict::Refused(failure) });
             }
         };
         self.affected = self.services.affected(&update.changed, &planned.services);
@@ -179,8 +180,8 @@ impl Updater {
                 self.with_installer(Installer::postpone).await?;
                 Ok(outcome)
             }
-            Verdict::Blocked(why) => {
-                Ok(self.reject(target, ReportState::Refused, Rejection::blocked(base), why, Vec::new()))
+            Verdict::Blocked(Failure { message, steps }) => {
+                Ok(self.reject(target, ReportState::Refused, Rejection::blocked(base), message, steps))
             }
             Verdict::Refused(failure) => {
                 self.with_installer(Installer::abandon).await?;
@@ -230,7 +231,10 @@ impl Updater {
         self.report(target, ReportState::Applied, String::new(), steps.clone());
         let failure = match installed {
             Ok(()) => self.activate(&affected, target, OnFailure::Stop, &mut steps).await,
-            Err(error) => Ok(Some(Chain(&error).to_string())),
+            Err(error) => {
+                steps.push(Fact::Failure(error.failure(&self.services.install_targets())).into());
+                Ok(Some(Chain(&error).to_string()))
+            }
         };
         // Before a rollback stages again: settling still holds the working copy's lock.
         log_settled(&settling.await.map_err(|error| self.failed(error))?);

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use cluster::api::{ReportState, Target, Timers};
+use cluster::api::{Fact, FailureCause, ReportState, Target, Timers};
 use cluster::documents::DocumentKind;
 use cluster::error::Chain;
 
@@ -141,7 +141,11 @@ impl Updater {
         let problems: String = problems.iter().map(|problem| format!(", and {problem}")).collect();
         let detail = format!("{message}; this node went back by itself{problems}");
         let about = rejects.clone().unwrap_or(Target { serial, repos: left, frozen: Vec::new() });
-        let report = self.new_report(&about, ReportState::Failed, detail, steps);
+        let mut report = self.new_report(&about, ReportState::Failed, detail, steps);
+        report.steps.push(Fact::Runs(applied.clone()).into());
+        if rejects.is_none() || !moves_tree {
+            report.steps.push(Fact::Failure(FailureCause::WentBack.into()).into());
+        }
         self.is_install_due = rejects.is_none();
         self.record.note(|record| {
             record.rejected = rejects.map(|target| RejectedTarget {

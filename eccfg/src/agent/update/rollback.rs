@@ -2,7 +2,7 @@
 //!
 //! Both go on from what is recorded, so they survive an interruption of their own.
 
-use cluster::api::{ReportState, StepReport, Target};
+use cluster::api::{Fact, ReportState, StepReport, Target};
 use cluster::error::Chain;
 
 use super::activation::{Interrupted, OnFailure};
@@ -52,6 +52,7 @@ impl Updater {
             tracing::info!(serial = pending.serial, "finishing an update that was interrupted");
             let target = Target { serial: pending.serial, repos: pending.to, frozen: Vec::new() };
             if let Err(error) = self.with_installer(|installer| installer.install()).await? {
+                steps.push(Fact::Failure(error.failure(&self.services.install_targets())).into());
                 return self.fail(&target, Chain(&error).to_string(), steps).await.map(ended);
             }
             return match self.activate(&services, &target, OnFailure::Stop, &mut steps).await {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster::api::{Head, NodeReport, ReportState, StepReport, Target};
+use cluster::api::{Fact, Head, NodeFailure, NodeReport, ReportState, StepReport, Target};
 use cluster::error::Chain;
 use repos::Oid;
 use repos::worktree::{OnOverlap, Scan, Settled, StageOptions, Staged, Targets, WorkingCopy, WorktreeError};
@@ -22,6 +22,7 @@ use crate::agent::fault;
 use crate::agent::install::Installer;
 use crate::agent::report::Reporter;
 use crate::agent::services::activated::ActivatedServices;
+use crate::agent::services::turns::Turns;
 use crate::agent::services::{Service, Services};
 use crate::agent::stop::Stop;
 use crate::update;
@@ -63,6 +64,8 @@ pub(crate) struct Updater {
     /// That of the certificate.
     pub(crate) subcluster: String,
     pub(crate) services: Services,
+    /// Shared with the probes of the services.
+    pub(crate) turns: Turns,
     pub(crate) record: RecordFile,
     pub(crate) reporter: Reporter,
     /// True when local edits block every update (`autoupdate = "ifunchanged"`).
@@ -114,6 +117,7 @@ impl Updater {
             node: node.to_owned(),
             subcluster: subcluster.to_owned(),
             services: Services::default(),
+            turns: Turns::default(),
             record,
             reporter,
             only_unchanged: false,
@@ -133,7 +137,7 @@ impl Updater {
             is_stuck: false,
             stop,
         };
-        updater.forget_rejected();
+        updater.retry_failed();
         updater
     }
 
@@ -203,9 +207,9 @@ impl Updater {
     }
 
     /// Reports an error that keeps the node from its target until the error is gone.
-    pub(crate) fn report_stuck(&mut self, target: &Target, why: String) {
+    pub(crate) fn report_stuck(&mut self, target: &Target, why: String, failure: NodeFailure) {
         let detail = format!("{why}; the update is tried again");
-        self.reporter.send(self.new_report(target, ReportState::Refused, detail, Vec::new()));
+        self.reporter.send(self.new_report(target, ReportState::Refused, detail, vec![Fact::Failure(failure).into()]));
         self.is_stuck = true;
     }
 
@@ -366,7 +370,8 @@ impl Updater {
             .chain(edits::mode(self.is_manual))
             .chain(self.installs())
             .chain(StepReport::went_back(self.way_back.went_back()))
-            .chain(self.config_error.clone());
+            .chain(self.config_error.clone())
+            .chain((state != ReportState::Healthy).then(|| Fact::Runs(self.record.get().applied.clone()).into()));
         NodeReport {
             program: "agent".into(),
             serial: target.serial,

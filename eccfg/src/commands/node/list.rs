@@ -11,7 +11,7 @@ use crate::fleet::{heard, one_line, revisions};
 
 /// List the nodes of the cluster
 ///
-/// Shows each node's subcluster, role and address, the revisions that its agent reported about, how far its
+/// Shows each node's subcluster, role and address, the revisions that it runs and should run, how far its
 /// programs got with them, when the agent was last heard, and the state of its server. Below the table are the
 /// reasons of what is not healthy, and files that were edited by hand. An agent that was not heard for 30 seconds
 /// is silent.
@@ -34,7 +34,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.json_document(&shown)?;
         return Ok(0);
     }
-    let heading = ["NODE", "SUBCLUSTER", "ROLE", "ADDRESS", "REVISIONS", "CONFIGURATION", "HEARD", "SERVER"];
+    let heading = ["NODE", "SUBCLUSTER", "ROLE", "ADDRESS", "RUNS", "TARGET", "CONFIGURATION", "HEARD", "SERVER"];
     let heading = heading.map(str::to_owned).to_vec();
     let rows = nodes.iter().map(|node| row(node, of(node, &states)));
     let leaving = leaving.into_iter().filter(|_| args.subcluster.is_none());
@@ -61,9 +61,16 @@ fn of<'a>(node: &NodeInfo, states: &'a [MemberState]) -> Option<&'a MemberState>
 fn row(node: &NodeInfo, state: Option<&MemberState>) -> Vec<String> {
     let role = node.role.map_or_else(|| "not joined".to_owned(), |role| role.to_string());
     let address = node.address.clone().unwrap_or_else(|| "-".to_owned());
-    let revisions = agent_report(node).map_or_else(|| "-".to_owned(), |report| revisions(&node.subcluster, report));
-    let (configuration, heard) = (configuration(node), heard(node.heard));
-    vec![node.name.clone(), node.subcluster.clone(), role, address, revisions, configuration, heard, server(state)]
+    let shown = |heads: Option<_>| heads.map_or_else(|| "-".to_owned(), |heads| revisions(&node.subcluster, heads));
+    let runs = shown(Some(&node.runs).filter(|runs| !runs.is_empty()));
+    let target = shown(agent_report(node).and(node.target.as_ref()).map(|target| &target.repos));
+    let reported = [runs, target, configuration(node), heard(node.heard)];
+    let reported = reported.map(|text| if node.hidden { "hidden".to_owned() } else { text });
+    [node.name.clone(), node.subcluster.clone(), role, address]
+        .into_iter()
+        .chain(reported)
+        .chain([server(state)])
+        .collect()
 }
 
 fn agent_report(node: &NodeInfo) -> Option<&NodeReport> {
@@ -77,14 +84,17 @@ fn remarks(node: &NodeInfo) -> Vec<String> {
     let reason = reason.map(|reason| format!("{}: {}", node.name, one_line(reason)));
     let edited =
         (!node.edited.is_empty()).then(|| format!("{}: edited by hand: {}", node.name, node.edited.join(", ")));
-    reason.into_iter().chain(edited).collect()
+    let remedy = node.failure.iter().map(|failure| format!("{}: {}", node.name, failure.remedy(&node.name)));
+    let services = node.services.iter().filter(|(_, service)| service.needs_attention());
+    let services = services.map(|(name, service)| format!("{}: {name} is {service}", node.name));
+    reason.into_iter().chain(remedy).chain(services).chain(edited).collect()
 }
 
 /// Members that are no longer nodes: they were removed, but the remaining voters have not taken over yet.
 fn leaving(nodes: &[NodeInfo], states: &[MemberState]) -> Vec<Vec<String>> {
     let gone = states.iter().filter(|state| !nodes.iter().any(|node| node.name == state.node));
     let row = |state: &MemberState| {
-        [&state.node, "-", "leaving", "-", "-", "-", "-", &server(Some(state))].map(str::to_owned).to_vec()
+        [&state.node, "-", "leaving", "-", "-", "-", "-", "-", &server(Some(state))].map(str::to_owned).to_vec()
     };
     gone.map(row).collect()
 }
@@ -105,7 +115,7 @@ fn server(state: Option<&MemberState>) -> String {
 fn configuration(node: &NodeInfo) -> String {
     let target = node.target.as_ref().map_or(0, |target| target.serial);
     let reports = node.reports.iter().map(|report| match node.health {
-        Some(health) if report.program == "agent" => format!("agent {health}"),
+        Some(health) if report.program == "agent" => format!("agent {}", health.word(node.degraded)),
         _ => {
             let old = if report.serial < target { " (older)" } else { "" };
             format!("{} {}{old}", report.program, word(report.state))
@@ -144,8 +154,8 @@ mod tests {
         assert_eq!(
             rows,
             [
-                ["n2", "-", "leaving", "-", "-", "-", "-", "follows"],
-                ["n3", "-", "leaving", "-", "-", "-", "-", "does not answer"]
+                ["n2", "-", "leaving", "-", "-", "-", "-", "-", "follows"],
+                ["n3", "-", "leaving", "-", "-", "-", "-", "-", "does not answer"]
             ]
         );
     }

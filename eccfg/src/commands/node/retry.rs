@@ -35,6 +35,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     let before = client.node(&args.node).await?;
+    if before.hidden {
+        client.retry_target(&args.node).await?;
+        if cx.ui.json() {
+            cx.ui.json_document(&before)?;
+        }
+        let error = CommandError::failed(format!("{} tries again; the result is hidden from this account", args.node));
+        return Err(error.or_hint("`eccfg wait REV` says whether your revision has arrived"));
+    }
     let after = if before.health == Some(NodeHealth::Healthy) {
         cx.ui.note(format!("nothing has failed on {}", args.node));
         before

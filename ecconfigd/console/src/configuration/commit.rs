@@ -5,14 +5,14 @@ use cluster::api::{CommitDetail, NodeHealth, NodeInfo, Rollout};
 use cluster::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Path;
-use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::{AGENT, RepoName};
 use maud::{Markup, html};
 use serde::Serialize;
 
 use super::{api_address, rollback};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, bars, breadcrumbs, commit_name, health, heard, patch, person, subject};
+use crate::parts::{ago, bars, breadcrumbs, commit_name, heard, patch, person, state_badge, state_in, subject};
 use crate::rollouts::confirmation;
 use crate::visit::Visit;
 
@@ -36,13 +36,19 @@ struct Commit {
     may_commit: bool,
     #[serde(skip)]
     is_newest: bool,
+    /// Whether the account may not see what became of it.
+    #[serde(skip)]
+    is_hidden: bool,
 }
 
 pub(crate) async fn page(visit: Visit, Path((repo, revision)): Path<(RepoName, String)>) -> Result<Response, ApiError> {
     let detail: CommitDetail = visit.get(&api_address(&repo, &format!("commits/{}", escape(&revision)))).await?;
-    let rollout = match detail.commit.revision {
-        Some(revision) => visit.get(&api_address(&repo, &format!("rollouts/{revision}"))).await.ok(),
-        None => None,
+    let (rollout, is_hidden) = match detail.commit.revision {
+        Some(revision) => match visit.get(&api_address(&repo, &format!("rollouts/{revision}"))).await {
+            Ok(rollout) => (Some(rollout), false),
+            Err(error) => (None, error.code() == Code::Forbidden),
+        },
+        None => (None, false),
     };
     let durations_ms = match detail.commit.revision {
         Some(revision) => durations(&repo, revision, visit.get("/api/v1/nodes").await?),
@@ -51,7 +57,7 @@ pub(crate) async fn page(visit: Visit, Path((repo, revision)): Path<(RepoName, S
     let head: cluster::api::Head = visit.get(&api_address(&repo, "head")).await?;
     let is_newest = detail.commit.commit == head.commit;
     let may_commit = visit.may(Action::Commit(&repo));
-    Ok(visit.show(&Commit { detail, rollout, durations_ms, repo, may_commit, is_newest }))
+    Ok(visit.show(&Commit { detail, rollout, durations_ms, repo, may_commit, is_newest, is_hidden }))
 }
 
 /// The slowest nodes first.
@@ -104,6 +110,7 @@ impl Page for Commit {
                     (confirmation(visit, rollout))
                     (nodes(rollout))
                 }
+                @if self.is_hidden { p.empty { "What became of it on the nodes is hidden from your account." } }
                 @if !self.durations_ms.is_empty() { (bars("Time to check and reload, in milliseconds", &self.durations_ms)) }
             }
             h2 { "Changes" }
@@ -114,7 +121,11 @@ impl Page for Commit {
 
 fn nodes(rollout: &Rollout) -> Markup {
     let healthy = rollout.nodes.values().filter(|node| node.state == NodeHealth::Healthy).count();
-    let mut others: Vec<_> = rollout.nodes.iter().filter(|(_, node)| node.state != NodeHealth::Healthy).collect();
+    let mut others: Vec<_> = rollout
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.state != NodeHealth::Healthy || !node.warnings.is_empty())
+        .collect();
     others.sort_by_key(|(_, node)| node.state.is_pending());
     html! {
         section aria-labelledby="nodes" {
@@ -126,11 +137,13 @@ fn nodes(rollout: &Rollout) -> Markup {
                     " " (healthy) " of " (rollout.nodes.len()) " run it"
                 }
             }
+            @if let Some(note) = rollout.unused_note() { p.hint { "Note: " (note) "." } }
             ul.plain {
                 @for (name, node) in others.iter().take(SHOWN) {
                     li {
-                        a href={ "/nodes/" (escape(name)) } { (name) } " " (health(Some(node.state)))
+                        a href={ "/nodes/" (escape(name)) } { (name) } " " (state_badge(state_in(rollout, node)))
                         @if let Some(reason) = &node.reason { " " (reason) }
+                        @for warning in &node.warnings { " " span.quiet { (warning) } }
                         @if node.state == NodeHealth::Silent { " heard " (heard(node.heard)) }
                     }
                 }

@@ -200,6 +200,7 @@ impl Core {
             committer_stats: queue.stats.clone(),
             queue: std::sync::Mutex::new(Some(queue)),
             reports: report_queue,
+            effects: Default::default(),
             readiness: readiness.clone(),
             stopping: stopping.clone(),
             client: client.clone(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster::api::NodeHealth;
 use cluster::units::HumanDuration;
 
-use super::witnesses::follows;
+use super::witnesses::{follows, is_down, works_later};
 use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Failed nodes that a reason names.
@@ -17,6 +17,8 @@ pub(crate) struct Observation {
     pub(crate) health: NodeHealth,
     /// One line.
     pub(crate) reason: Option<String>,
+    /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
+    pub(crate) down: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,13 +107,15 @@ fn unproven_service<'a>(
     let newest = rollout.active() - 1;
     let health = |node: &NodeName| nodes.get(node).map(|seen| seen.health);
     let mut services = witnesses.services.iter();
-    let unproven = services.find(|(_, affected)| {
+    let unproven = services.find(|(service, affected)| {
+        let must_work = works_later(rollout, newest, service, affected, nodes);
+        let proves = |node: &NodeName| {
+            health(node) == Some(NodeHealth::Healthy) && !(must_work && is_down(nodes, node, service))
+        };
         let following = || affected.iter().filter(|node| follows(health(node)));
         let in_ring = || following().filter(|node| rollout.ring_of(node) == newest);
         // A ring has no witness only if it could get none.
-        in_ring().next().is_some()
-            && following().any(|node| rollout.ring_of(node) > newest)
-            && !in_ring().any(|node| health(node) == Some(NodeHealth::Healthy))
+        in_ring().next().is_some() && following().any(|node| rollout.ring_of(node) > newest) && !in_ring().any(proves)
     });
     unproven.map(|(service, _)| service)
 }
@@ -186,7 +190,7 @@ mod tests {
 
     /// The first ring has `a` and `b`; `c` is in the last one.
     fn verdict(rollout: &Rollout, states: [NodeHealth; 2], clock_ms: u64) -> Verdict {
-        let observed = |health| Observation { health, reason: None };
+        let observed = |health| Observation { health, reason: None, down: Vec::new() };
         let nodes = [("a", states[0]), ("b", states[1]), ("c", NodeHealth::Failed)];
         assess(rollout, None, &nodes.map(|(name, health)| (node(name), observed(health))).into(), clock_ms, false)
     }
@@ -214,7 +218,8 @@ mod tests {
     #[test]
     fn restarted_servers_hear_nodes_first() {
         let running = rollout(ring(&["a"], &[]));
-        let nodes = BTreeMap::from([(node("a"), Observation { health: NodeHealth::Unknown, reason: None })]);
+        let nodes =
+            BTreeMap::from([(node("a"), Observation { health: NodeHealth::Unknown, reason: None, down: Vec::new() })]);
         assert_eq!(assess(&running, None, &nodes, 5000, true), Verdict::Wait);
         assert!(matches!(assess(&running, None, &nodes, 5000, false), Verdict::Stop(_)));
     }
@@ -240,13 +245,33 @@ mod tests {
         let services = BTreeMap::from([("web".to_owned(), [node("b"), node("c")].into())]);
         let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
         let verdict = |states: [NodeHealth; 3], clock_ms| {
-            let seen = states.map(|health| Observation { health, reason: None });
+            let seen = states.map(|health| Observation { health, reason: None, down: Vec::new() });
             let nodes = ["a", "b", "c"].map(node).into_iter().zip(seen).collect();
             assess(&running, Some(&witnesses), &nodes, clock_ms, false)
         };
         assert_eq!(verdict([Failed, Healthy, Healthy], 5), Verdict::Hold);
         assert_eq!(verdict([Healthy, Failed, Healthy], 5), Verdict::Wait);
         assert!(matches!(verdict([Healthy, Failed, Healthy], 1000), Verdict::Stop(why) if why.ends_with("of web")));
+    }
+
+    #[test]
+    fn service_that_is_down_proves_nothing() {
+        let services = BTreeMap::from([("web".to_owned(), [node("a"), node("c")].into())]);
+        let mut witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let seen = |down: [&str; 2]| -> BTreeMap<_, _> {
+            let seen =
+                down.map(|name| Observation { health: NodeHealth::Healthy, reason: None, down: vec![name.into()] });
+            ["a", "c"].map(node).into_iter().zip(seen).collect()
+        };
+        let mut running = rollout(ring(&["a"], &[]));
+        let verdict = |down| assess(&running, Some(&witnesses), &seen(down), 5, false);
+        assert_eq!(verdict(["other", "other"]), Verdict::Hold);
+        assert_eq!(verdict(["web", "other"]), Verdict::Wait);
+        assert_eq!(verdict(["web", "web"]), Verdict::Hold, "no later node has anything to lose");
+        for (down, size) in [(["web", "web"], 1), (["web", "other"], 2)] {
+            crate::rollout::witnesses::complete(&mut running, 0, &mut witnesses, &seen(down), |_| (false, false));
+            assert_eq!(running.rings[0].nodes.len(), size);
+        }
     }
 
     #[test]

@@ -45,4 +45,6 @@ pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};
 pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle, untried};
 pub use timers::timers;
+pub(crate) use trees::Heads;
 pub(crate) use undoing::reverts;
+pub(crate) use witnesses::{find as find_witnesses, is_used};

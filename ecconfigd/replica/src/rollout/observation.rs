@@ -3,18 +3,14 @@
 use std::collections::BTreeMap;
 
 use cluster::api::{NodeHealth, NodeReport, ReportState};
-use cluster::text::printable;
 use time::OffsetDateTime;
 
 use super::assessment::Observation;
 use super::step::{Observed, needs_nodes};
-use crate::applied::{AGENT, Agent, Contacts};
+use crate::applied::{AGENT, Agent, Contacts, first_line};
 use crate::entry::NodeName;
 use crate::error::Result;
 use crate::state::{State, View};
-
-/// A reason is one line of a commit's message.
-const REASON_CHARS: usize = 300;
 
 /// What the nodes of subclusters with rollouts report. Blocks.
 pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result<Observed> {
@@ -46,12 +42,8 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
             None => continue,
         };
         let reason = reason.map(|reason| first_line(&reason));
-        observed.nodes.insert(node.name.clone(), Observation { health, reason });
+        let down = agent.services().into_iter().filter(|(_, service)| service.needs_attention()).map(|(name, _)| name);
+        observed.nodes.insert(node.name.clone(), Observation { health, reason, down: down.collect() });
     }
     Ok(observed)
-}
-
-/// The first line of a node's text, for a message.
-fn first_line(text: &str) -> String {
-    printable(text.lines().next().unwrap_or_default()).chars().take(REASON_CHARS).collect()
 }

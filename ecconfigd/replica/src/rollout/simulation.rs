@@ -179,7 +179,7 @@ impl World {
                 (true, _) if node.serial < target => NodeHealth::Pending,
                 (true, _) => node.health,
             };
-            (name.clone(), Observation { health, reason: Some("it said no".into()) })
+            (name.clone(), Observation { health, reason: Some("it said no".into()), down: Vec::new() })
         };
         Observed { clock_ms: self.clock_ms, nodes: self.nodes.iter().map(see).collect(), is_early: self.is_early }
     }

@@ -42,7 +42,15 @@ fn status(
             None => (RolloutStage::Done, vec![all_nodes(view, subcluster)]),
         };
         let subcluster = subcluster.to_string();
-        return SubclusterRollout { subcluster, state, reason: reverted, behind: None, blocked: false, rings };
+        return SubclusterRollout {
+            subcluster,
+            state,
+            reason: reverted,
+            behind: None,
+            blocked: false,
+            at_once: true,
+            rings,
+        };
     };
     let newest = record.newest.as_ref();
     // The next rollout brings a revision together with its revert.
@@ -67,7 +75,15 @@ fn status(
     let behind = running.map(|rollout| rollout.range(repo)).filter(|(after, upto)| after < upto).map(|(_, upto)| upto);
     let is_over = matches!(stage, RolloutStage::Done | RolloutStage::Reverted);
     let blocked = !is_over && obstacle(view, subcluster).is_some();
-    SubclusterRollout { subcluster: subcluster.to_string(), state: stage, reason, behind, blocked, rings }
+    SubclusterRollout {
+        subcluster: subcluster.to_string(),
+        state: stage,
+        reason,
+        behind,
+        blocked,
+        at_once: false,
+        rings,
+    }
 }
 
 /// Why the revert waits that blocks a subcluster.

@@ -15,7 +15,7 @@ use crate::state::View;
 use crate::tree_files::TreeFiles;
 
 /// The revisions of a target.
-pub(super) type Heads = BTreeMap<RepoName, Head>;
+pub(crate) type Heads = BTreeMap<RepoName, Head>;
 
 /// The files of a subcluster's target, as in a working copy.
 pub(super) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mounted<TreeFiles, TreeFiles>> {

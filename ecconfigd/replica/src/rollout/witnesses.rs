@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::api::NodeHealth;
+use cluster::documents::DocumentKind;
 use cluster::documents::schema::cluster::Cluster;
 use cluster::plan::node::Difference;
 
@@ -17,7 +18,7 @@ use crate::state::View;
 
 /// For each service that differs between two targets of a subcluster, the nodes on which it does. Nodes whose agents
 /// declare no services are none of them. Blocks.
-pub(super) fn find(
+pub(crate) fn find(
     view: &View,
     name: &RepoName,
     from: &Heads,
@@ -35,6 +36,27 @@ pub(super) fn find(
         }
     }
     Ok(services)
+}
+
+/// Whether a service or a daemon on some node uses what differs between two targets, or may do so. Unlike [`find`] it
+/// ends at the first one. Blocks.
+pub(crate) fn is_used(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<bool> {
+    let changed = trees::changed_paths(view, from, to)?;
+    if changed.is_empty() || changed.iter().any(|path| is_for_the_cluster(path)) {
+        return Ok(true);
+    }
+    let (before, after) = (trees::files(view, name, from)?, trees::files(view, name, to)?);
+    let Ok(difference) = Difference::new(&before, &after, &changed) else { return Ok(true) };
+    let is_its = |node: &NodeName| view.nodes.get(node).is_some_and(|record| record.subcluster == *name);
+    let mut nodes = view.services.iter().filter(|(node, _)| is_its(node));
+    Ok(nodes.any(|(node, declared)| !difference.changed_services(node.as_str(), name.as_str(), declared).is_empty()))
+}
+
+/// Whether servers or daemons read this path of a working copy: a document, a list of cidr, or a file such as
+/// `.rollout.toml`.
+fn is_for_the_cluster(path: &str) -> bool {
+    let name = path.split_once('/').map_or(path, |(_, name)| name);
+    DocumentKind::of_file_name(name).is_some() || name.starts_with("cidr/") || name.starts_with('.')
 }
 
 /// The witnesses of a subcluster's rollout, if it has any.
@@ -58,7 +80,9 @@ pub(super) fn complete(
         // A first ring that is off is waited for, as its operator has planned it. So is one that has failed.
         let is_waited_for = at == 0 && !nodes.keys().filter(in_ring).any(works);
         let can_testify = |node: &NodeName| works(node) || (is_waited_for && follows(health(node)));
-        if affected.iter().filter(in_ring).any(can_testify) {
+        let must_work = works_later(rollout, at, service, affected, nodes);
+        let is_up = |node: &&NodeName| !(must_work && is_down(nodes, node, service));
+        if affected.iter().filter(in_ring).filter(is_up).any(can_testify) {
             continue;
         }
         // The change may be what mends a node that has failed.
@@ -67,13 +91,31 @@ pub(super) fn complete(
         let rank = |node: &&NodeName| {
             (!works(node), rollout.ring_of(node), health(node) != Some(NodeHealth::Healthy), is_important(node))
         };
-        let Some(node) = later.filter(is_heard).min_by_key(rank) else { continue };
+        let Some(node) = later.filter(is_heard).filter(is_up).min_by_key(rank) else { continue };
         rollout.rings.iter_mut().for_each(|ring| ring.nodes.retain(|other| other != node));
         let ring = &mut rollout.rings[at];
         ring.nodes.push(node.clone());
         ring.nodes.sort();
         record.joined.push(JoinedRing { node: node.clone(), ring: ring.name.clone(), service: service.clone() });
     }
+}
+
+/// Whether a service is failing on a node, or was left alone there.
+pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
+    nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service))
+}
+
+/// Whether a ring after `at` has a witness whose service a change could break. One that is down everywhere must not
+/// keep its repair out.
+pub(super) fn works_later(
+    rollout: &Rollout,
+    at: usize,
+    service: &str,
+    affected: &BTreeSet<NodeName>,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> bool {
+    let is_healthy = |node| nodes.get(node).is_some_and(|seen| seen.health == NodeHealth::Healthy);
+    affected.iter().any(|node| rollout.ring_of(node) > at && is_healthy(node) && !is_down(nodes, node, service))
 }
 
 /// Whether a node follows its target by itself.

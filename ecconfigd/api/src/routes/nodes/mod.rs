@@ -13,7 +13,9 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::Response;
-use cluster::api::{ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeInfo, NodeReport, NodeRole, Problem};
+use cluster::api::{
+    ClusterInfo, ClusterMember, ClusterVersion, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, Problem,
+};
 use cluster::documents::SearchPath;
 use cluster::documents::schema::cluster::{Cluster, Node};
 use cluster::version::{Obstacle, Reached};
@@ -373,6 +375,10 @@ impl NodesView {
         (info.health, info.reason) = (Some(health), reason);
         (info.heard, info.edited) = (agent.heard(), agent.edited());
         info.installs = agent.installs();
+        (info.degraded, info.services, info.runs) = (agent.is_degraded(), agent.services(), agent.runs().clone());
+        let failure = agent.failure().filter(|_| health == NodeHealth::Failed);
+        info.failure = failure.map(|failure| self.core.effects().blame(record, &agent, failure));
+        info.reports.iter_mut().for_each(|report| report.steps.retain(|step| !step.is_fact()));
         info.needs = self.needs.get(&record.name).cloned().unwrap_or_default();
         Ok(())
     }

@@ -37,6 +37,8 @@ use crate::routes::repos::watch::{EVENT_STREAM, event_stream};
 const EVENT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the servers are asked which nodes they hear.
 const CONTACTS_INTERVAL: Duration = Duration::from_secs(3);
+/// In place of a text that may quote any file.
+const HIDDEN: &str = "the reason is hidden from this account";
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(rollout))
@@ -46,6 +48,8 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 ///
 /// Where revisions come in rings, `nodes` are those that it has reached, and `state` is `done` when they have ended;
 /// `subclusters` says what is still to come.
+///
+/// A committer that may not read the reports of nodes gets their states, and `hidden` in place of what they have said.
 ///
 /// With `Accept: text/event-stream` a stream of events `rollout`, each with all nodes, whenever a node's state has
 /// changed. It has no end, because a node that failed may be mended.
@@ -65,7 +69,7 @@ async fn rollout(
     Path((repo, revision)): Path<(RepoName, RevisionSpec)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    authorize(&caller, Action::Read(&repo))?;
+    authorize_following(&caller, &repo)?;
     app.core.quorum().ensure_connected()?;
     let permit = app.permits.watchers.acquire().await?;
     app.core.repos().get_or_catch_up(&repo).await?;
@@ -77,6 +81,12 @@ async fn rollout(
         return Ok(JsonBody(first).into_response());
     }
     Ok(event_stream(app, caller, revision, progress.into_events(first), permit))
+}
+
+/// A committer always learns whether its change has arrived, even if it may not read the whole repository.
+fn authorize_following(caller: &Caller, repo: &RepoName) -> Result<(), ApiError> {
+    authorize(caller, Action::Commit(repo)).or_else(|_| authorize(caller, Action::Read(repo)))?;
+    Ok(())
 }
 
 impl App {
@@ -105,7 +115,7 @@ pub(crate) async fn until_done(
     revision: u64,
     timeout: Duration,
 ) -> Result<Rollout, ApiError> {
-    authorize(caller, Action::Read(repo))?;
+    authorize_following(caller, repo)?;
     let _permit = app.permits.watchers.acquire().await?;
     let deadline = Instant::now() + timeout;
     let mut progress = Progress::new(app.clone(), caller.clone(), repo.clone(), revision).await?;
@@ -185,9 +195,7 @@ impl Progress {
 
 /// Whether a client wants to know. It does not for the time since a node was heard.
 fn differs(known: &Rollout, now: &Rollout) -> bool {
-    let same = |(known, now): (&RolloutNode, &RolloutNode)| {
-        (known.state, known.revision, &known.reason) == (now.state, now.revision, &now.reason)
-    };
+    let same = |(known, now): (&RolloutNode, &RolloutNode)| RolloutNode { heard: now.heard, ..known.clone() } == *now;
     known.state != now.state
         || known.confirm_within.is_some() != now.confirm_within.is_some()
         || known.subclusters != now.subclusters
@@ -204,17 +212,20 @@ fn nodes_of(
     contacts: &Contacts,
 ) -> Result<Rollout, ApiError> {
     let concerned = |record: &NodeRecord| repo.is_global() || record.subcluster == *repo;
-    let stages = app.core.rollouts().stages(repo, revision)?;
+    let mut stages = app.core.rollouts().stages(repo, revision)?;
     let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
     // The others say which program an unnamed watch may be of.
     let counts = |record: &ReportRecord| record.program == AGENT || contacts.unnamed.contains_key(&record.node);
     for record in app.core.reports().all()?.into_iter().filter(counts) {
         reports.entry(record.node.clone()).or_default().extend(parse_reports(&[record]));
     }
-    let mut nodes = BTreeMap::new();
+    let (mut nodes, mut is_hidden) = (BTreeMap::new(), false);
     for record in app.core.nodes().all().iter().filter(|record| concerned(record)) {
         // An answer without some of the nodes would look like success.
-        authorize(caller, Action::ReadReports(&record.name))?;
+        if let Err(denied) = authorize(caller, Action::ReadReports(&record.name)) {
+            authorize(caller, Action::Commit(repo)).map_err(|_| denied)?;
+            is_hidden = true;
+        }
         let reports = reports.remove(&record.name).unwrap_or_default();
         let agent = Agent::new(&record.name, &reports, contacts, OffsetDateTime::now_utc());
         if !agent.exists() {
@@ -230,8 +241,10 @@ fn nodes_of(
             if matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted) {
                 let why = stage.reason.as_deref().unwrap_or("it was reverted");
                 (node.state, node.reason) = (NodeHealth::Failed, Some(format!("the rollout has stopped: {why}")));
+                node.failure = None;
             }
         }
+        node.failure = node.failure.map(|failure| app.core.effects().blame(record, &agent, failure));
         nodes.insert(record.name.to_string(), node);
     }
     // The next ring of a rollout whose first rings have no agents begins at once.
@@ -245,9 +258,58 @@ fn nodes_of(
     };
     let running = nodes.values().any(|node| node.state.is_pending()) || stages.values().any(is_beginning);
     let state = if running { RolloutState::Running } else { RolloutState::Done };
+    for stage in stages.values_mut().filter(|stage| stage.state == RolloutStage::Done && stage.at_once) {
+        if stage
+            .rings
+            .iter()
+            .flat_map(|ring| &ring.nodes)
+            .filter_map(|name| nodes.get(name))
+            .any(|node| node.state.is_pending())
+        {
+            stage.state = RolloutStage::Running;
+        }
+    }
     let subclusters = stages.into_values().collect();
     let confirm_within = app.core.rollouts().confirm_within(repo, revision);
-    Ok(Rollout { repo: repo.to_string(), revision, state, nodes, subclusters, confirm_within, may_confirm: false })
+    let unused = !nodes.is_empty() && app.core.effects().is_unused(repo, revision).unwrap_or_default();
+    let mut rollout = Rollout {
+        repo: repo.to_string(),
+        revision,
+        state,
+        nodes,
+        subclusters,
+        confirm_within,
+        may_confirm: false,
+        unused,
+    };
+    if is_hidden {
+        hide_texts(&mut rollout);
+    }
+    name_blockers(&mut rollout);
+    Ok(rollout)
+}
+
+/// Leaves the states, and removes all that nodes have written.
+fn hide_texts(rollout: &mut Rollout) {
+    let hide = |text: &mut Option<String>| *text = text.as_ref().map(|_| HIDDEN.to_owned());
+    for node in rollout.nodes.values_mut() {
+        hide(&mut node.reason);
+        if !node.warnings.is_empty() {
+            node.warnings = vec![format!("a service is failing, or its steps were skipped: {HIDDEN}")];
+        }
+        node.failure.iter_mut().for_each(|failure| (failure.service, failure.path) = (None, None));
+    }
+    rollout.subclusters.iter_mut().for_each(|stage| hide(&mut stage.reason));
+}
+
+/// Says in the reason, which clients of every release show, where another revision is to blame.
+fn name_blockers(rollout: &mut Rollout) {
+    for node in rollout.nodes.values_mut() {
+        let blocker = node.failure.as_ref().and_then(|failure| failure.blocker_of(&rollout.repo, rollout.revision));
+        if let Some((blocker, reason)) = blocker.zip(node.reason.as_mut()) {
+            *reason = format!("blocked by {blocker}: {reason}");
+        }
+    }
 }
 
 impl Payload for RolloutRequest {}

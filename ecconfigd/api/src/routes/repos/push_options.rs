@@ -76,15 +76,16 @@ fn describe(rollout: &Rollout) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, node) in &rollout.nodes {
         let reason = node.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        lines.push(format!("{name}  {}{reason}", node.state));
+        lines.push(format!("{name}  {}{reason}", node.state.word(node.degraded)));
     }
+    lines.extend(rollout.warnings().chain(rollout.unused_note()));
     let states = || rollout.nodes.values().map(|node| node.state).filter(|state| *state != NodeHealth::Manual);
     let (count, bad) = (states().count(), states().filter(|state| *state != NodeHealth::Healthy).count());
     let nodes = if count == 1 { "node" } else { "nodes" };
     lines.push(match bad {
         0 if count == 0 && rollout.state == RolloutState::Done => format!("no node has got r{revision} of {repo}"),
         0 if count == 0 => format!("r{revision} of {repo} waits"),
-        0 => format!("r{revision} of {repo} is healthy on {count} {nodes}"),
+        0 => format!("r{revision} of {repo} is healthy on {count} {nodes}{}", rollout.degraded_suffix()),
         _ => format!("r{revision} of {repo} is not healthy on {bad} of {count} {nodes}"),
     });
     for stage in &rollout.subclusters {

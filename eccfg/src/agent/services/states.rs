@@ -1,0 +1,88 @@
+//! How the services are doing: written by their probes and by updates, read by reports and the control socket.
+//!
+//! Invariants: a restart of the agent makes no service look better, because what is wrong is kept in `health.json` in
+//! the data directory. No report is healthy while a service has failed its rollback and has not passed `verify` since.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use cluster::api::{Fact, FailureCause, NodeFailure, NodeReport, ReportState, ServiceHealth, ServiceState};
+use cluster::error::Chain;
+use serde::{Deserialize, Serialize};
+
+const FILE: &str = "health.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct States {
+    pub(crate) services: BTreeMap<String, ServiceState>,
+    /// The services whose rollback has failed.
+    pub(crate) unverified: BTreeMap<String, Unverified>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unverified {
+    pub(crate) why: String,
+    /// True if its next try begins with `reload`, and not only with `verify`.
+    pub(crate) needs_reload: bool,
+    /// The serial of the target at its last try. `None` if another one was asked for.
+    pub(crate) tried_at: Option<u64>,
+}
+
+impl States {
+    /// Adds to the report of an update what has held before it, and still does.
+    pub(crate) fn amend(&self, report: &mut NodeReport) {
+        let Some((service, first)) = self.unverified.first_key_value() else { return };
+        if report.state == ReportState::Healthy {
+            let is_due = self.unverified.values().any(|service| service.tried_at != Some(report.serial));
+            report.state = if is_due { ReportState::Applied } else { ReportState::Failed };
+            report.detail = format!("{service} has not recovered since its rollback: {}", first.why);
+            report.steps.push(Fact::Runs(report.repos.clone()).into());
+        }
+        let failure = NodeFailure { service: Some(service.clone()), ..FailureCause::RollbackFailed.into() };
+        report.steps.push(Fact::Failure(failure).into());
+    }
+
+    /// Records the result of probes.
+    pub(crate) fn set(&mut self, service: &str, found: ServiceState) {
+        let Some(known) = self.services.get_mut(service) else { return };
+        // A unit that was started has read its files.
+        let skipped =
+            if found.state == ServiceHealth::Healthy { Vec::new() } else { std::mem::take(&mut known.skipped) };
+        *known = ServiceState { skipped, ..found };
+    }
+
+    /// The part that outlasts the agent.
+    fn durable(mut self) -> States {
+        self.services.retain(|_, service| service.needs_attention());
+        self
+    }
+}
+
+/// The file, and what it has.
+#[derive(Debug)]
+pub(crate) struct StatesFile {
+    path: PathBuf,
+    pub(crate) stored: States,
+}
+
+impl StatesFile {
+    pub(crate) fn open(data: &Path) -> StatesFile {
+        let path = data.join(FILE);
+        let stored = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        StatesFile { path, stored: stored.unwrap_or_default() }
+    }
+
+    /// Writes what is wrong, if that has changed. Blocks.
+    pub(crate) fn store(&mut self, states: States) {
+        let states = states.durable();
+        if states == self.stored {
+            return;
+        }
+        let text = serde_json::to_vec(&states).expect("its maps have strings as keys");
+        match cluster::os::files::write_atomic(&self.path, &text, 0o600) {
+            Ok(()) => self.stored = states,
+            Err(error) => tracing::warn!(error = %Chain(&error), "a restart forgets which services have failed"),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The newest commits, and on how many nodes each of them runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::api::{Head, LogEntry, NodeInfo, RepoInfo};
+use cluster::client::escape;
+use ecconfigd_api::terms::AGENT;
+use futures::future::join_all;
+use maud::{Markup, html};
+use serde::Serialize;
+
+use crate::parts::{ago, commit_link, person, subject};
+use crate::visit::Visit;
+
+/// Commits on the page, of all repositories together.
+const COMMITS: usize = 6;
+
+/// A commit, and how far it got.
+#[derive(Serialize)]
+pub(super) struct Arrival {
+    repo: String,
+    #[serde(flatten)]
+    commit: LogEntry,
+    #[serde(flatten)]
+    count: Count,
+}
+
+#[derive(Default, Serialize)]
+struct Count {
+    healthy: usize,
+    failed: usize,
+    /// Nodes that have failed with another revision, and these revisions.
+    blocked: usize,
+    blocked_by: BTreeSet<String>,
+    /// Nodes with an agent that the commit concerns.
+    nodes: usize,
+    /// True if the account may not see how they are doing.
+    hidden: bool,
+}
+
+pub(super) async fn newest_commits(visit: &Visit, repos: &[RepoInfo], nodes: &[NodeInfo]) -> Vec<Arrival> {
+    let logs = join_all(repos.iter().map(|repo| log(visit, &repo.name))).await;
+    let all = repos.iter().zip(logs).flat_map(|(repo, log)| log.into_iter().map(|commit| (repo.name.clone(), commit)));
+    let mut commits: Vec<(String, LogEntry)> = all.collect();
+    commits.sort_by(|(_, one), (_, other)| other.time.cmp(&one.time));
+    commits.truncate(COMMITS);
+    commits.into_iter().map(|(repo, commit)| arrival(repo, commit, nodes)).collect()
+}
+
+async fn log(visit: &Visit, repo: &str) -> Vec<LogEntry> {
+    let path = format!("/api/v1/repos/{}/log?limit={COMMITS}&first_parent=true", escape(repo));
+    visit.get(&path).await.unwrap_or_default()
+}
+
+fn arrival(repo: String, commit: LogEntry, nodes: &[NodeInfo]) -> Arrival {
+    Arrival { count: count(&repo, commit.revision.unwrap_or(u64::MAX), nodes), repo, commit }
+}
+
+fn count(repo: &str, revision: u64, nodes: &[NodeInfo]) -> Count {
+    let includes = |heads: &BTreeMap<String, Head>| heads.get(repo).is_some_and(|head| head.revision >= revision);
+    let mut count = Count::default();
+    for node in nodes.iter().filter(|node| repo == "global" || node.subcluster == repo) {
+        count.hidden |= node.hidden;
+        let Some(report) = node.reports.iter().find(|report| report.program == AGENT) else { continue };
+        count.nodes += 1;
+        let failure = node.failure.as_ref().filter(|_| includes(&report.repos));
+        match failure.map(|failure| failure.blocker_of(repo, revision)) {
+            // What it runs is what has failed.
+            Some(_) if node.runs == report.repos => count.failed += 1,
+            _ if includes(&node.runs) => count.healthy += 1,
+            Some(Some(blocker)) => {
+                count.blocked += 1;
+                count.blocked_by.insert(blocker.to_string());
+            }
+            Some(None) => count.failed += 1,
+            None => {}
+        }
+    }
+    count
+}
+
+pub(super) fn list(commits: &[Arrival]) -> Markup {
+    html! {
+        @if commits.is_empty() { p.empty { "The commits are hidden from your account, or cannot be read now." } }
+        ul.commits {
+            @for arrival in commits {
+                li {
+                    span { (arrival.repo) " " (commit_link(&arrival.repo, &arrival.commit)) }
+                    span.subject { (subject(&arrival.commit.message)) }
+                    span.quiet {
+                        (person(arrival.commit.pushed_by.as_deref().unwrap_or(&arrival.commit.author)))
+                        ", " (ago(&arrival.commit.time))
+                    }
+                    (arrival.progress())
+                }
+            }
+        }
+    }
+}
+
+impl Arrival {
+    fn progress(&self) -> Markup {
+        html! {
+            span.progress {
+                @if self.count.nodes > 0 {
+                    @let label = format!("Nodes with {}", subject(&self.commit.message));
+                    meter min="0" max=(self.count.nodes) value=(self.count.healthy) aria-label=(label) {}
+                }
+                " " (self.count.words())
+            }
+        }
+    }
+}
+
+impl Count {
+    fn words(&self) -> String {
+        let Count { healthy, failed, blocked, nodes, .. } = *self;
+        let mut words = match nodes {
+            _ if self.hidden => "hidden".to_owned(),
+            0 => "no agents".to_owned(),
+            _ if healthy == nodes => format!("on all {nodes}"),
+            _ => format!("on {healthy} of {nodes}"),
+        };
+        if failed > 0 {
+            words.push_str(&format!(", {failed} failed"));
+        }
+        if blocked > 0 {
+            let blockers: Vec<&str> = self.blocked_by.iter().map(String::as_str).collect();
+            words.push_str(&format!(", {blocked} blocked by {}", blockers.join(" and ")));
+        }
+        words
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    /// It has failed with the revision after the one that it runs, if it has tried a later one.
+    fn node(subcluster: &str, runs: u64, tried: u64) -> NodeInfo {
+        let heads = |revision: u64| json!({ "default": { "revision": revision, "commit": "" } });
+        let report = json!({ "program": "agent", "serial": 1, "repos": heads(tried), "state": "applied" });
+        let blamed = json!({ "repo": "default", "revision": runs + 1 });
+        let failure = (runs < tried).then(|| json!({ "cause": "change", "blamed": blamed }));
+        let node = json!({ "name": "n", "subcluster": subcluster, "reports": [report], "runs": heads(runs), "failure": failure });
+        serde_json::from_value(node).unwrap()
+    }
+
+    #[test]
+    fn commit_has_arrived_where_its_revision_runs() {
+        let nodes = [node("default", 5, 5), node("default", 3, 3), node("default", 3, 5), node("east", 4, 4)];
+        let words = [3, 4, 5, 6].map(|revision| count("default", revision, &nodes).words());
+        assert_eq!(words, ["on all 3", "on 1 of 3, 1 failed", "on 1 of 3, 1 blocked by r4 of default", "on 0 of 3"]);
+        assert_eq!(count("global", 1, &[NodeInfo { hidden: true, ..NodeInfo::default() }]).words(), "hidden");
+    }
+}

@@ -1,0 +1,65 @@
+//! What an agent's report says beside its state: what the node runs, how its services are doing, and why it has failed.
+//!
+//! Invariant: it is a node's own word, so its texts are made harmless here, and only the servers blame a revision.
+
+use std::collections::BTreeMap;
+
+use cluster::api::{Fact, FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
+use cluster::names::item_name_error;
+
+use super::first_line;
+
+/// The steps of an update.
+const COMMANDS: [&str; 3] = ["check", "reload", "verify"];
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Evidence {
+    pub(super) runs: BTreeMap<String, Head>,
+    pub(super) services: BTreeMap<String, ServiceState>,
+    pub(super) failure: Option<NodeFailure>,
+}
+
+impl Evidence {
+    pub(super) fn of(report: &NodeReport) -> Evidence {
+        let is_name = |name: &String| item_name_error(name).is_none();
+        let line = |text: Option<String>| text.as_deref().map(first_line);
+        let mut evidence = Evidence { failure: failed_command(report), ..Evidence::default() };
+        for fact in report.facts() {
+            match fact {
+                Fact::Runs(heads) => evidence.runs = heads,
+                Fact::Failure(failure) => evidence.failure = Some(failure),
+                Fact::Service(name, mut state) => {
+                    state.skipped.retain(|step| COMMANDS.contains(&step.as_str()));
+                    let state = ServiceState { reason: line(state.reason), unit: line(state.unit), ..state };
+                    evidence.services.extend(is_name(&name).then_some((name, state)));
+                }
+            }
+        }
+        // Clients in many languages could not read a larger number.
+        evidence.runs.retain(|repo, head| report.repos.contains_key(repo) && i64::try_from(head.revision).is_ok());
+        if report.state == ReportState::Healthy {
+            (evidence.runs, evidence.failure) = (report.repos.clone(), None);
+        }
+        evidence.failure = evidence.failure.map(|NodeFailure { cause, service, path, .. }| NodeFailure {
+            cause,
+            service: service.filter(is_name),
+            path: line(path),
+            blamed: None,
+        });
+        evidence
+    }
+
+    /// True if the node has accepted this revision, and the report is about other ones that have left it intact.
+    pub(super) fn still_runs(&self, repo: &str, revision: u64, report: &NodeReport) -> bool {
+        let cause = self.failure.as_ref().map(|failure| failure.cause);
+        self.runs != report.repos
+            && self.runs.get(repo).is_some_and(|head| head.revision >= revision)
+            && !matches!(cause, Some(FailureCause::RollbackFailed | FailureCause::WentBack))
+    }
+}
+
+fn failed_command(report: &NodeReport) -> Option<NodeFailure> {
+    let step = report.steps.iter().find(|step| !step.ok && COMMANDS.contains(&step.step.as_str()))?;
+    let cause = if step.exit == Some(NOT_FOUND_STATUS) { FailureCause::MissingProgram } else { FailureCause::Change };
+    Some(NodeFailure { service: Some(step.service.clone()), ..cause.into() })
+}
