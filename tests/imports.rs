@@ -9,10 +9,9 @@ use regex::Regex;
 use crate::layout::{crates, read, sources};
 
 /// The rings that exist, by the directory of their crate. Remove one when it is opened; add none.
-const KNOWN_RINGS: [(&str, &str); 8] = [
+const KNOWN_RINGS: [(&str, &str); 7] = [
     ("cidr/engine", "key segment"),
     ("duravip/core", "member partition"),
-    ("ecconfigd/console", "addresses logs overview"),
     ("ecconfigd/console", "login submission"),
     ("ecconfigd/replica", "state watch"),
     ("logd/journal", "flusher journal tail"),

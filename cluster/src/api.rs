@@ -15,6 +15,7 @@ mod client_error;
 mod commands;
 mod commits;
 pub mod daemons;
+pub mod diagnosis;
 mod doctor;
 mod documents;
 pub mod epoch;

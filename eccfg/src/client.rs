@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
 use cluster::api::{AbortRequest, Aborted, ConfirmedCommit, Revert, Stop};
 use cluster::api::{
     AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest, CommitDetail,
@@ -118,6 +119,30 @@ impl ConfigClient {
     pub async fn doctor(&self, deep: bool) -> Result<Reply, ClientError> {
         let call = Call::get("/api/v1/doctor").query("deep", deep);
         self.client.send(call.streaming(PACK_HEAD_TIMEOUT)).await
+    }
+
+    /// The findings of this moment. `None` from a released server, which lacks the route.
+    pub async fn findings(&self) -> Result<Option<Vec<ClusterFinding>>, ClientError> {
+        match self.client.send(Call::get("/api/v1/findings").query("fresh", true)).await {
+            Err(ClientError::Api(error)) if error.status == 404 => Ok(None),
+            reply => reply?.json().await.map(Some),
+        }
+    }
+
+    pub async fn silences(&self) -> Result<Vec<Silence>, ClientError> {
+        self.client.get_json("/api/v1/silences").await
+    }
+
+    pub async fn silence(&self, request: &SilenceRequest) -> Result<Silence, ClientError> {
+        let call = Call::put("/api/v1/silences").json(request)?.idempotency_key(&random_key());
+        self.client.send(call).await?.json().await
+    }
+
+    /// Ends the silence that has these values of `code`, `node` and `subject`.
+    pub(crate) async fn end_silence(&self, selectors: [(&str, Option<String>); 3]) -> Result<(), ClientError> {
+        let given = selectors.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        let call = given.fold(Call::delete("/api/v1/silences"), |call, (name, value)| call.query(name, value));
+        self.client.send(call).await.map(drop)
     }
 
     /// Takes a backup. The reply streams the encrypted file.

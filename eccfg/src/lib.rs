@@ -21,6 +21,7 @@ pub mod connect;
 pub mod context;
 pub mod environment;
 pub mod error;
+mod findings;
 pub mod fleet;
 mod gate;
 mod import;

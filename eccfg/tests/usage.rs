@@ -34,6 +34,7 @@ const COMMANDS: &[&[&str]] = &[
     &["import"],
     &["validate"],
     &["doctor"],
+    &["silence"],
     &["backup"],
     &["watch"],
     &["cluster"],

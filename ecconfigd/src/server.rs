@@ -141,6 +141,7 @@ impl Server {
         // Tracked, so that nothing holds the state open after shutdown.
         acceptor.tasks.spawn(app.identity.clone().watch(app.draining.clone()));
         acceptor.tasks.spawn(own_certificate::watch(app.core.clone(), app.identity.clone(), app.draining.clone()));
+        acceptor.tasks.spawn(ecconfigd_api::diagnosis::run(app.clone()));
         acceptor.tasks.spawn(ecconfigd_api::alerts::run(app.clone()));
         acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, config.advertise.as_ref())));
         app.spawn_tasks(&acceptor.tasks);

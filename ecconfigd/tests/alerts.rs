@@ -12,9 +12,9 @@ use ecconfigd::init;
 use ecconfigd::outbound::{Answer, Outbound, OutboundError};
 use hmac::{Hmac, Mac as _};
 use http::HeaderMap;
+use lab::receiver::{Received, Receiver};
 use serde_json::{Value, json};
 
-use crate::support::receiver::{Received, Receiver};
 use crate::support::{DEADLINE, TestServer, init_options};
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
@@ -98,7 +98,8 @@ async fn alerts_arrive_at_least_once() {
         assert_eq!(request.header("webhook-id"), first.header("webhook-id"));
         assert_eq!(request.header("webhook-signature"), signature(request), "{request:?}");
     }
-    let body: Value = serde_json::from_str(&accepted.body).unwrap();
+    let mut body: Value = serde_json::from_str(&accepted.body).unwrap();
+    assert_eq!(body["data"].as_object_mut().unwrap().remove("finding").unwrap()["code"], "update-failed");
     assert_eq!(body["type"], "node_refused");
     assert_eq!(
         body["data"],

@@ -133,7 +133,7 @@ fn check_reports(lab: &Lab) {
     assert_success(&lab.eccfg_command(&["n1"], &bootstrap).output().unwrap());
     let status = text(&lab.eccfg_command(&["n1"], &["--wc", &wc, "status", "--node", "n3"]).output().unwrap());
     assert!(status.contains("The server on n3 is not in order: this node is out of service"), "{status}");
-    let doctor = lab.eccfg_command(&["n1"], &["doctor", "--deep"]).output().unwrap();
+    let doctor = lab.eccfg_command(&["n1"], &["doctor", "--deep", "--all"]).output().unwrap();
     let findings = text(&doctor);
     let names_object = |line: &str| {
         let id = line.strip_prefix("BAD   n3  objects: default: object ").and_then(|rest| rest.get(..40));

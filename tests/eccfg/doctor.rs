@@ -13,11 +13,12 @@ fn doctor_finds_no_error_in_healthy_cluster() {
     for line in [
         "replicas: all servers that answer have the same state",
         "clock: it agrees with this server's clock",
-        "leader: it follows",
+        "leader: n1 leads",
         "iB are free",
         "objects match their ids",
-        "Nothing is wrong",
-        r#"{"kind":"end","bad":0,"warned":0}"#,
+        "no-backup since 20",
+        "errors: 0, warnings: 1",
+        r#"{"kind":"end","bad":0,"warned":1}"#,
     ] {
         assert!(transcript.contains(line), "{line} is not in\n{transcript}");
     }

@@ -12,6 +12,7 @@
 
 mod client;
 pub(crate) mod declaration;
+pub mod probe;
 pub mod programs;
 mod router;
 mod server;

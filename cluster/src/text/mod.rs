@@ -27,6 +27,17 @@ pub fn shell_word(text: &str) -> String {
     }
 }
 
+/// `n1, n2, n3 and 5 more`.
+pub fn names(all: &[&str]) -> String {
+    const NAMED: usize = 4;
+    match all {
+        [] => String::new(),
+        [only] => (*only).to_owned(),
+        [first @ .., last] if all.len() <= NAMED => format!("{} and {last}", first.join(", ")),
+        _ => format!("{} and {} more", all[..NAMED - 1].join(", "), all.len() - (NAMED - 1)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,6 +9,7 @@
 //! and [`update`] brings it to an end. It runs the commands of [`services`], and has [`install`] put their files in
 //! place. [`control`] answers the requests of operators.
 
+mod condition;
 mod config;
 mod control;
 mod epoch;
@@ -196,6 +197,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
             delegate.receive(&command);
         }
     });
+    let conditions = condition::report(client.clone(), node.clone(), vec![data.clone(), options.wc.clone()]);
+    tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
     // Untracked, because a stop does not wait for it.
     tokio::spawn(limit_start(targets.clone()));

@@ -1,73 +1,156 @@
 //! `eccfg doctor`.
 
+use std::collections::BTreeMap;
+
+use cluster::api::diagnosis::{ClusterFinding, DoctorEvent, grouped};
 use cluster::api::{DoctorLine, Level};
+use cluster::error::Chain;
+use cluster::text::printable;
 
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::output::Style;
+use crate::findings;
+use crate::output::Ui;
 
 /// Examine the cluster
 ///
-/// Checks that every server serves, follows a leader, has the right time and enough free disk space; compares
-/// the servers' states; and checks every node's certificate and the reports of its programs. With --deep
+/// Shows what is wrong with the servers, the nodes and their services, rollouts, virtual addresses, logs, blocks,
+/// certificates and backups. Each finding has a code, the time since which it holds, and a remedy. With --deep
 /// every server also reads and compares every object and every row, at a rate that leaves capacity for its
 /// clients. A server that finds damage stops serving and rebuilds itself from the others.
 ///
-/// Exits with 0 if there is no error, with 1 otherwise.
+/// Exits with 1 if a finding is BAD, otherwise with 0. Findings that `eccfg silence` covers do not count.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Read and verify every object on every server
     #[arg(long)]
     deep: bool,
+    /// Give every node a line of its own
+    #[arg(long)]
+    all: bool,
+    /// Answer as a monitoring plugin: exit with 0 OK, 1 WARNING, 2 CRITICAL or 3 UNKNOWN. Any account may do this
+    #[arg(long, conflicts_with_all = ["deep", "all"])]
+    nagios: bool,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    if args.nagios {
+        let (status, text) = plugin_answer(read_findings(cx).await);
+        cx.ui.line(text)?;
+        return Ok(status);
+    }
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     let mut reply = client.doctor(args.deep).await?;
-    let (mut rest, mut end) = (Vec::new(), None);
+    let (mut rest, mut results, mut end) = (Vec::new(), Vec::new(), None);
     while let Some(piece) = reply.chunk().await? {
         rest.extend_from_slice(&piece);
         while let Some(at) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = rest.drain(..=at).collect();
-            let line: DoctorLine = serde_json::from_slice(&line)
+            let event: DoctorEvent = serde_json::from_slice(&line)
                 .map_err(|error| CommandError::caused_by("the server's answer cannot be read", error))?;
-            show(&line, cx)?;
-            if let DoctorLine::End { bad, warned } = line {
+            show_at_once(&event, cx.ui)?;
+            if let DoctorLine::End { bad, warned } = event.line {
                 end = Some((bad, warned));
             }
+            results.extend(event.into_finding());
         }
     }
-    match end {
-        Some((0, _)) => Ok(0),
-        Some(_) => Ok(1),
-        None => {
-            Err(CommandError::caused_by("the server's answer was cut off", std::io::Error::other("its end is missing")))
+    if !cx.ui.json() {
+        let summary = end.map(|end| summary(end, &results));
+        for line in report(&results, args.all, cx.ui).into_iter().chain(summary) {
+            cx.ui.line(line)?;
         }
+    }
+    let cut_off =
+        || CommandError::caused_by("the server's answer was cut off", std::io::Error::other("its end is missing"));
+    end.map(|(bad, _)| u8::from(bad > 0)).ok_or_else(cut_off)
+}
+
+fn show_at_once(event: &DoctorEvent, ui: &mut Ui) -> Result<(), CommandError> {
+    if ui.json() {
+        ui.json_line(event)?;
+    } else if let DoctorLine::Progress { node, repo, objects, .. } = &event.line {
+        ui.progress(format!("      {node}: {objects} objects read, now {repo}"))?;
+    }
+    Ok(ui.flush()?)
+}
+
+/// The passed checks, then the findings.
+fn report(results: &[ClusterFinding], all: bool, ui: &Ui) -> Vec<String> {
+    if all {
+        return results.iter().flat_map(|result| findings::lines(&[result], ui)).collect();
+    }
+    let mut passed: BTreeMap<&str, Vec<&ClusterFinding>> = BTreeMap::new();
+    for result in results.iter().filter(|result| result.level == Level::Ok) {
+        passed.entry(&result.check).or_default().push(result);
+    }
+    // Without codes, the findings of released servers cannot be grouped.
+    let (uncoded, coded): (Vec<_>, Vec<_>) =
+        results.iter().filter(|result| result.level != Level::Ok).partition(|result| result.code.is_empty());
+    let groups = grouped(coded).into_iter().chain(uncoded.into_iter().map(|finding| vec![finding]));
+    let passed = passed.values().filter_map(|passed| findings::passed_line(passed, ui));
+    passed.chain(groups.flat_map(|group| findings::lines(&group, ui))).collect()
+}
+
+fn summary((bad, warned): (u32, u32), results: &[ClusterFinding]) -> String {
+    match (bad + warned, results.iter().filter(|result| result.silenced.is_some()).count()) {
+        (0, 0) => "Nothing is wrong".to_owned(),
+        (_, 0) => format!("errors: {bad}, warnings: {warned}"),
+        (_, silenced) => format!("errors: {bad}, warnings: {warned}, silenced: {silenced}"),
     }
 }
 
-fn show(line: &DoctorLine, cx: &mut Context<'_>) -> Result<(), CommandError> {
-    if cx.ui.json() {
-        cx.ui.json_line(line)?;
-        return Ok(cx.ui.flush()?);
+async fn read_findings(cx: &mut Context<'_>) -> Result<Vec<ClusterFinding>, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let findings = cx.connect(wc.as_ref(), Access::Read).await?.findings().await?;
+    findings.ok_or_else(|| CommandError::failed("the server is of a release without findings"))
+}
+
+/// The exit status and the text of a monitoring plugin. There, `|` begins the performance data.
+fn plugin_answer(findings: Result<Vec<ClusterFinding>, CommandError>) -> (u8, String) {
+    let clean = |text: String| printable(&text).replace('|', "/");
+    let findings = match findings {
+        Ok(findings) => findings,
+        Err(error) => return (3, clean(format!("ECCLUSTER UNKNOWN - {}", Chain(&error)))),
+    };
+    let counted = grouped(findings.iter().filter(|finding| finding.silenced.is_none())).concat();
+    let bad = counted.iter().filter(|finding| finding.level == Level::Bad).count();
+    let (warned, silenced) = (counted.len() - bad, findings.len() - counted.len());
+    let (status, word) = match (bad, warned) {
+        (0, 0) => (0, "OK"),
+        (0, _) => (1, "WARNING"),
+        _ => (2, "CRITICAL"),
+    };
+    let mut codes: Vec<&str> = counted.iter().map(|finding| finding.code.as_str()).collect();
+    codes.dedup();
+    let codes = if codes.is_empty() { "no open findings".to_owned() } else { clean(codes.join(", ")) };
+    let mut lines = vec![format!("ECCLUSTER {word} - {codes} | errors={bad} warnings={warned} silenced={silenced}")];
+    for finding in counted {
+        lines.push(clean(format!("{} {}: {}", finding.code, findings::place(finding), finding.message)));
     }
-    match line {
-        DoctorLine::Progress { node, repo, objects, .. } => {
-            cx.ui.progress(format!("      {node}: {objects} objects read, now {repo}"))?;
-        }
-        DoctorLine::Finding { node, check, level, message } => {
-            let (label, style) = match level {
-                Level::Ok => ("ok  ", Style::Green),
-                Level::Warn => ("warn", Style::Yellow),
-                Level::Bad => ("BAD ", Style::Red),
-            };
-            let label = cx.ui.styled(style, label);
-            cx.ui.line(format!("{label}  {node}  {check}: {message}"))?;
-        }
-        DoctorLine::End { bad: 0, warned: 0 } => cx.ui.line("Nothing is wrong")?,
-        DoctorLine::End { bad, warned } => cx.ui.line(format!("errors: {bad}, warnings: {warned}"))?,
+    (status, lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_hundred_nodes_fit_on_a_screen() {
+        let result = |number: usize, check: &str, level, code: &str| {
+            let (node, check) = (format!("n{number}"), check.to_owned());
+            let line = DoctorLine::Finding { node, check, level, message: number.to_string() };
+            ClusterFinding { code: code.into(), ..DoctorEvent::from(line).into_finding().unwrap() }
+        };
+        let of_node =
+            |number| [result(number, "certificate", Level::Ok, ""), result(number, "target", Level::Bad, "x")];
+        let results: Vec<_> = (0..300).flat_map(of_node).collect();
+        let ui = Ui::with_streams(Box::new(std::io::sink()), Box::new(std::io::sink()), None);
+        let lines = report(&results, false, &ui);
+        assert_eq!(lines[..2], ["ok    300 nodes  certificate: 0; 1; 10; …", "BAD   n0  target: 0"]);
+        assert!(lines.len() == 5 && lines[2].contains("n1, n2, n3 and 296 more"), "{lines:?}");
+        assert_eq!(report(&results, true, &ui).len(), 1200);
     }
-    Ok(cx.ui.flush()?)
 }

@@ -35,6 +35,7 @@ mod rollback;
 mod rollout;
 mod running;
 mod show;
+mod silence;
 mod status;
 mod stored;
 mod subcluster;
@@ -89,6 +90,7 @@ pub enum Command {
     Validate(validate::Args),
     Watch(watch::Args),
     Doctor(doctor::Args),
+    Silence(silence::Args),
     Backup(backup::Args),
     Cluster(cluster_version::Args),
     Subcluster(subcluster::Args),
@@ -157,6 +159,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Validate(args) => validate::run(&args, cx).await,
         Command::Watch(args) => watch::run(&args, cx).await,
         Command::Doctor(args) => doctor::run(&args, cx).await,
+        Command::Silence(args) => silence::run(args, cx).await,
         Command::Backup(args) => backup::run(&args, cx).await,
         Command::Cluster(args) => cluster_version::run(&args, cx).await,
         Command::Subcluster(args) => subcluster::run(&args, cx).await,

@@ -13,6 +13,7 @@ pub mod audit;
 pub mod backup;
 pub mod diagnosis;
 pub mod extract;
+pub mod findings;
 pub mod limits;
 pub mod outbound;
 pub mod problem;

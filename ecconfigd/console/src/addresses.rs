@@ -1,6 +1,5 @@
 //! Virtual addresses: who has them, why, and how to move them.
 
-mod concerns;
 mod one;
 
 use std::collections::BTreeMap;
@@ -19,14 +18,12 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::ask::{NodeReply, heard_groups_with};
-use super::daemons::Notices;
 use super::failure::message;
+use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::overview::heard;
 use super::parts::{Tone, badge};
 use super::submission::Submission;
 use super::visit::Visit;
-pub(super) use concerns::concerns;
 pub(super) use one::{page as one, without};
 
 const PROGRAM: &str = "duravip";
@@ -60,6 +57,17 @@ pub(super) struct Reported<T> {
 
 type Member = Reported<answers::Member>;
 pub(super) type Vip = Reported<answers::Vip>;
+
+impl Vip {
+    pub(crate) fn tone(&self) -> Tone {
+        match self.state {
+            answers::AddressState::Safe => Tone::Good,
+            answers::AddressState::Unknown => Tone::Plain,
+            answers::AddressState::Unsafe => Tone::Warn,
+            _ => Tone::Bad,
+        }
+    }
+}
 
 impl<T> Deref for Reported<T> {
     type Target = T;
@@ -129,7 +137,7 @@ fn merged(groups: Vec<Overview>) -> Assignments {
 
 pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<Response, ApiError> {
     let may_change = visit.may(Action::Command(AccountRole::Committer));
-    let notices = heard(&visit).await.notices(PROGRAM);
+    let notices = Notices::of_program(&visit, PROGRAM).await;
     let read = match notices.nothing() {
         Some(silent) => Err(silent),
         None => read(&visit, &visit.nodes().await?).await,

@@ -18,9 +18,8 @@ use serde_json::json;
 
 use self::wanted::{Wanted, is_address, parents};
 use super::ask::groups_with;
-use super::daemons::Notices;
+use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::overview::heard;
 use super::parts::{Tone, badge, bars};
 use super::visit::Visit;
 
@@ -85,7 +84,7 @@ async fn stores(visit: &Visit, nodes: &[NodeInfo]) -> Stores {
 }
 
 pub(super) async fn page(visit: Visit, Query(wanted): Query<Wanted>) -> Result<Response, ApiError> {
-    let notices = heard(&visit).await.notices(PROGRAM);
+    let notices = Notices::of_program(&visit, PROGRAM).await;
     let stores = stores(&visit, &visit.nodes().await?).await;
     let mut page = Counters { stores, notices, wanted, ..Counters::default() };
     if let Err(error) = page.read(&visit).await {

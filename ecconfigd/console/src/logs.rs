@@ -1,6 +1,5 @@
 //! Logs: how far their readers got, now and during the last hours.
 
-mod concerns;
 mod json;
 mod lines;
 mod past;
@@ -19,15 +18,12 @@ use ecconfigd_api::terms::coarse;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use self::concerns::stopped;
-pub(super) use self::concerns::{LATE_S, concerns};
 pub(super) use self::lines::page as lines;
 use self::past::{past_lag, pictures};
 use super::ask::nodes_with;
-use super::daemons::Notices;
 use super::failure::message;
+use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::overview::heard;
 use super::parts::{Tone, badge, names, with_code};
 use super::visit::Visit;
 
@@ -79,7 +75,7 @@ struct Logs {
 }
 
 pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
-    let notices = heard(&visit).await.notices(PROGRAM);
+    let notices = Notices::of_program(&visit, PROGRAM).await;
     let read = match notices.nothing() {
         Some(silent) => Err(silent),
         None => read(&visit).await,
@@ -146,7 +142,6 @@ impl Page for Logs {
                     p { "No node runs logd." }
                     p.hint { "Add " code { "logd.toml" } " to the configuration, and start " code { "logd run" } " on the nodes." }
                 }
-                @for concern in stopped(&self.nodes) { (concern.notice()) }
                 @for (note, nodes) in self.notes() { p.note { b { (names(&nodes)) } ": " (with_code(note)) } }
                 @if !self.nodes.is_empty() { (self.table()) (pictures(&self.past)) }
             }

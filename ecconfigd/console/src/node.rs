@@ -14,10 +14,9 @@ use http::Method;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::daemons::Notices;
 use super::examination::{Finding, latest_findings, summary};
+use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::overview;
 use super::parts::{
     Tone, ago, badge, end_of, file_address, heard, highlighted, lines, revision, source, state_badge, state_of,
     with_code,
@@ -54,17 +53,18 @@ pub(super) async fn page(visit: Visit, Path(name): Path<NodeName>) -> Result<Res
     let info: NodeInfo = visit.get(&format!("/api/v1/nodes/{name}")).await?;
     // A node that has not joined has none, and a mistake in the layers is shown where the documents are.
     let files = format!("/api/v1/nodes/{name}/files");
-    let (files, documents, heard, findings) = tokio::join!(
+    let (files, documents, notices, findings) = tokio::join!(
         visit.get(&files),
         join_all(DOCUMENTS.map(|file| existing_document(&visit, &info, file))),
-        overview::heard(&visit),
+        Notices::of_node(&visit, &info.name),
         latest_findings(&visit)
     );
     let (files, documents) = (files.unwrap_or_default(), documents.into_iter().flatten().collect());
     // The page has the others from the node's reports.
-    let is_news = |finding: &&Finding| finding.node == info.name && !matches!(&*finding.check, "target" | "edits");
+    let is_news =
+        |finding: &&Finding| finding.node == info.name && !matches!(&*finding.check, "target" | "edits" | "services");
     let findings = findings.iter().flat_map(|all| all.answer.iter().filter(is_news).cloned()).collect();
-    let (notices, may_retry) = (heard.notices_of_node(&info.name), visit.may(Action::RetryTarget(&name)));
+    let may_retry = visit.may(Action::RetryTarget(&name));
     Ok(visit.show(&Node { info, documents, files, findings, notices, may_retry }))
 }
 

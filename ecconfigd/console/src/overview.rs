@@ -1,9 +1,7 @@
 //! The overview: is all well, and if not, what is wrong and how to mend it.
 
 mod arrivals;
-mod concerns;
 mod programs;
-mod servers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,24 +9,22 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use cluster::api::diagnosis::ClusterFinding;
 use cluster::api::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo};
 use cluster::client::escape;
-use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::coarse;
 use maud::{Markup, html};
 use serde::Serialize;
 
 use self::arrivals::{Arrival, newest_commits};
-use self::concerns::concerns;
-use self::programs::{Coverage, Lag, LatestSummary, Owned};
-pub(super) use self::programs::{DaemonSummary, heard};
-use super::examination::{self, EXAMINED, latest_findings};
+pub(super) use self::programs::DaemonSummary;
+use self::programs::{Coverage, Lag, LatestSummary, Owned, heard};
 use super::frame::{Page, Section};
 use super::latest::Age;
 use super::parts::{Concern, Tone, badge, state_of};
 use super::visit::Visit;
-use super::{Console, login};
+use super::{Console, findings, login};
 
 /// Virtual addresses and logs on the page.
 const ADDRESSES: usize = 8;
@@ -38,13 +34,12 @@ const FEW_NODES: usize = 24;
 
 #[derive(Serialize)]
 struct Overview {
+    /// The findings that are not silenced, in groups.
     concerns: Vec<Concern>,
-    /// Whether the concerns are also about rollouts, addresses, logs and counts.
+    findings: Vec<ClusterFinding>,
+    /// Whether the lists of addresses and logs are up to date.
     daemons: Coverage,
-    /// Whether they are also about disks, certificates, clocks and backups.
-    #[serde(skip)]
-    examined: Coverage,
-    /// How old the oldest of that is.
+    /// How old they are.
     #[serde(skip)]
     age: Duration,
     cluster: ClusterInfo,
@@ -91,28 +86,19 @@ pub(super) async fn page(
         visit.get::<Vec<NodeInfo>>("/api/v1/nodes"),
         visit.get::<Vec<RepoInfo>>("/api/v1/repos"),
         heard(&visit),
-        latest_findings(&visit),
+        findings::read(&visit),
     );
     let (cluster, mut servers, nodes) = (cluster?, servers?, nodes?);
     servers.sort_by(|one, other| one.node.cmp(&other.node));
     // A server that is out of service has no repositories to show, and says why among its states.
     let repos = repos.unwrap_or_default();
     let commits = newest_commits(&visit, &repos, &nodes).await;
-    let examined = match &findings {
-        Some(findings) if findings.age < EXAMINED => Coverage::Complete,
-        Some(_) => Coverage::Outdated,
-        None if authorize(&visit.caller, Action::ManageNodes).is_ok() => Coverage::Awaited,
-        None => Coverage::Hidden,
-    };
     let LatestSummary { heard, coverage: daemons, age } = last;
-    let age = findings.as_ref().map_or(age, |findings| findings.age.max(age));
-    let mut concerns = concerns(&cluster, &servers, &nodes, &repos);
-    concerns.extend(heard.concerns.iter().cloned());
-    concerns.extend(findings.iter().flat_map(|findings| examination::concerns(&findings.answer, &cluster.node)));
-    concerns.sort_by_key(|concern| concern.tone);
+    let findings = findings?;
+    let concerns = findings::concerns(findings.iter().filter(|finding| finding.silenced.is_none()));
     let (addresses, logs) = (heard.addresses.clone(), heard.logs.clone());
     let nodes = nodes.into_iter().map(NodeState::from).collect();
-    Ok(visit.show(&Overview { concerns, daemons, age, examined, cluster, servers, nodes, commits, addresses, logs }))
+    Ok(visit.show(&Overview { concerns, findings, daemons, age, cluster, servers, nodes, commits, addresses, logs }))
 }
 
 /// The servers, which all visitors may see. One whose machine is off takes most of a second to say nothing.
@@ -132,8 +118,7 @@ async fn member_states(visit: &Visit) -> Result<Vec<MemberState>, ApiError> {
 impl Page for Overview {
     fn title(&self) -> String {
         match self.concerns.len() {
-            0 if self.is_awaited() => "Asking the nodes …".into(),
-            0 if self.daemons == Coverage::Hidden => "The servers are well".into(),
+            0 if !self.findings.is_empty() => "All findings are silenced".into(),
             0 => "All is well".into(),
             1 => "1 problem".into(),
             several => format!("{several} problems"),
@@ -169,24 +154,25 @@ impl Page for Overview {
 }
 
 impl Overview {
-    /// Whether answers are about to come that may change the verdict.
+    /// Whether newer lists of addresses and logs are about to come.
     fn is_awaited(&self) -> bool {
-        [self.daemons, self.examined].iter().any(|part| matches!(part, Coverage::Awaited | Coverage::Outdated))
+        matches!(self.daemons, Coverage::Awaited | Coverage::Outdated)
     }
 
     fn verdict(&self) -> Markup {
-        let best = if self.is_awaited() { Tone::Busy } else { Tone::Good };
+        let silenced = findings::concerns(self.findings.iter().filter(|finding| finding.silenced.is_some()));
+        let best = if silenced.is_empty() { Tone::Good } else { Tone::Busy };
         let worst = self.concerns.iter().map(|concern| concern.tone).min().unwrap_or(best);
         html! {
             section.verdict.(worst.class()) aria-labelledby="verdict" {
                 h1 #verdict { (self.title()) }
-                @if self.concerns.is_empty() {
+                @if self.findings.is_empty() {
                     p {
                         @if self.daemons != Coverage::Hidden { "Nodes that run their configuration: " (self.healthy()) ". " }
                         "Servers that agree: " (self.servers.len()) "."
                     }
                 } @else {
-                    ul.concerns { @for concern in &self.concerns { li { (concern.show()) } } }
+                    ul.concerns { @for concern in self.concerns.iter().chain(&silenced) { li { (concern.show()) } } }
                 }
                 @if let Some(reservation) = self.reservation() {
                     p.quiet { (reservation) @if self.is_awaited() { noscript { " " a href="/" { "Load it again." } } } }
@@ -195,20 +181,13 @@ impl Overview {
         }
     }
 
-    /// What the verdict does not cover.
+    /// What the page does not show.
     fn reservation(&self) -> Option<String> {
-        Some(match (self.daemons, self.examined) {
-            (Coverage::Awaited, _) => "Whether rollouts, addresses, logs and counts are well is not known yet.".into(),
-            (Coverage::Outdated, _) | (_, Coverage::Outdated) => {
-                format!("A part of this is {} old. The nodes are being asked.", coarse(self.age))
-            }
-            (_, Coverage::Awaited) => "Disks, certificates, clocks and backups are being examined.".into(),
-            (Coverage::Hidden, _) => {
-                "How nodes, rollouts, addresses, logs and counts are doing, your account may not see.".into()
-            }
-            (_, Coverage::Hidden) => "Disks, certificates, clocks and backups, your account may not see.".into(),
-            (Coverage::Complete, Coverage::Complete) => return None,
-        })
+        match self.daemons {
+            Coverage::Outdated => Some(format!("The lists of addresses and logs are {} old.", coarse(self.age))),
+            Coverage::Hidden => Some("Addresses, logs and counts are hidden from your account.".into()),
+            Coverage::Awaited | Coverage::Complete => None,
+        }
     }
 
     /// `3`, or `2 of 3`. Nodes without an agent do not count.

@@ -14,7 +14,8 @@ use maud::{Markup, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-pub(super) use concern::{Concern, names};
+pub(super) use cluster::text::names;
+pub(super) use concern::Concern;
 pub(super) use patch::patch;
 pub(super) use picture::{TimeSeries, bars, courses, owners};
 pub(super) use source::{highlighted, lines, source};

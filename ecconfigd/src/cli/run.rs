@@ -166,6 +166,7 @@ async fn reload_on_sighup(server: &Server, reloads: &mut watch::Receiver<u64>, l
                 }
             }
             Err(error) => {
+                server.app().refuse_settings();
                 tracing::error!(error = %Chain(&error), "ecconfigd.toml is invalid; the settings in force are kept")
             }
         }

@@ -1,8 +1,6 @@
 //! Runs a real server in this process: TLS on port 0 of the loopback address, a data directory of its own,
 //! and clients that trust its CA.
 
-pub mod receiver;
-
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

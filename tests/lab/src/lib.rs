@@ -27,6 +27,7 @@ mod port;
 mod process;
 mod promtool;
 mod random;
+pub mod receiver;
 pub mod released;
 mod server;
 pub mod servers;

@@ -87,6 +87,10 @@ impl Program {
         Self(command.stdin(Stdio::null()).spawn().unwrap())
     }
 
+    pub fn pid(&self) -> u32 {
+        self.0.id()
+    }
+
     /// Kills it with SIGKILL.
     pub fn kill(self) {
         drop(self);

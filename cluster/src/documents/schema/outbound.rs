@@ -91,9 +91,14 @@ pub enum AlertEvent {
     AddressMoved,
     /// A node's certificate expires soon and was not renewed.
     CertificateEnds,
+    /// A finding has begun that is sent as none of the events above.
+    Finding,
+    /// A finding that was sent has ended.
+    FindingEnded,
 }
 
 impl AlertEvent {
+    /// The events of cluster version 2.
     pub const ALL: [Self; 5] =
         [Self::NodeRefused, Self::NodeSilent, Self::RolloutStopped, Self::AddressMoved, Self::CertificateEnds];
 
@@ -105,6 +110,8 @@ impl AlertEvent {
             Self::RolloutStopped => "rollout_stopped",
             Self::AddressMoved => "address_moved",
             Self::CertificateEnds => "certificate_ends",
+            Self::Finding => "finding",
+            Self::FindingEnded => "finding_ended",
         }
     }
 }
@@ -155,7 +162,9 @@ impl Webhook {
         Self {
             url: raw.url.unwrap_or_default(),
             secret_file: raw.secret_file.unwrap_or_default(),
-            events: raw.events.unwrap_or_else(|| AlertEvent::ALL.into()),
+            events: raw.events.unwrap_or_else(|| {
+                AlertEvent::ALL.into_iter().chain([AlertEvent::Finding, AlertEvent::FindingEnded]).collect()
+            }),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! `eccfg node list`.
 
+use cluster::api::diagnosis::{ClusterFinding, grouped};
 use cluster::api::{MemberState, NodeHealth, NodeInfo, NodeReport, ReportState};
 use cluster::columns::columns;
 use serde::Serialize;
@@ -7,14 +8,15 @@ use serde::Serialize;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::findings;
 use crate::fleet::{heard, one_line, revisions};
 
 /// List the nodes of the cluster
 ///
 /// Shows each node's subcluster, role and address, the revisions that it runs and should run, how far its
 /// programs got with them, when the agent was last heard, and the state of its server. Below the table are the
-/// reasons of what is not healthy, and files that were edited by hand. An agent that was not heard for 30 seconds
-/// is silent.
+/// reasons of what is not healthy, files that were edited by hand, and the findings of `eccfg doctor`. An agent that
+/// was not heard for 30 seconds is silent.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Only the nodes of this subcluster
@@ -26,11 +28,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let mut nodes = client.nodes().await?;
-    let states = client.member_states().await?;
+    let (states, findings) = tokio::try_join!(client.member_states(), client.findings())?;
+    let findings = findings.unwrap_or_default();
+    let of_node =
+        |node: &NodeInfo| -> Vec<_> { findings.iter().filter(|one| one.node.as_ref() == Some(&node.name)).collect() };
     let leaving = leaving(&nodes, &states);
     nodes.retain(|node| args.subcluster.as_ref().is_none_or(|wanted| &node.subcluster == wanted));
     if cx.ui.json() {
-        let shown: Vec<_> = nodes.iter().map(|node| NodeJson { node, server: of(node, &states) }).collect();
+        let shown: Vec<_> =
+            nodes.iter().map(|node| NodeJson { node, server: of(node, &states), findings: of_node(node) }).collect();
         cx.ui.json_document(&shown)?;
         return Ok(0);
     }
@@ -42,6 +48,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     for line in columns(&rows).into_iter().chain(nodes.iter().flat_map(remarks)) {
         cx.ui.line(line)?;
     }
+    for group in grouped(nodes.iter().flat_map(of_node)) {
+        findings::lines(&group, cx.ui).into_iter().try_for_each(|line| cx.ui.line(line))?;
+    }
+    // These are about no node, and scripts count the lines of the list.
+    cx.ui.flush()?;
+    for group in grouped(findings.iter().filter(|finding| finding.node.is_none() && !cx.ui.quiet())) {
+        findings::lines(&group, cx.ui).iter().for_each(|line| cx.ui.diagnostic_line(line));
+    }
     Ok(0)
 }
 
@@ -52,6 +66,8 @@ struct NodeJson<'a> {
     node: &'a NodeInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
     server: Option<&'a MemberState>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    findings: Vec<&'a ClusterFinding>,
 }
 
 fn of<'a>(node: &NodeInfo, states: &'a [MemberState]) -> Option<&'a MemberState> {
@@ -84,10 +100,7 @@ fn remarks(node: &NodeInfo) -> Vec<String> {
     let reason = reason.map(|reason| format!("{}: {}", node.name, one_line(reason)));
     let edited =
         (!node.edited.is_empty()).then(|| format!("{}: edited by hand: {}", node.name, node.edited.join(", ")));
-    let remedy = node.failure.iter().map(|failure| format!("{}: {}", node.name, failure.remedy(&node.name)));
-    let services = node.services.iter().filter(|(_, service)| service.needs_attention());
-    let services = services.map(|(name, service)| format!("{}: {name} is {service}", node.name));
-    reason.into_iter().chain(remedy).chain(services).chain(edited).collect()
+    reason.into_iter().chain(edited).collect()
 }
 
 /// Members that are no longer nodes: they were removed, but the remaining voters have not taken over yet.

@@ -3,7 +3,7 @@
 //! The owners are in the replicated state, because the server that leads may be lost with the owner of an address.
 //! Each has a record of its own like an alert, which is sent only if the address has had another owner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster::api::daemons::duravip::Ownership;
@@ -14,7 +14,8 @@ use futures::future::join_all;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::conditions::{Condition, NodeFacts};
+use super::conditions::Condition;
+use crate::app::App;
 
 /// How often DuraVIP is asked. The answer about thousands of addresses has megabytes.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -36,11 +37,14 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) async fn owners(&mut self, core: &Core, nodes: &[NodeFacts]) -> Groups {
+    pub(super) async fn owners(&mut self, app: &App, unobserved: &BTreeSet<String>) -> Groups {
+        let (core, nodes, needs) = (&app.core, app.core.nodes().all(), app.required_daemons.last());
+        let is_member =
+            |node: &NodeName| needs.get(node).is_some_and(|daemons| daemons.iter().any(|one| one == PROGRAM));
         let mut members: BTreeMap<String, Vec<&NodeName>> = BTreeMap::new();
-        for node in nodes.iter().filter(|node| node.reports.iter().any(|report| report.program == PROGRAM)) {
+        for node in nodes.iter().filter(|node| is_member(&node.name)) {
             let group = members.entry(node.subcluster.to_string()).or_default();
-            if !node.is_silent {
+            if !unobserved.contains(node.name.as_str()) {
                 group.push(&node.name);
             }
         }

@@ -1,30 +1,20 @@
-//! What is wrong in the cluster right now. Pure decisions; the leader collects the facts.
+//! Which alerts the findings of a diagnosis become.
+//!
+//! A finding is one alert: under its own event if it has one that the webhook wants, else as `finding`. From cluster
+//! version 3 on, the record's message is the JSON of [`Content`], so that a later leader can send it, and its end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::api::{NodeReport, ReportState};
+use cluster::api::diagnosis::ClusterFinding;
 use cluster::documents::schema::outbound::AlertEvent;
-use cluster::text::printable;
-use ecconfigd_replica::entry::{NodeName, RepoName, RevertRecord};
-use ecconfigd_replica::rollout::why_blocked;
+use ecconfigd_replica::entry::AlertRecord;
+use serde::{Deserialize, Serialize};
 
-/// Certificates are renewed after two thirds of their lifetime, so one that ends so soon was not renewed.
-const CERTIFICATE_ENDS_MS: u64 = 7 * 24 * 3600 * 1000;
-/// The longest reason in a message.
-const REASON_CHARS: usize = 300;
+use crate::findings::{Diagnosis, NamedEvent, Tracked};
 
-/// What is known about a node.
-#[derive(Debug, Clone)]
-pub struct NodeFacts {
-    pub name: NodeName,
-    pub subcluster: RepoName,
-    /// The newest report of each of its programs.
-    pub reports: Vec<NodeReport>,
-    /// Its agent is not heard, and there is one.
-    pub is_silent: bool,
-    /// The end of its newest certificate, by the wall clock.
-    pub certificate_until_ms: Option<u64>,
-}
+/// Begin the keys of alerts that have a [`Content`]. The finding's id follows.
+const BEGUN: &str = "finding/";
+const ENDED: &str = "finding_ended/";
 
 /// Something that is worth an alert while it lasts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,127 +27,98 @@ pub struct Condition {
     pub is_news: bool,
 }
 
-/// The conditions by their keys. A key is the same for as long as a condition lasts, and another one when it
-/// begins anew with another target or certificate.
-pub fn of_nodes(nodes: &[NodeFacts], now_ms: u64) -> BTreeMap<String, Condition> {
-    let mut conditions = BTreeMap::new();
-    for node in nodes {
-        let subject = node.name.to_string();
-        let mut add = |event: AlertEvent, detail: &str, message: String| {
-            let key = format!("{}/{subject}{detail}", event.as_str());
-            conditions.insert(key, Condition { event, subject: subject.clone(), message, is_news: true });
-        };
-        for report in node.reports.iter().filter(|report| is_refusal(report)) {
-            let detail = format!("/{}/{}", report.program, report.serial);
-            add(AlertEvent::NodeRefused, &detail, refusal(&subject, report));
-        }
-        if node.is_silent {
-            add(AlertEvent::NodeSilent, "", format!("the agent of {subject} is not heard"));
-        }
-        if let Some(until_ms) = node.certificate_until_ms.filter(|until| *until < now_ms + CERTIFICATE_ENDS_MS) {
-            let left_h = until_ms.saturating_sub(now_ms) / 3_600_000;
-            let message = if until_ms <= now_ms {
-                format!("the certificate of {subject} has expired")
-            } else {
-                format!("the certificate of {subject} expires in {left_h} hours and was not renewed")
-            };
-            add(AlertEvent::CertificateEnds, &format!("/{until_ms}"), message);
-        }
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Content {
+    pub message: String,
+    pub finding: ClusterFinding,
+}
+
+impl Content {
+    pub fn of(alert: &AlertRecord) -> Option<Self> {
+        let has_content = alert.key.starts_with(BEGUN) || alert.key.starts_with(ENDED);
+        serde_json::from_str(&alert.message).ok().filter(|_| has_content)
     }
-    conditions
+
+    fn encode(&self) -> String {
+        serde_json::to_string(self).expect("texts always encode")
+    }
 }
 
-/// A rollout has stopped, and the cluster cannot revert its change by itself.
-pub fn of_reverts(reverts: &[RevertRecord]) -> BTreeMap<String, Condition> {
-    let condition = |revert: &RevertRecord| {
-        let message = why_blocked(revert)?;
-        let (repo, (_, upto)) = revert.ranges.first_key_value()?;
-        let (event, subject) = (AlertEvent::RolloutStopped, repo.to_string());
-        let key = format!("{}/{subject}/revert/{upto}", event.as_str());
-        Some((key, Condition { event, subject, message, is_news: true }))
+/// The conditions of findings that are due, by their keys. Without `is_detailed`, they are those of cluster version 2.
+pub fn of_findings<'a>(
+    findings: impl Iterator<Item = &'a Tracked>,
+    wanted: &BTreeSet<AlertEvent>,
+    is_detailed: bool,
+) -> BTreeMap<String, Condition> {
+    let due = findings.filter(|finding| finding.is_established && finding.silence.is_none());
+    due.filter_map(|finding| of_finding(finding, wanted, is_detailed)).collect()
+}
+
+fn of_finding(tracked: &Tracked, wanted: &BTreeSet<AlertEvent>, is_detailed: bool) -> Option<(String, Condition)> {
+    let found = &tracked.found;
+    let (event, subject, message) = match found.event.clone().filter(|named| wanted.contains(&named.event)) {
+        Some(NamedEvent { event, subject, message, key_suffix }) if !is_detailed => {
+            let key = format!("{}/{subject}{key_suffix}", event.as_str());
+            return Some((key, Condition { event, subject, message, is_news: true }));
+        }
+        Some(named) => (named.event, named.subject, named.message),
+        None if !is_detailed || !wanted.contains(&AlertEvent::Finding) => return None,
+        None => match &found.node {
+            Some(node) => (AlertEvent::Finding, node.clone(), format!("{node}: {}", found.message)),
+            None => (AlertEvent::Finding, found.subject.clone(), found.message.clone()),
+        },
     };
-    reverts.iter().filter_map(condition).collect()
+    let message = Content { message, finding: tracked.api() }.encode();
+    Some((format!("{BEGUN}{}", found.id()), Condition { event, subject, message, is_news: true }))
 }
 
-fn is_refusal(report: &NodeReport) -> bool {
-    matches!(report.state, ReportState::Refused | ReportState::Failed)
+/// Whether an alert goes on without a condition: its finding is silenced, or cannot be observed.
+pub fn lasts(alert: &AlertRecord, diagnosis: &Diagnosis) -> bool {
+    match alert.key.strip_prefix(BEGUN) {
+        Some(id) => diagnosis.open.contains(id),
+        None => alert.event == AlertEvent::NodeSilent.as_str() && diagnosis.unobserved.contains(&alert.subject),
+    }
 }
 
-fn refusal(node: &str, report: &NodeReport) -> String {
-    let revisions: Vec<String> =
-        report.repos.iter().map(|(repo, head)| format!("r{} of {repo}", head.revision)).collect();
-    let revisions = if revisions.is_empty() { format!("target {}", report.serial) } else { revisions.join(", ") };
-    let what = match report.state {
-        ReportState::Refused => "refuses",
-        _ => "could not apply",
-    };
-    let reason = report.detail.trim().lines().next().map(printable).unwrap_or_default();
-    let reason: String = reason.chars().take(REASON_CHARS).collect();
-    let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-    format!("{} of {node} {what} {revisions}{reason}", report.program)
+/// The alert that says that the finding of this one has ended.
+pub fn end_of(alert: &AlertRecord, now_ms: u64) -> Option<AlertRecord> {
+    let id = alert.key.strip_prefix(BEGUN)?;
+    let Content { message, finding } = Content::of(alert)?;
+    Some(AlertRecord {
+        key: format!("{ENDED}{id}/{}", alert.time_ms),
+        event: AlertEvent::FindingEnded.as_str().to_owned(),
+        subject: alert.subject.clone(),
+        message: Content { message: format!("ended: {message}"), finding }.encode(),
+        time_ms: now_ms,
+        is_delivered: false,
+    })
+}
+
+/// The key of the alert whose end this one is.
+pub fn key_ended_by(end: &AlertRecord) -> Option<String> {
+    let (id, _) = end.key.strip_prefix(ENDED)?.rsplit_once('/')?;
+    Some(format!("{BEGUN}{id}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use ecconfigd_replica::entry::Obstacle;
-
     use super::*;
-
-    fn report(program: &str, serial: u64, state: ReportState, detail: &str) -> NodeReport {
-        NodeReport {
-            program: program.into(),
-            serial,
-            repos: [("default".to_owned(), cluster::api::Head { revision: 48, commit: String::new() })].into(),
-            state,
-            detail: detail.into(),
-            steps: Vec::new(),
-            search_path: None,
-            version: String::new(),
-            time: None,
-        }
-    }
+    use crate::findings::{Found, codes};
 
     #[test]
-    fn conditions_have_keys_that_last() {
-        const HOUR: u64 = 3_600_000;
-        let node = |name: &str| NodeFacts {
-            name: name.parse().expect("a name"),
-            subcluster: "default".parse().expect("a name"),
-            reports: Vec::new(),
-            is_silent: false,
-            certificate_until_ms: Some(1000 * HOUR),
+    fn finding_is_one_event_that_is_wanted() {
+        let silent =
+            Found::new(&codes::NODE_SILENT, "").on("w").sent_as(AlertEvent::NodeSilent, "w", String::new(), "");
+        let findings = [silent, Found::new(&codes::NO_BACKUP, "")];
+        let findings = findings.map(|found| Tracked { found, since_ms: 0, is_established: true, silence: None });
+        let sent = |wanted: &[AlertEvent], is_detailed| {
+            let conditions = of_findings(findings.iter(), &wanted.iter().copied().collect(), is_detailed);
+            conditions.iter().map(|(key, sent)| format!("{key} as {}", sent.event.as_str())).collect::<Vec<_>>()
         };
-        let refusal = report("agent", 13, ReportState::Refused, "nginx -t\x1b[2J fails\nmore");
-        let nodes = [
-            NodeFacts { reports: vec![refusal, report("logd", 13, ReportState::Applied, "")], ..node("web1") },
-            NodeFacts { is_silent: true, certificate_until_ms: None, ..node("web2") },
-            NodeFacts { certificate_until_ms: Some(30 * HOUR), ..node("web3") },
-            node("web4"),
-        ];
-        let found = of_nodes(&nodes, 10 * HOUR);
-        let shown: Vec<String> = found.iter().map(|(key, one)| format!("{key}: {}", one.message)).collect();
-        assert_eq!(
-            shown,
-            [
-                "certificate_ends/web3/108000000: the certificate of web3 expires in 20 hours and was not renewed",
-                "node_refused/web1/agent/13: agent of web1 refuses r48 of default: nginx -t[2J fails",
-                "node_silent/web2: the agent of web2 is not heard",
-            ]
-        );
-        assert_eq!(of_nodes(&nodes, 10 * HOUR).keys().collect::<Vec<_>>(), found.keys().collect::<Vec<_>>());
-    }
-
-    #[test]
-    fn reverts_that_conflict_are_alerts() {
-        let obstacle = Obstacle { why: "later commits have changed f".into(), heads: BTreeMap::new() };
-        let revert = |obstacle| RevertRecord {
-            ranges: [(RepoName::global(), (24, 25))].into(),
-            why: "It was not confirmed.".into(),
-            obstacle,
-        };
-        assert!(of_reverts(&[revert(None)]).is_empty());
-        let found = of_reverts(&[revert(Some(obstacle))]);
-        let message = &found["rollout_stopped/global/revert/25"].message;
-        assert!(message.starts_with("r25 of global cannot be reverted: later commits have changed f."), "{message}");
+        let both = [AlertEvent::NodeSilent, AlertEvent::Finding];
+        assert_eq!(sent(&both, true), ["finding/no-backup// as finding", "finding/node-silent/w/ as node_silent"]);
+        assert_eq!(sent(&both[1..], true), ["finding/no-backup// as finding", "finding/node-silent/w/ as finding"]);
+        assert_eq!(sent(&both[..1], true), ["finding/node-silent/w/ as node_silent"]);
+        assert_eq!(sent(&both, false), ["node_silent/w as node_silent"]);
     }
 }

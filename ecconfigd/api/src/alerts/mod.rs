@@ -1,8 +1,9 @@
-//! Alerts: the leader compares what is wrong with what it has raised, and sends what is new to the webhook.
+//! Alerts: the leader compares the findings with what it has raised, and sends what is new to the webhook.
 //!
 //! Invariants:
 //! * Every alert is in the replicated state before it is sent, and marked there once the receiver has
 //!   accepted it: it arrives at least once, also when the leader changes. Repeated ones have the same id.
+//!   The one exception is that of a [`leaderless`] cluster.
 //! * A receiver that fails delays alerts and nothing else. They wait in their order, up to [`MAX_WAITING`].
 //! * An alert that the receiver refuses delays no other.
 //!
@@ -13,6 +14,7 @@
 
 mod addresses;
 mod conditions;
+mod leaderless;
 mod webhook;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,27 +22,25 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::api::NodeReport;
+use cluster::api::symptoms::Symptom;
 use cluster::backoff::Backoff;
 use cluster::documents::schema::outbound::{AlertEvent, Webhook};
-use cluster::sync::blocking;
+use cluster::sync::{blocking, locked};
 use cluster::version::Feature;
-use ecconfigd_replica::applied::Agent;
-use ecconfigd_replica::entry::{AlertChanges, AlertRecord, NodeName};
+use ecconfigd_replica::entry::{AlertChanges, AlertRecord};
 use ecconfigd_replica::environment::now_ms;
-use ecconfigd_replica::error::{Error, Result};
+use ecconfigd_replica::error::Result;
 use http::StatusCode;
-use time::OffsetDateTime;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::app::App;
+use crate::findings::{Diagnosis, codes};
 use crate::outbound::OutboundError;
 use addresses::Survey;
-use conditions::{Condition, NodeFacts};
+use conditions::{Condition, Content};
 use webhook::{Key, KeyError};
 
-/// How often the leader looks for changes. A silent node counts as such after half a minute anyway.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Alerts that are sent between two checks: their marks share a log entry.
 const BATCH: usize = 32;
 /// Alerts that wait for a receiver that fails. Of more, the oldest are dropped: it is down for good.
@@ -69,6 +69,8 @@ struct Attempts {
     receiver: Retry,
     /// It has refused these alerts, by their keys.
     refused: BTreeMap<String, Retry>,
+    /// The last failure, until no alert waits.
+    failure: Option<String>,
 }
 
 /// Why an alert has not arrived. All but a refusal concern every alert.
@@ -113,49 +115,70 @@ impl Attempts {
 
 /// Runs until the server stops.
 pub async fn run(app: Arc<App>) {
-    let (mut attempts, mut survey) = (Attempts::default(), Survey::default());
-    while app.draining.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
-        if !app.core.is_leader() || !app.core.supports(Feature::Alerts) {
-            (attempts, survey) = (Attempts::default(), Survey::default());
-            continue;
-        }
+    app.draining.run_until_cancelled(async { tokio::join!(lead(&app), leaderless::run(&app)) }).await;
+}
+
+/// What is wrong with this server's webhook. A key that cannot be read shows before an alert needs it.
+pub(crate) async fn symptoms(app: &App) -> Vec<Symptom> {
+    let Some(webhook) = app.webhook.load_full() else { return Vec::new() };
+    let key = load_key(app, &webhook).await;
+    let failure = key.as_ref().err().map(ToString::to_string).or_else(|| locked(&app.findings.webhook_failure).clone());
+    let failing =
+        failure.map(|why| Symptom::new(codes::WEBHOOK_FAILING.code, "", format!("alerts are not delivered: {why}")));
+    let plain = key.is_ok_and(|key| key.is_plain).then(|| {
+        let message = format!("the key in {} does not begin with whsec_", webhook.secret_file.display());
+        Symptom::new(codes::WEBHOOK_KEY_PLAIN.code, "", message)
+    });
+    failing.into_iter().chain(plain).collect()
+}
+
+async fn next_diagnosis(latest: &mut watch::Receiver<Option<Arc<Diagnosis>>>) -> Option<Arc<Diagnosis>> {
+    latest.changed().await.ok()?;
+    latest.borrow_and_update().clone()
+}
+
+/// Raises and delivers alerts after each diagnosis, while this server leads.
+async fn lead(app: &Arc<App>) {
+    let mut latest = app.findings.latest.subscribe();
+    let (mut attempts, mut survey, mut settings) = (Attempts::default(), Survey::default(), None);
+    while let Some(diagnosis) = next_diagnosis(&mut latest).await {
         let webhook = app.webhook.load_full();
-        let work = async {
-            let Some(webhook) = webhook else { return forget(&app).await };
-            raise(&app, &webhook, &mut survey).await?;
-            if attempts.receiver.is_due() { deliver(&app, &webhook, &mut attempts).await } else { Ok(()) }
+        let leads = app.core.is_leader() && app.core.supports(Feature::Alerts);
+        let was_reloaded = settings.as_ref().map(Arc::as_ptr) != webhook.as_ref().map(Arc::as_ptr);
+        if !leads || was_reloaded {
+            (attempts, survey, settings) = (Attempts::default(), Survey::default(), webhook.clone());
+        }
+        let processed = match webhook {
+            _ if !leads => Ok(()),
+            None => forget(app).await,
+            Some(webhook) => match raise(app, &webhook, &diagnosis, &mut survey).await {
+                Ok(()) if attempts.receiver.is_due() => deliver(app, &webhook, &mut attempts).await,
+                raised => raised,
+            },
         };
-        if let Some(Err(error)) = app.draining.run_until_cancelled(work).await {
+        if let Err(error) = processed {
             tracing::warn!("alerts cannot be processed: {}", cluster::error::Chain(&error));
         }
+        locked(&app.findings.webhook_failure).clone_from(&attempts.failure);
     }
 }
 
 /// Writes down what is new and what has ended.
-async fn raise(app: &Arc<App>, webhook: &Webhook, survey: &mut Survey) -> Result<()> {
-    let contacts = app.core.agents().contacts().await;
-    let is_uncertain = contacts.uncertain.is_some();
-    let shared = app.clone();
-    let collecting = blocking(move || facts(&shared, &contacts));
-    let nodes = collecting.await.map_err(Error::internal)??;
-    let mut current = conditions::of_nodes(&nodes, now_ms());
-    current.extend(conditions::of_reverts(&app.core.rollouts().owed_reverts()));
-    current.retain(|_, condition| webhook.events.contains(&condition.event));
+async fn raise(app: &Arc<App>, webhook: &Webhook, diagnosis: &Diagnosis, survey: &mut Survey) -> Result<()> {
+    let findings = diagnosis.findings.iter().filter(|finding| !leaderless::is_sent_directly(finding));
+    let mut current = conditions::of_findings(findings, &webhook.events, app.core.supports(Feature::Diagnosis));
     let known = app.core.alerts().all()?;
     if webhook.events.contains(&AlertEvent::AddressMoved) {
-        let groups = survey.owners(&app.core, &nodes).await;
+        let groups = survey.owners(app, &diagnosis.unobserved).await;
         current.extend(addresses::conditions(&known, &groups, now_ms()));
     }
-    let (mut known, unwanted): (Vec<_>, Vec<_>) =
+    let (known, unwanted): (Vec<_>, Vec<_>) =
         known.into_iter().partition(|alert| webhook.events.iter().any(|event| event.as_str() == alert.event));
-    if is_uncertain {
-        // A server that has just started takes no node for silent. Alerts that ended for that would be repeated.
-        known.retain(|alert| alert.event != AlertEvent::NodeSilent.as_str());
-    }
-    let mut changes = changes(&known, current, now_ms());
+    let mut changes = changes(&known, current, diagnosis, &webhook.events, now_ms());
     changes.ended.extend(unwanted.into_iter().map(|alert| alert.key));
     for alert in changes.raised.iter().filter(|alert| !alert.is_delivered) {
-        tracing::info!(event = alert.event, "alert: {}", alert.message);
+        let message = Content::of(alert).map_or_else(|| alert.message.clone(), |content| content.message);
+        tracing::info!(event = alert.event, "alert: {message}");
     }
     app.core.alerts().change(changes).await
 }
@@ -168,35 +191,22 @@ async fn forget(app: &App) -> Result<()> {
     app.core.alerts().change(AlertChanges { ended, ..AlertChanges::default() }).await
 }
 
-/// What is known about every node. Blocks.
-fn facts(app: &App, contacts: &ecconfigd_replica::applied::Contacts) -> Result<Vec<NodeFacts>> {
-    let mut reports: BTreeMap<NodeName, Vec<NodeReport>> = BTreeMap::new();
-    for record in app.core.reports().all()? {
-        // One of a later build may be unreadable here.
-        if let Ok(report) = serde_json::from_slice(&record.json) {
-            reports.entry(record.node).or_default().push(report);
-        }
-    }
-    let fact = |record: Arc<ecconfigd_replica::entry::NodeRecord>| {
-        let reports = reports.remove(&record.name).unwrap_or_default();
-        let agent = Agent::new(&record.name, &reports, contacts, OffsetDateTime::now_utc());
-        let certificate_until_ms = record.certificates.iter().map(|certificate| certificate.not_after_time_ms).max();
-        NodeFacts {
-            is_silent: agent.is_silent(),
-            name: record.name.clone(),
-            subcluster: record.subcluster.clone(),
-            reports,
-            certificate_until_ms,
-        }
-    };
-    Ok(app.core.nodes().all().into_iter().map(fact).collect())
-}
-
 /// Compares the alerts with what is wrong now. An alert that was not delivered stays when its condition has ended.
-fn changes(known: &[AlertRecord], current: BTreeMap<String, Condition>, now_ms: u64) -> AlertChanges {
-    let mut ended: Vec<String> = Vec::new();
-    let has_ended = |alert: &&AlertRecord| alert.is_delivered && !current.contains_key(&alert.key);
-    ended.extend(known.iter().filter(has_ended).map(|alert| alert.key.clone()));
+fn changes(
+    known: &[AlertRecord],
+    current: BTreeMap<String, Condition>,
+    diagnosis: &Diagnosis,
+    wanted: &BTreeSet<AlertEvent>,
+    now_ms: u64,
+) -> AlertChanges {
+    let lasts = |alert: &AlertRecord| current.contains_key(&alert.key) || conditions::lasts(alert, diagnosis);
+    let over: Vec<&AlertRecord> = known.iter().filter(|alert| alert.is_delivered && !lasts(alert)).collect();
+    let mut ended: Vec<String> = over.iter().map(|alert| alert.key.clone()).collect();
+    let ends = over.into_iter().filter(|_| wanted.contains(&AlertEvent::FindingEnded));
+    let ends = ends.filter_map(|alert| conditions::end_of(alert, now_ms));
+    // An end that has not arrived is outdated when its finding begins again, and could overtake that alert.
+    let is_outdated = |end: &&AlertRecord| conditions::key_ended_by(end).is_some_and(|key| current.contains_key(&key));
+    ended.extend(known.iter().filter(|end| !end.is_delivered).filter(is_outdated).map(|end| end.key.clone()));
     let mut waiting: Vec<&AlertRecord> = known.iter().filter(|alert| !alert.is_delivered).collect();
     if waiting.len() > MAX_WAITING {
         waiting.sort_by_key(|alert| alert.time_ms);
@@ -214,7 +224,7 @@ fn changes(known: &[AlertRecord], current: BTreeMap<String, Condition>, now_ms: 
         time_ms: now_ms,
         is_delivered: !is_news,
     });
-    AlertChanges { raised: raised.collect(), delivered: Vec::new(), ended }
+    AlertChanges { raised: ends.chain(raised).collect(), delivered: Vec::new(), ended }
 }
 
 /// Sends the oldest alerts that wait, and marks those that arrived.
@@ -225,11 +235,15 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
     attempts.select_due(&mut waiting);
     let (mut delivered, mut refusals, mut is_unsent) = (Vec::new(), 0_usize, false);
     for alert in waiting.iter().take(BATCH) {
-        match send(app, webhook, alert).await {
+        let sent = send(app, webhook, alert).await;
+        if let Err(error) = &sent {
+            attempts.failure = Some(error.to_string());
+        }
+        match sent {
             Ok(()) => delivered.push(alert.key.clone()),
             Err(refusal @ SendError::Refused(_)) => {
                 if refusals == 0 {
-                    tracing::warn!(alert = alert.message, "an alert waits for the webhook: {refusal}");
+                    tracing::warn!(alert = alert.key, "an alert waits for the webhook: {refusal}");
                 }
                 attempts.refused.entry(alert.key.clone()).or_default().failed();
                 refusals += 1;
@@ -242,6 +256,9 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
         if is_unsent || refusals == MAX_REFUSALS {
             break;
         }
+    }
+    if delivered.len() == count {
+        attempts.failure = None;
     }
     let has_delivered = !delivered.is_empty();
     let marked = app.core.alerts().change(AlertChanges { delivered, ..AlertChanges::default() }).await;
@@ -256,11 +273,15 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
     marked
 }
 
-async fn send(app: &App, webhook: &Webhook, alert: &AlertRecord) -> std::result::Result<(), SendError> {
-    // Relative to the data directory, as the file that names it. Read each time, so that a new one needs no
-    // restart.
+/// The file is relative to the data directory, as the one that names it. It is read each time, so that a new key needs
+/// no restart.
+async fn load_key(app: &App, webhook: &Webhook) -> std::result::Result<Key, SendError> {
     let file = app.core.data_dir().join(&webhook.secret_file);
-    let key = blocking(move || Key::load(file)).await??;
+    Ok(blocking(move || Key::load(file)).await??)
+}
+
+async fn send(app: &App, webhook: &Webhook, alert: &AlertRecord) -> std::result::Result<(), SendError> {
+    let key = load_key(app, webhook).await?;
     let (headers, body) = webhook::request(alert, app.cluster(), &key, now_ms());
     let answer = app.outbound.post(&webhook.url, headers, body).await?;
     if answer.status.is_success() { Ok(()) } else { Err(SendError::Refused(answer.status)) }
@@ -290,7 +311,8 @@ mod tests {
             is_delivered,
         };
         let known = [alert("lasts", true), alert("ended", true), alert("ended-unsent", false)];
-        let changes = changes(&known, [silent("lasts"), silent("new")].into(), 7);
+        let changes =
+            changes(&known, [silent("lasts"), silent("new")].into(), &Diagnosis::default(), &BTreeSet::new(), 7);
         assert_eq!(changes.raised, [AlertRecord { time_ms: 7, ..alert("new", false) }]);
         assert_eq!(changes.ended, ["node_silent/ended"], "what was not delivered has to arrive first");
     }

@@ -5,7 +5,7 @@
 //! webhook-id: msg_<hex>             the same for every attempt
 //! webhook-timestamp: <seconds>      of this attempt
 //! webhook-signature: v1,<base64 of HMAC-SHA256(key, "<id>.<timestamp>.<body>")>
-//! {"type":"node_silent","timestamp":"…","data":{"cluster":"…","subject":"web1","message":"…"}}
+//! {"type":"node_silent","timestamp":"…","data":{"cluster":"…","subject":"web1","message":"…","finding":{…}}}
 //! ```
 
 use std::io;
@@ -20,11 +20,17 @@ use http::{HeaderMap, HeaderValue, header};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
+use super::conditions::Content;
+
 /// Marks a key that is written in base64.
 const KEY_PREFIX: &str = "whsec_";
 
 /// The key of the signatures. `Debug` does not show it.
-pub struct Key(Zeroizing<Vec<u8>>);
+pub struct Key {
+    bytes: Zeroizing<Vec<u8>>,
+    /// It was written without the prefix. Libraries would read it as base64, and compute other signatures.
+    pub is_plain: bool,
+}
 
 impl std::fmt::Debug for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -56,11 +62,11 @@ impl Key {
             Some(encoded) => STANDARD.decode(encoded).ok()?,
             None => text.as_bytes().to_vec(),
         };
-        (!key.is_empty()).then(|| Key(Zeroizing::new(key)))
+        (!key.is_empty()).then(|| Key { bytes: Zeroizing::new(key), is_plain: !text.starts_with(KEY_PREFIX) })
     }
 
     fn sign(&self, id: &str, timestamp: u64, body: &[u8]) -> String {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("a key of any length is accepted");
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.bytes).expect("a key of any length is accepted");
         mac.update(format!("{id}.{timestamp}.").as_bytes());
         mac.update(body);
         format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
@@ -69,11 +75,15 @@ impl Key {
 
 /// Headers and body for an attempt at `now_ms`.
 pub fn request(alert: &AlertRecord, cluster: &str, key: &Key, now_ms: u64) -> (HeaderMap, Bytes) {
-    let body = serde_json::json!({
+    let mut body = serde_json::json!({
         "type": alert.event,
         "timestamp": rfc3339(alert.time_ms),
         "data": { "cluster": cluster, "subject": alert.subject, "message": alert.message },
     });
+    if let Some(Content { message, finding }) = Content::of(alert) {
+        body["data"]["message"] = message.into();
+        body["data"]["finding"] = serde_json::json!(finding);
+    }
     let (body, id, timestamp) = (body.to_string(), id_of(alert, cluster), now_ms / 1000);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -1,7 +1,9 @@
 //! Metrics of the HTTP server.
 
+use std::sync::Mutex;
 use std::time::Duration;
 
+use cluster::sync::locked;
 use cluster::telemetry::Metrics as Registry;
 use http::StatusCode;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -11,6 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use super::App;
+use crate::findings::Tracked;
 
 /// The HTTP server's metrics, and the registry that `/metrics` renders.
 pub struct Metrics {
@@ -27,6 +30,19 @@ pub struct Metrics {
     applied: Gauge,
     backup_age: Gauge,
     backup_failed: Gauge,
+    findings: Family<FindingLabels, Gauge>,
+    findings_since: Family<FindingLabels, Gauge>,
+    /// Held while the findings are replaced and rendered, so that no scrape sees a part of them.
+    rendering: Mutex<()>,
+}
+
+/// The metrics need no login, so they have no subject and no message.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct FindingLabels {
+    code: &'static str,
+    level: &'static str,
+    node: String,
+    silenced: bool,
 }
 
 /// Labels of a response. `route` is the router's template, so the number of values is bounded.
@@ -53,6 +69,9 @@ impl Metrics {
             applied: Gauge::default(),
             backup_age: Gauge::default(),
             backup_failed: Gauge::default(),
+            findings: Family::default(),
+            findings_since: Family::default(),
+            rendering: Mutex::default(),
         };
         this.registry.register(|registry| {
             let mut gauge = |name, help, gauge: &Gauge| registry.register(name, help, gauge.clone());
@@ -72,6 +91,12 @@ impl Metrics {
                 "ecconfigd_backup_failed",
                 "1 while the last scheduled backup is one that failed",
                 &this.backup_failed,
+            );
+            registry.register("ecconfigd_findings", "Findings of the whole cluster", this.findings.clone());
+            registry.register(
+                "ecconfigd_findings_since_seconds",
+                "When the oldest of them began",
+                this.findings_since.clone(),
             );
             registry.register("ecconfigd_http_requests", "Requests answered", this.requests.clone());
             registry.register(
@@ -101,8 +126,33 @@ impl Metrics {
         }
     }
 
+    /// The text of all metrics. Blocks.
+    pub(crate) fn render(&self, app: &App) -> String {
+        let _rendering = locked(&self.rendering);
+        let diagnosis = app.findings.latest.borrow().clone().unwrap_or_default();
+        self.sample(app);
+        self.set_findings(&diagnosis.findings);
+        self.registry.render()
+    }
+
+    fn set_findings(&self, findings: &[Tracked]) {
+        self.findings.clear();
+        self.findings_since.clear();
+        for Tracked { found, since_ms, silence, .. } in findings {
+            let labels = FindingLabels {
+                code: found.kind.code,
+                level: found.kind.severity(),
+                node: found.node.clone().unwrap_or_default(),
+                silenced: silence.is_some(),
+            };
+            let is_first = self.findings.get_or_create(&labels).inc() == 0;
+            let (oldest, since_s) = (self.findings_since.get_or_create(&labels), (since_ms / 1000) as i64);
+            oldest.set(if is_first { since_s } else { oldest.get().min(since_s) });
+        }
+    }
+
     /// Updates the gauges that are sampled instead of counted.
-    pub(crate) fn sample(&self, app: &App) {
+    fn sample(&self, app: &App) {
         let used = |total: usize, available: usize| total.saturating_sub(available) as i64;
         let (limits, permits) = (app.limits.current(), &app.permits);
         self.connections.set(app.connections.open() as i64);

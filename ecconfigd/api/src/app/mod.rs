@@ -8,6 +8,7 @@ pub(crate) mod required_daemons;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use arc_swap::ArcSwapOption;
 use cluster::documents::schema::ecconfigd::Ecconfigd;
@@ -28,6 +29,7 @@ use crate::accounts::Accounts;
 use crate::accounts::password::PasswordError;
 use crate::audit::Events;
 use crate::backup::schedule::Schedule;
+use crate::findings::Board;
 use crate::limits::{ConnectionLimiter, Limits, LiveLimits, Permits};
 use crate::outbound::Outbound;
 use crate::problem::ApiError;
@@ -58,6 +60,7 @@ pub struct App {
     /// Logins and denials on their way into the audit log.
     pub(crate) events: Arc<Events>,
     pub(crate) required_daemons: RequiredDaemonsCache,
+    pub(crate) findings: Board,
 }
 
 impl App {
@@ -86,6 +89,7 @@ impl App {
             webhook: ArcSwapOption::from_pointee(config.webhook.clone()),
             events: Arc::default(),
             required_daemons: RequiredDaemonsCache::default(),
+            findings: Board::default(),
         });
         let certifier: Arc<dyn Certifier> = app.clone();
         app.core.set_certifier(Arc::downgrade(&certifier));
@@ -105,6 +109,12 @@ impl App {
         self.outbound.set(below(self.core.data_dir(), config.outbound.clone()));
         self.webhook.store(config.webhook.clone().map(Arc::new));
         self.limits.set(Limits::from(&config.limits));
+        self.findings.has_refused_settings.store(false, Ordering::Relaxed);
+    }
+
+    /// Makes an invalid `ecconfigd.toml` a finding, until a valid one is applied.
+    pub fn refuse_settings(&self) {
+        self.findings.has_refused_settings.store(true, Ordering::Relaxed);
     }
 
     pub fn cluster(&self) -> &str {

@@ -32,12 +32,19 @@ struct Inputs {
 #[derive(Debug, Default)]
 pub(crate) struct RequiredDaemonsCache(Mutex<Option<(Inputs, Arc<RequiredDaemons>)>>);
 
+impl RequiredDaemonsCache {
+    /// As they were last read. Every round of the diagnosis reads them.
+    pub(crate) fn last(&self) -> Arc<RequiredDaemons> {
+        locked(&self.0).as_ref().map(|(_, needs)| needs.clone()).unwrap_or_default()
+    }
+}
+
 impl App {
     /// The daemons that the registered nodes need; none for a document that cannot be read, which its daemon reports.
     pub(crate) async fn required_daemons(&self) -> Arc<RequiredDaemons> {
         self.read_required_daemons().await.unwrap_or_else(|error| {
             tracing::debug!("it is not known which daemons the nodes need: {}", error.problem().detail);
-            Arc::default()
+            self.required_daemons.last()
         })
     }
 

@@ -9,7 +9,9 @@ use axum::response::Response;
 use cluster::api::{BackupRequest, Problem, X_BACKUP};
 use cluster::backup::{About, Encryption};
 use cluster::error::Chain;
-use ecconfigd_replica::entry::AuditEvent;
+use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::core::Core;
+use ecconfigd_replica::entry::{AuditEvent, DiagnosisChange};
 use ecconfigd_replica::error::Error;
 use http::{HeaderName, HeaderValue, header};
 use tokio::sync::oneshot;
@@ -76,6 +78,7 @@ async fn backup(
         TransferLimits { stall_timeout: limits.stall_timeout, deadline: Instant::now() + limits.transfer_timeout };
     let (mut out, body) = BodyWriter::new(transfer);
     let (core, by, span) = (app.core.clone(), caller.name().to_owned(), tracing::Span::current());
+    let draining = app.draining.clone();
     let (begun, about) = oneshot::channel();
     let begin = |about: &About| drop(begun.send(about.info()));
     // Runs beyond this handler: the response starts with the first data, and the rest is streamed.
@@ -84,7 +87,10 @@ async fn backup(
         let _span = span.enter();
         match write::write(&core, &mut out, &encryption, received, begin) {
             Ok(about) => match out.finish() {
-                Ok(()) => tracing::info!(by, index = about.index, "a backup was taken"),
+                Ok(()) => {
+                    tracing::info!(by, index = about.index, "a backup was taken");
+                    tokio::spawn(draining.run_until_cancelled_owned(record(core)));
+                }
                 Err(error) => tracing::warn!(by, %error, "a backup was not received"),
             },
             Err(error) => {
@@ -102,6 +108,13 @@ async fn backup(
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.extend(info.map(|info| (HeaderName::from_static(X_BACKUP), info)));
     Ok(response)
+}
+
+/// Lets the diagnosis know of a backup. That needs cluster version 3 and a majority, and the backup needs neither.
+async fn record(core: Core) {
+    if let Err(error) = core.diagnosis().change(&Actor::Server, DiagnosisChange::BackupTaken).await {
+        tracing::debug!(%error, "the backup is not on record");
+    }
 }
 
 /// The response when a backup failed before its first byte.

@@ -35,6 +35,8 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 }
 
 /// Examines the cluster: servers, agents, certificates.
+///
+/// The line of a finding also has `code`, `title`, `subject`, `since`, `remedy` and `silenced`, as in `ClusterFinding`.
 #[utoipa::path(get, path = "/api/v1/doctor", tag = "operations", operation_id = "doctor", params(DoctorQuery), responses(
     (status = 200, description = "One `DoctorLine` per line, streamed during the examination", body = DoctorLine,
         content_type = "application/x-ndjson"),
@@ -46,7 +48,7 @@ async fn doctor(
     Query(query): Query<DoctorQuery>,
 ) -> Result<Response, ApiError> {
     let body = diagnosis::examine(app, &caller, query.deep)?.map(|event| {
-        let mut json = serde_json::to_vec(&event.line).unwrap_or_default();
+        let mut json = serde_json::to_vec(&event).unwrap_or_default();
         json.push(b'\n');
         Ok::<_, std::convert::Infallible>(Bytes::from(json))
     });

@@ -5,6 +5,7 @@
 mod accounts;
 mod backup;
 mod doctor;
+mod findings;
 mod nodes;
 mod openapi;
 mod operations;
@@ -80,6 +81,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(commands::routes())
         .merge(rollouts::commands())
         .merge(undo::routes())
+        .merge(findings::routes())
         .merge(login_links::routes())
         .merge(accounts::routes())
         .merge(audit::routes())
@@ -100,8 +102,8 @@ async fn limit_requests(State(app): State<Arc<App>>, request: Request, next: Nex
 
 /// Endpoints that report the state of this node and of the cluster: they also work while the node is out of
 /// service.
-const AVAILABLE_OUT_OF_SERVICE: [&str; 4] =
-    ["/api/v1/cluster", "/api/v1/cluster/members", "/api/v1/nodes", "/api/v1/doctor"];
+const AVAILABLE_OUT_OF_SERVICE: [&str; 5] =
+    ["/api/v1/cluster", "/api/v1/cluster/members", "/api/v1/nodes", "/api/v1/doctor", "/api/v1/findings"];
 
 /// A node that has taken itself out of service returns none of its replicated data, which may be wrong.
 async fn refuse_out_of_service(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {

@@ -102,7 +102,7 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
         ),
         (&["NodeReport.program"], pattern(PROGRAM)),
         (&["CommandRequest.timeout", "NodeTokenRequest.ttl", "TokenRequest.ttl"], pattern(DURATION)),
-        (&["TrialRequest.timeout"], pattern(DURATION)),
+        (&["SilenceRequest.duration", "TrialRequest.timeout"], pattern(DURATION)),
         (&["PasswordRequest.password"], json!({ "minLength": 8, "maxLength": 256, "format": "password" })),
         (&["UserRequest.password"], json!({ "minLength": 8, "maxLength": 256, "format": "password" })),
         (&["UserRequest.full_name", "UserRequest.email"], json!({ "pattern": SIGNATURE, "maxLength": 200 })),

@@ -63,10 +63,7 @@ async fn readyz(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
 ))]
 async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> Result<Response, ApiError> {
     // Not on a reader's permit: metrics must be available when all readers are busy.
-    let work = blocking(move || {
-        app.metrics.sample(&app);
-        app.metrics.registry.render()
-    });
+    let work = blocking(move || app.metrics.render(&app));
     let text = work.await.map_err(|error| ApiError::internal(&error))?;
     Ok(metrics_response(&headers, text))
 }

@@ -14,7 +14,7 @@ use cluster::version::Feature;
 use super::Core;
 use crate::actor::Actor;
 use crate::commit::{BatchBuilder, CommitAnswer, CommitRequest, Propose as _, PushOutcome, PushRequest};
-use crate::entry::{AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord};
+use crate::entry::{AuditEvent, Author, ConfirmationRecord, Op, Outcome, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Aborted, Confirmed};
 use crate::state::View;
@@ -274,6 +274,17 @@ impl Rollouts<'_> {
     /// What the cluster itself still has to revert.
     pub fn owed_reverts(self) -> Vec<RevertRecord> {
         self.core.view().reverts.reverts.clone()
+    }
+
+    /// The commits that wait for their confirmation.
+    pub fn confirmations(self) -> Vec<ConfirmationRecord> {
+        self.core.view().reverts.confirmations.clone()
+    }
+
+    /// The newest rollout of each subcluster that has rings.
+    pub fn newest(self) -> BTreeMap<RepoName, Rollout> {
+        let view = self.core.view();
+        view.rollouts.iter().filter_map(|(name, record)| Some((name.clone(), record.newest.clone()?))).collect()
     }
 
     /// How long a revision may still wait for its confirmation, if it does.

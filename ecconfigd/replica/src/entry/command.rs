@@ -20,9 +20,9 @@ use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountRecord, ActorRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, GrantRecord, Head,
-    MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, RevertsRecord, RolloutRecord,
-    TargetRecord, TokenRecord, UserRecord, WitnessRecord,
+    AccountRecord, ActorRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, DiagnosisChange,
+    GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, RevertsRecord,
+    RolloutRecord, TargetRecord, TokenRecord, UserRecord, WitnessRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -259,6 +259,8 @@ pub enum Op {
         subcluster: RepoName,
         record: WitnessRecord,
     },
+    /// Changes the records of findings or silences.
+    Diagnosis(DiagnosisChange),
 }
 
 impl Op {
@@ -282,6 +284,8 @@ impl Op {
             }
             Op::DeleteRepo { .. } => Feature::DeleteSubcluster.version(),
             Op::SetWitnesses { .. } => Feature::Plans.version(),
+            Op::Diagnosis(_) => Feature::Diagnosis.version(),
+            Op::PutReport(report) if report.is_condition() => Feature::Diagnosis.version(),
             _ => version::FIRST,
         }
     }

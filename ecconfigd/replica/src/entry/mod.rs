@@ -9,6 +9,7 @@ mod alert;
 mod backup;
 mod command;
 mod delegation;
+mod diagnosis;
 mod model;
 mod names;
 mod paths;
@@ -23,6 +24,7 @@ pub use command::{
     RefUpdate, RepoUpdate, UploadId,
 };
 pub use delegation::CommandRecord;
+pub use diagnosis::{DiagnosisChange, FindingRecord, Selector, SilenceRecord};
 pub use model::{
     Author, CertificateRecord, Head, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord, ReportRecord,
     RevisionRecord, Role, TargetRecord, TokenRecord, UserRecord, rfc3339,

@@ -256,6 +256,14 @@ pub struct ReportRecord {
     pub json: Vec<u8>,
 }
 
+impl ReportRecord {
+    /// True for what a machine contributes to the diagnosis, which is batched, stored and removed like a report. The
+    /// name of no program begins with `+`.
+    pub fn is_condition(&self) -> bool {
+        self.program.starts_with('+')
+    }
+}
+
 /// Formats a time as RFC 3339, in UTC with milliseconds.
 pub fn rfc3339(time_ms: u64) -> String {
     use time::format_description::BorrowedFormatItem;

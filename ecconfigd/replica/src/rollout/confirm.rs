@@ -175,7 +175,7 @@ pub(super) fn expire(view: &View, clock_ms: u64) -> Option<Vec<Op>> {
     record.confirmations = left;
     for confirmation in due.into_iter().filter(|confirmation| !confirmation.revisions.is_empty()) {
         let within = HumanDuration::from_millis(confirmation.within_ms);
-        let late = || format!("It was not confirmed within {within}.");
+        let late = || format!("{}{within}.", super::history::UNCONFIRMED);
         record.reverts.push(as_revert(&confirmation, cut_off(view, &confirmation).map_or_else(late, why_cut_off)));
     }
     Some(vec![set_reverts(view, record)])

@@ -18,6 +18,14 @@ const SEARCHED: u64 = 1000;
 /// How the reason of a revert begins whose rollout has stopped. The subcluster's name follows.
 pub(super) const STOPPED: &str = "The rollout stopped in ";
 
+/// How the reason begins if a confirmation has expired. The time follows.
+pub(super) const UNCONFIRMED: &str = "It was not confirmed within ";
+
+/// Whether the cluster has reverted a revision because its confirmation expired.
+pub fn was_unconfirmed(stop: &Stop) -> bool {
+    stop.reason.starts_with(UNCONFIRMED)
+}
+
 /// Revisions of a repository, the last one included.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Reverted {
@@ -60,6 +68,10 @@ pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<S
     let newest = view.head(repo).map_or(0, |head| head.revision);
     let of_targets = view.targets.values().filter_map(|target| target.record.repos.get(repo));
     let everywhere = of_targets.map(|head| head.revision).min().unwrap_or(newest);
+    // The usual case, which the diagnosis asks about all the time.
+    if everywhere == newest && state.revision(repo, newest)?.is_none_or(|record| !is_by_cluster(view, &record)) {
+        return Ok(Vec::new());
+    }
     let (mut stops, mut reverted) = (Vec::new(), Vec::<Reverted>::new());
     let records = state.revisions(repo, newest.saturating_sub(SEARCHED), newest)?;
     for record in records.iter().rev() {

@@ -39,6 +39,7 @@ pub(crate) use confirm::{
     waiting_in,
 };
 pub(crate) use history::stops;
+pub use history::was_unconfirmed;
 pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
 pub(crate) use status::Figures;

@@ -14,6 +14,7 @@ mod alerts;
 mod audit;
 mod backup;
 mod delegation;
+mod diagnosis;
 mod nodes;
 mod rollouts;
 mod subclusters;
@@ -311,6 +312,7 @@ impl Applying<'_, '_> {
             Op::AllowReplace { node, token } => self.allow_replace(node, token),
             Op::SetAddress { node, raft_id, address } => self.set_address(node, *raft_id, address),
             Op::RaiseVersion { version, members, global } => self.raise_version(*version, members, *global),
+            Op::Diagnosis(change) => self.change_diagnosis(change),
             Op::Alerts(changes) => self.change_alerts(changes),
             Op::RecordCommand(command) => self.record_command(command),
             Op::SetRollout { subcluster, expected, record, target } => {

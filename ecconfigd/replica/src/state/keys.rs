@@ -20,6 +20,8 @@
 //! member/<node>                    the target record of a member of the Raft group
 //! node/<name>  removed/<node>      a node; one that was removed from a restored cluster
 //! report/<node>/<program>          the newest report, as JSON inside the record
+//! report/<node>/+<program>         the condition of the machine, as its agent or server has observed it
+//! finding/<id>  silence/<selector> since when a finding holds; a silence
 //! alert/<key>                      until what it is about has ended
 //! command/<20 bytes>               a command that changed something on nodes; the id sorts by time
 //! idem/<user> 0x00 <key>           a fingerprint and the response; for creations and copies <key> is `once `
@@ -34,7 +36,7 @@ use std::ops::Range;
 
 use repos::{Oid, RefName};
 
-use crate::entry::{NodeName, RepoName, UploadId};
+use crate::entry::{NodeName, RepoName, Selector, UploadId};
 
 /// The format of the records, which is the cluster version.
 pub(super) const FORMAT: &[u8] = b"m/format";
@@ -66,6 +68,8 @@ pub(super) const AUDIT: &[u8] = b"m/audit";
 pub(super) const BACKUP: &[u8] = b"m/backup";
 /// The servers that make them. A restore drops all keys that begin with [`BACKUP`].
 pub(super) const BACKUP_SERVERS: &[u8] = b"m/backup-servers";
+/// When a client last received a backup.
+pub(super) const BACKUP_TAKEN: &[u8] = b"m/backup-taken";
 /// The restores from backups, in order.
 pub(super) const RESTORES: &[u8] = b"m/restores";
 
@@ -85,6 +89,8 @@ pub(super) const UPLOADS: &[u8] = b"upload/";
 pub(super) const DESIRED_MEMBERS: &[u8] = b"member/";
 pub(super) const REPORTS: &[u8] = b"report/";
 pub(super) const ALERTS: &[u8] = b"alert/";
+pub(super) const FINDINGS: &[u8] = b"finding/";
+pub(super) const SILENCES: &[u8] = b"silence/";
 pub(super) const COMMANDS: &[u8] = b"command/";
 
 /// What accounts have beside the records under [`USERS`].
@@ -207,6 +213,14 @@ pub(super) fn report(node: &NodeName, program: &str) -> Vec<u8> {
 /// The rest is the alert's own key.
 pub(super) fn alert(key: &str) -> Vec<u8> {
     join(&[ALERTS, key.as_bytes()])
+}
+
+pub(super) fn finding(id: &str) -> Vec<u8> {
+    join(&[FINDINGS, id.as_bytes()])
+}
+
+pub(super) fn silence(selector: &Selector) -> Vec<u8> {
+    join(&[SILENCES, selector.to_string().as_bytes()])
 }
 
 /// For a recorded command, by its id as bytes that sort by time.

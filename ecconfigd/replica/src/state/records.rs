@@ -10,8 +10,8 @@ use super::apply::{IdempotentAnswer, Upload};
 use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
-    AccountRecord, AlertRecord, CommandRecord, GrantRecord, Head, NodeName, NodeTokenRecord, RepoName, ReportRecord,
-    RevisionRecord, TokenRecord, UploadId, UserRecord,
+    AccountRecord, AlertRecord, CommandRecord, FindingRecord, GrantRecord, Head, NodeName, NodeTokenRecord, RepoName,
+    ReportRecord, RevisionRecord, SilenceRecord, TokenRecord, UploadId, UserRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -154,12 +154,34 @@ impl State {
 
     /// The reports of a node's programs.
     pub fn reports(&self, node: &NodeName) -> Result<Vec<ReportRecord>, StateError> {
-        self.scan(&keys::reports(node))
+        self.scan_reports(&keys::reports(node))
     }
 
     /// The reports of all nodes' programs.
     pub fn all_reports(&self) -> Result<Vec<ReportRecord>, StateError> {
-        self.scan(keys::REPORTS)
+        self.scan_reports(keys::REPORTS)
+    }
+
+    fn scan_reports(&self, prefix: &[u8]) -> Result<Vec<ReportRecord>, StateError> {
+        let mut reports: Vec<ReportRecord> = self.scan(prefix)?;
+        reports.retain(|report| !report.is_condition());
+        Ok(reports)
+    }
+
+    pub(crate) fn report(&self, node: &NodeName, program: &str) -> Result<Option<ReportRecord>, StateError> {
+        self.get(&keys::report(node, program))
+    }
+
+    pub(crate) fn findings(&self) -> Result<Vec<FindingRecord>, StateError> {
+        self.scan(keys::FINDINGS)
+    }
+
+    pub(crate) fn silences(&self) -> Result<Vec<SilenceRecord>, StateError> {
+        self.scan(keys::SILENCES)
+    }
+
+    pub(crate) fn backup_taken_ms(&self) -> Result<Option<u64>, StateError> {
+        self.get(keys::BACKUP_TAKEN)
     }
 
     /// All alerts that have not ended.

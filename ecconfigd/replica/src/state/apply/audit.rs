@@ -15,7 +15,7 @@ use redb::ReadableTable as _;
 use serde::{Deserialize, Serialize};
 
 use super::Applying;
-use crate::entry::{ActorRecord, AuditOutcome, ChangeSet, Limits, Op, Outcome, Role, rfc3339};
+use crate::entry::{ActorRecord, AuditOutcome, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, rfc3339};
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
 
@@ -165,6 +165,11 @@ fn describe(op: &Op) -> Option<Description> {
         Op::CopyRepo { from, to } => {
             Some(Description { action: "repo.copy", on: to.to_string(), detail: format!("from {from}") })
         }
+        Op::Diagnosis(DiagnosisChange::Silence(silence)) => {
+            let detail = format!("until {}: {}", rfc3339(silence.until_ms), silence.reason);
+            Some(Description { action: "silence.set", on: silence.selector.to_string(), detail })
+        }
+        Op::Diagnosis(DiagnosisChange::EndSilence(selector)) => description("silence.end", selector),
         Op::DeleteRepo { repo } => description("repo.delete", repo),
         Op::Freeze { repo, frozen: true } => description("repo.freeze", repo),
         Op::Freeze { repo, frozen: false } => description("repo.thaw", repo),

@@ -95,6 +95,11 @@ impl Receiver {
         tokio::time::timeout(DEADLINE, self.requests.recv()).await.expect("a request in time").unwrap()
     }
 
+    /// The next request, if one has arrived.
+    pub fn try_next(&mut self) -> Option<Received> {
+        self.requests.try_recv().ok()
+    }
+
     pub fn is_quiet(&mut self) -> bool {
         self.requests.try_recv().is_err()
     }

@@ -1,0 +1,50 @@
+//! Sends the condition of this machine to the servers' diagnosis.
+//!
+//! An unchanged condition is repeated, too. The servers write nothing for it, but a restored cluster learns it again,
+//! and two machines with one identity become visible.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster::api::ClientError;
+use cluster::api::diagnosis::Condition;
+use cluster::backoff::Backoff;
+use cluster::client::{ApiClient, Call, escape};
+use cluster::control::probe::Probe;
+use tokio::time::{Instant, sleep};
+
+use crate::client::random_key;
+
+const PROGRAMS: [&str; 4] = [super::PROGRAM, "duravip", "logd", "cidr"];
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(8);
+
+/// Runs until it is dropped. The agent writes to `dirs`.
+pub(super) async fn report(client: ApiClient, node: String, dirs: Vec<PathBuf>) {
+    let path = format!("/api/v1/nodes/{}/condition", escape(&node));
+    let instance = random_key();
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let mut probe = Probe::new(dirs);
+    let mut backoff = Backoff::new(Duration::from_millis(500), REPEAT_INTERVAL);
+    let mut sent: Option<(Condition, Instant)> = None;
+    loop {
+        let observed = probe.observe(&PROGRAMS, Vec::new()).await;
+        let condition = Condition { instance: instance.clone(), host: host.clone(), ..observed };
+        if sent.as_ref().is_none_or(|(last, when)| *last != condition || when.elapsed() >= REPEAT_INTERVAL) {
+            // Below cluster version 3 the servers refuse it.
+            if let Err(error) = send(&client, &path, &condition).await {
+                tracing::debug!(%error, "the condition of this node is sent again");
+                sent = None;
+                sleep(backoff.next_delay()).await;
+                continue;
+            }
+            backoff.reset();
+            sent = Some((condition, Instant::now()));
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+async fn send(client: &ApiClient, path: &str, condition: &Condition) -> Result<(), ClientError> {
+    client.send(Call::put(path).json(condition)?.idempotency_key(&random_key())).await.map(drop)
+}

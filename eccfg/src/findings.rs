@@ -1,0 +1,53 @@
+//! Findings as text.
+
+use std::collections::BTreeSet;
+
+use cluster::api::Level;
+use cluster::api::diagnosis::ClusterFinding;
+use cluster::text::{names, printable};
+
+use crate::output::{Style, Ui};
+
+/// The lines of findings of one kind. The first one stands for the others.
+pub(crate) fn lines(group: &[&ClusterFinding], ui: &Ui) -> Vec<String> {
+    let Some((first, others)) = group.split_first() else { return Vec::new() };
+    let label = match first.level {
+        _ if first.silenced.is_some() => "mute".to_owned(),
+        Level::Ok => ui.styled(Style::Green, "ok  "),
+        Level::Warn => ui.styled(Style::Yellow, "warn"),
+        Level::Bad => ui.styled(Style::Red, "BAD "),
+    };
+    let mut lines = vec![format!("{label}  {}  {}: {}", place(first), first.check, printable(&first.message))];
+    if !others.is_empty() {
+        let others: Vec<&str> = others.iter().map(|other| other.node.as_deref().unwrap_or(&other.subject)).collect();
+        lines.push(format!("      likewise {}; `eccfg doctor --all` lists them", printable(&names(&others))));
+    }
+    // Passed checks have no code, and neither have the findings of released servers.
+    if !first.code.is_empty() {
+        let advice = match &first.silenced {
+            Some(silence) => format!("Silenced by {} until {}: {}", silence.by, silence.until, silence.reason),
+            None => first.remedy.clone(),
+        };
+        let subject = if first.subject.is_empty() { String::new() } else { format!(" ({})", first.subject) };
+        lines.push(printable(&format!("      {}{subject} since {}", first.code, first.since)));
+        lines.push(printable(&format!("      {advice}")));
+    }
+    lines
+}
+
+/// One line for all nodes that have passed a check.
+pub(crate) fn passed_line(passed: &[&ClusterFinding], ui: &Ui) -> Option<String> {
+    let nodes: BTreeSet<&str> = passed.iter().copied().map(place).collect();
+    let nodes = match Vec::from_iter(nodes) {
+        few if few.len() <= 3 => few.join(","),
+        many => format!("{} nodes", many.len()),
+    };
+    let messages: BTreeSet<&str> = passed.iter().map(|one| one.message.as_str()).collect();
+    let more = if messages.len() > 3 { "; …" } else { "" };
+    let messages = printable(&Vec::from_iter(messages.into_iter().take(3)).join("; "));
+    Some(format!("{}  {nodes}  {}: {messages}{more}", ui.styled(Style::Green, "ok  "), passed.first()?.check))
+}
+
+pub(crate) fn place(finding: &ClusterFinding) -> &str {
+    finding.node.as_deref().unwrap_or("cluster")
+}

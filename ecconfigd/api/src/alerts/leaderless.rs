@@ -1,0 +1,39 @@
+//! The alert of a cluster that can write nothing, and so cannot raise one the usual way.
+//!
+//! Each server that reaches no leader sends that itself, and later its end. It remembers both only while it runs.
+
+use std::sync::Arc;
+
+use ecconfigd_replica::entry::AlertRecord;
+use ecconfigd_replica::environment::now_ms;
+
+use super::{Retry, changes, conditions, next_diagnosis, send};
+use crate::app::App;
+use crate::findings::{Tracked, codes};
+
+pub(super) fn is_sent_directly(finding: &Tracked) -> bool {
+    finding.found.kind.code == codes::NO_LEADER.code
+}
+
+/// Runs until it is dropped.
+pub(super) async fn run(app: &Arc<App>) {
+    let mut latest = app.findings.latest.subscribe();
+    let mut alerts: Vec<AlertRecord> = Vec::new();
+    let mut retry = Retry::default();
+    while let Some(diagnosis) = next_diagnosis(&mut latest).await {
+        let Some(webhook) = app.webhook.load_full() else { continue };
+        let findings = diagnosis.findings.iter().filter(|finding| is_sent_directly(finding));
+        let current = conditions::of_findings(findings, &webhook.events, true);
+        let changes = changes(&alerts, current, &diagnosis, &webhook.events, now_ms());
+        alerts.retain(|alert| !changes.ended.contains(&alert.key));
+        alerts.extend(changes.raised);
+        let Some(alert) = alerts.iter_mut().find(|alert| !alert.is_delivered && retry.is_due()) else { continue };
+        match send(app, &webhook, alert).await {
+            Ok(()) => (alert.is_delivered, retry) = (true, Retry::default()),
+            Err(error) => {
+                tracing::warn!("an alert waits for the webhook: {error}");
+                retry.failed();
+            }
+        }
+    }
+}

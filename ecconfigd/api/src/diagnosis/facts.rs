@@ -1,0 +1,104 @@
+//! Everything that the rules judge, read at one moment.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::api::{NodeFailure, NodeReport, Stop, Target};
+use cluster::sync::locked;
+use cluster::version::Reached;
+use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
+use ecconfigd_replica::core::{Core, Group};
+use ecconfigd_replica::entry::{
+    BackupRecord, ConfirmationRecord, NodeRecord, RepoName, RepoRecord, RevertRecord, Rollout,
+};
+use ecconfigd_replica::environment::now_ms;
+use ecconfigd_replica::error::Result;
+use time::OffsetDateTime;
+
+use super::conditions::{OF_AGENT, OF_SERVER, Stored};
+use crate::app::App;
+use crate::app::required_daemons::RequiredDaemons;
+use crate::findings::Survey;
+
+pub(super) struct Facts {
+    /// The server that judges.
+    pub own: String,
+    pub now_ms: u64,
+    pub clock_ms: u64,
+    pub group: Group,
+    pub survey: Survey,
+    pub version: Reached,
+    pub scheduled_backup: BackupRecord,
+    pub backup_taken_ms: Option<u64>,
+    pub repos: Vec<RepoFacts>,
+    /// The newest of each subcluster with rings.
+    pub rollouts: BTreeMap<RepoName, Rollout>,
+    pub owed_reverts: Vec<RevertRecord>,
+    pub confirmations: Vec<ConfirmationRecord>,
+    pub nodes: Vec<NodeFacts>,
+}
+
+pub(super) struct RepoFacts {
+    pub name: RepoName,
+    pub record: Arc<RepoRecord>,
+    pub stops: Vec<Stop>,
+}
+
+pub(super) struct NodeFacts {
+    pub record: Arc<NodeRecord>,
+    pub target: Option<Target>,
+    pub reports: Vec<NodeReport>,
+    pub agent: Agent,
+    pub failure: Option<NodeFailure>,
+    /// The daemons that its documents give work.
+    pub needs: Vec<String>,
+    pub agents_condition: Option<Stored>,
+    pub servers_condition: Option<Stored>,
+}
+
+impl Facts {
+    /// Blocks.
+    pub fn read(app: &App, contacts: &Contacts, needs: &RequiredDaemons) -> Result<Self> {
+        let core = &app.core;
+        let repo = |(name, record)| Ok(RepoFacts { stops: core.rollouts().stops(&name)?, name, record });
+        let node = |record| NodeFacts::read(core, record, contacts, needs);
+        let survey = locked(&app.findings.survey).clone();
+        Ok(Self {
+            own: core.node_name().to_string(),
+            now_ms: now_ms(),
+            clock_ms: core.clock_ms(),
+            group: core.group(),
+            survey,
+            version: core.version(),
+            scheduled_backup: app.backups.status(core),
+            backup_taken_ms: core.diagnosis().backup_taken_ms()?,
+            repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
+            rollouts: core.rollouts().newest(),
+            owed_reverts: core.rollouts().owed_reverts(),
+            confirmations: core.rollouts().confirmations(),
+            nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,
+        })
+    }
+}
+
+impl NodeFacts {
+    fn read(core: &Core, record: Arc<NodeRecord>, contacts: &Contacts, needs: &RequiredDaemons) -> Result<Self> {
+        let name = &record.name;
+        let reports = parse_reports(&core.reports().of_node(name)?);
+        let agent = Agent::new(name, &reports, contacts, OffsetDateTime::now_utc());
+        Ok(Self {
+            target: core.watches().target(name).ok().map(|target| target.api()),
+            failure: agent.failure().map(|failure| core.effects().blame(&record, &agent, failure)),
+            agent,
+            needs: needs.get(name).cloned().unwrap_or_default(),
+            agents_condition: Stored::read(core, name, OF_AGENT)?,
+            servers_condition: Stored::read(core, name, OF_SERVER)?,
+            reports,
+            record,
+        })
+    }
+
+    pub fn name(&self) -> &str {
+        self.record.name.as_str()
+    }
+}

@@ -1,0 +1,57 @@
+//! Commits that do not reach the nodes, or that the cluster takes back.
+
+use std::time::Duration;
+
+use cluster::documents::schema::outbound::AlertEvent;
+use ecconfigd_replica::applied::coarse;
+use ecconfigd_replica::entry::{ConfirmationRecord, Phase, RepoName, RevertRecord, Rollout};
+use ecconfigd_replica::rollout::{was_unconfirmed, why_blocked};
+
+use crate::diagnosis::facts::{Facts, RepoFacts};
+use crate::findings::{Found, Verdicts, codes};
+
+pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
+    facts.repos.iter().for_each(|repo| repository(facts, repo, verdicts));
+    verdicts.found.extend(facts.owed_reverts.iter().filter_map(blocked));
+    verdicts.found.extend(facts.rollouts.iter().filter_map(paused));
+    verdicts.found.extend(facts.confirmations.iter().filter_map(|waiting| awaited(waiting, facts.clock_ms)));
+}
+
+fn repository(facts: &Facts, RepoFacts { name, record, stops }: &RepoFacts, verdicts: &mut Verdicts) {
+    if record.frozen {
+        let found = Found::new(&codes::REPOSITORY_FROZEN, format!("{name} is in CONFLICT and takes no commits"));
+        verdicts.add(found.about_revision(name.as_str(), record.head.revision));
+    }
+    // A rollout in rings sends `rollout_stopped` itself.
+    let has_rings = facts.rollouts.keys().any(|subcluster| subcluster == name || name.is_global());
+    for stop in stops {
+        let kind = if was_unconfirmed(stop) { &codes::CONFIRMATION_EXPIRED } else { &codes::CHANGE_REVERTED };
+        let message = format!("r{} of {name} was reverted: {}", stop.revision, stop.reason);
+        let mut found = Found::new(kind, &message).about_revision(name.as_str(), stop.revision);
+        if !has_rings {
+            found = found.sent_as(AlertEvent::RolloutStopped, name.as_str(), format!("/r{}", stop.revision), &message);
+        }
+        verdicts.add(found);
+    }
+}
+
+fn blocked(revert: &RevertRecord) -> Option<Found> {
+    let message = why_blocked(revert)?;
+    let (repo, (_, upto)) = revert.ranges.first_key_value()?;
+    let found = Found::new(&codes::REVERT_BLOCKED, &message).about_revision(repo.as_str(), *upto);
+    Some(found.sent_as(AlertEvent::RolloutStopped, repo.as_str(), format!("/revert/{upto}"), &message))
+}
+
+fn paused((subcluster, rollout): (&RepoName, &Rollout)) -> Option<Found> {
+    let Phase::Paused { by } = &rollout.phase else { return None };
+    let (repo, head) = rollout.target.repos.iter().find(|(repo, head)| rollout.brings(repo, head.revision))?;
+    let message = format!("{by} has paused the rollout of r{} of {repo} in {subcluster}", head.revision);
+    Some(Found::new(&codes::ROLLOUT_PAUSED, message).about_revision(repo.as_str(), head.revision))
+}
+
+fn awaited(waiting: &ConfirmationRecord, clock_ms: u64) -> Option<Found> {
+    let (repo, revision) = waiting.revisions.first_key_value()?;
+    let left = coarse(Duration::from_millis(waiting.deadline_clock_ms?.checked_sub(clock_ms)?));
+    let message = format!("r{revision} of {repo} by {} is reverted in {left} unless it is confirmed", waiting.user);
+    Some(Found::new(&codes::CONFIRMATION_AWAITED, message).about_revision(repo.as_str(), *revision))
+}

@@ -1,0 +1,95 @@
+//! Whether the daemons that have work run, and the symptoms that programs report.
+
+use std::collections::BTreeSet;
+
+use cluster::api::diagnosis::DaemonState;
+use cluster::api::symptoms::Symptom;
+use cluster::documents::schema::outbound::AlertEvent;
+use ecconfigd_replica::entry::RepoName;
+
+use super::servers::answers;
+use crate::diagnosis::conditions::Stored;
+use crate::diagnosis::facts::{Facts, NodeFacts};
+use crate::findings::codes::{self, Reporter};
+use crate::findings::{Found, Verdicts};
+
+/// The daemons that run somewhere in a subcluster.
+type Running<'a> = BTreeSet<(&'a RepoName, &'a String)>;
+
+/// Runs after the rules of nodes, which find out whose agents are not heard. Only a condition whose observer is
+/// heard counts.
+pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
+    let mut observed = Vec::new();
+    let mut running = Running::new();
+    for node in &facts.nodes {
+        let is_heard = !verdicts.unobserved.contains(node.name());
+        let of_agent = node.agents_condition.as_ref().filter(|_| is_heard && node.agent.exists());
+        let of_server = node.servers_condition.as_ref().filter(|_| answers(facts, node.name()));
+        for (stored, is_server) in [(of_agent, false), (of_server, true)] {
+            let symptoms = stored.iter().flat_map(|stored| &stored.condition.symptoms);
+            verdicts.found.extend(symptoms.map(|symptom| of_symptom(node.name(), symptom, is_server)));
+        }
+        let stored = of_agent.or(of_server);
+        let runs = |daemon: &&String| state(stored, daemon) == DaemonState::Running;
+        running.extend(node.needs.iter().filter(runs).map(|daemon| (&node.record.subcluster, daemon)));
+        observed.extend(is_heard.then_some((node, stored)));
+    }
+    for (node, stored) in observed {
+        daemons(node, stored, &running, verdicts);
+    }
+}
+
+fn state(stored: Option<&Stored>, daemon: &str) -> DaemonState {
+    stored.and_then(|stored| stored.condition.daemons.get(daemon).copied()).unwrap_or(DaemonState::Unknown)
+}
+
+fn daemons(node: &NodeFacts, stored: Option<&Stored>, running: &Running<'_>, verdicts: &mut Verdicts) {
+    for daemon in &node.needs {
+        let has_run = stored.is_some_and(|stored| stored.have_run.contains(daemon));
+        let runs_elsewhere = running.contains(&(&node.record.subcluster, daemon));
+        let (kind, what) = match state(stored, daemon) {
+            DaemonState::Running => {
+                verdicts.pass(node.name(), "daemons", format!("{daemon} answers"));
+                continue;
+            }
+            DaemonState::Hanging => (&codes::DAEMON_DOWN, "does not answer"),
+            DaemonState::Stopped if runs_elsewhere && !has_run => (&codes::DAEMON_MISSING, "has never run"),
+            DaemonState::Stopped => (&codes::DAEMON_DOWN, "does not run"),
+            DaemonState::Unknown => (&codes::DAEMON_UNKNOWN, "cannot be asked"),
+        };
+        let message = format!("{daemon} {what}, and {daemon}.toml gives it work");
+        verdicts.add(Found::new(kind, message).on(node.name()).about(daemon));
+    }
+}
+
+/// A node cannot claim a code that the servers decide themselves.
+fn of_symptom(node: &str, Symptom { code, subject, message }: &Symptom, is_server: bool) -> Found {
+    let may_report = |reporter| is_server || reporter != Reporter::Server;
+    let Some(kind) = codes::by_code(code).filter(|kind| kind.reporter.is_some_and(may_report)) else {
+        return Found::new(&codes::PROGRAM_WARNING, message).on(node).about(format!("{code}:{subject}"));
+    };
+    if kind.reporter == Some(Reporter::Group) {
+        return Found::new(kind, format!("{node} reports: {message}")).about(subject);
+    }
+    let found = Found::new(kind, message).on(node).about(subject);
+    if kind.code == codes::CONFIGURATION_REFUSED.code {
+        let message = format!("{subject} of {node}: {message}");
+        return found.sent_as(AlertEvent::NodeRefused, node, format!("/{subject}"), &message);
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_cannot_claim_the_servers_codes() {
+        let id = |code| of_symptom("web1", &Symptom::new(code, "x", "text"), false).id();
+        assert_eq!(id("log-lags"), "log-lags/web1/x");
+        assert_eq!(id("address-unowned"), "address-unowned//x");
+        for code in ["replicas-differ", "webhook-failing", "of-a-later-release"] {
+            assert_eq!(id(code), format!("program-warning/web1/{code}:x"));
+        }
+    }
+}

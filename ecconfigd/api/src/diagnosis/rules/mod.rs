@@ -1,0 +1,21 @@
+//! Turns facts into verdicts. No rule reads a clock, a disk or the network.
+
+mod changes;
+mod daemons;
+mod nodes;
+mod servers;
+
+pub(super) use self::servers::of_checkup;
+use super::facts::Facts;
+use crate::findings::Verdicts;
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+pub(super) fn judge(facts: &Facts) -> Verdicts {
+    let mut verdicts = Verdicts::default();
+    servers::judge(facts, &mut verdicts);
+    changes::judge(facts, &mut verdicts);
+    facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
+    daemons::judge(facts, &mut verdicts);
+    verdicts
+}

@@ -1,0 +1,154 @@
+//! A node's identity, what its programs made of its target, and its services.
+
+use cluster::api::{FailureCause, NodeHealth, NodeReport, ReportState, ServiceHealth};
+use cluster::documents::schema::outbound::AlertEvent;
+use ecconfigd_replica::applied::AGENT;
+use ecconfigd_replica::entry::NodeKind;
+
+use super::DAY_MS;
+use crate::diagnosis::facts::{Facts, NodeFacts};
+use crate::findings::{Found, Verdicts, codes, one_line};
+
+/// Certificates are renewed after two thirds of their lifetime, so one that ends so soon was not renewed.
+const CERTIFICATE_WARN_MS: u64 = 7 * DAY_MS;
+
+pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
+    certificate(node, facts.now_ms, verdicts);
+    if let Some([one, other]) = node.agents_condition.as_ref().and_then(|stored| stored.twins(facts.clock_ms)) {
+        let message = format!("two agents report under this name: on {one}, and on {other}");
+        verdicts.add(Found::new(&codes::NODE_CLONED, message).on(node.name()));
+    }
+    if node.agent.exists() {
+        agent(node, verdicts);
+    } else if node.reports.is_empty() && node.record.kind == NodeKind::Client {
+        // A server may do without an agent.
+        let message = "no program of this node has ever reported";
+        verdicts.add(Found::new(&codes::NODE_NEVER_REPORTED, message).on(node.name()));
+    }
+    if !verdicts.unobserved.contains(node.name()) {
+        let subscribers = node.reports.iter().filter(|report| report.program != AGENT);
+        subscribers.for_each(|report| subscriber(node, report, verdicts));
+    }
+}
+
+fn certificate(node: &NodeFacts, now_ms: u64, verdicts: &mut Verdicts) {
+    let name = node.name();
+    let Some(until_ms) = node.record.certificates.iter().map(|issued| issued.not_after_time_ms).max() else { return };
+    let (kind, state) = match until_ms.saturating_sub(now_ms) {
+        0 => (&codes::CERTIFICATE_EXPIRED, "has expired".to_owned()),
+        left_ms @ ..CERTIFICATE_WARN_MS => {
+            (&codes::CERTIFICATE_EXPIRING, format!("expires in {} hours and was not renewed", left_ms / 3_600_000))
+        }
+        left_ms => return verdicts.pass(name, "certificate", format!("it is valid for {} days", left_ms / DAY_MS)),
+    };
+    let message = format!("the certificate of {name} {state}");
+    let found = Found::new(kind, format!("it {state}")).on(name);
+    verdicts.add(found.sent_as(AlertEvent::CertificateEnds, name, format!("/{until_ms}"), &message));
+}
+
+fn agent(node: &NodeFacts, verdicts: &mut Verdicts) {
+    let name = node.name();
+    let report = node.reports.iter().find(|report| report.program == AGENT);
+    let (health, why) = node.agent.health(node.target.as_ref());
+    let why = because(why.as_deref().unwrap_or_default());
+    match health {
+        NodeHealth::Silent => {
+            let heard = node.agent.heard().map_or_else(|| "at least 30s".to_owned(), |ago| ago.to_string());
+            let found = Found::new(&codes::NODE_SILENT, format!("agent is silent for {heard}{why}")).on(name);
+            let message = format!("the agent of {name} is not heard");
+            verdicts.unobserved.insert(name.to_owned());
+            return verdicts.add(found.sent_as(AlertEvent::NodeSilent, name, String::new(), &message));
+        }
+        NodeHealth::Unknown => {
+            let message = format!("it is not known how the agent is doing{why}");
+            verdicts.unobserved.insert(name.to_owned());
+            return verdicts.add(Found::new(&codes::NODE_UNKNOWN, message).on(name));
+        }
+        NodeHealth::Healthy => verdicts.pass(name, "target", "agent is at its target"),
+        NodeHealth::Manual => verdicts.pass(name, "target", format!("agent is not at its target{why}")),
+        NodeHealth::Pending => behind(name, AGENT, report.map_or(0, |report| report.serial), &why, verdicts),
+        NodeHealth::Failed => verdicts.found.extend(report.map(|report| failure(node, report, &why))),
+    }
+    services(node, verdicts);
+    let edited = node.agent.edited();
+    if !edited.is_empty() {
+        verdicts.add(Found::new(&codes::FILES_EDITED, format!("edited by hand: {}", edited.join(", "))).on(name));
+    }
+}
+
+/// One finding for as long as the same revision is to blame, whatever is committed behind it.
+fn failure(node: &NodeFacts, report: &NodeReport, why: &str) -> Found {
+    let failure = node.failure.clone().unwrap_or_else(|| FailureCause::Other.into());
+    let kind = match failure.cause {
+        FailureCause::Edits => &codes::UPDATE_BLOCKED_BY_EDITS,
+        FailureCause::RollbackFailed => &codes::ROLLBACK_FAILED,
+        FailureCause::MissingProgram => &codes::PROGRAM_MISSING,
+        FailureCause::ImmutableFile | FailureCause::DiskFull | FailureCause::DiskReadOnly => &codes::UPDATE_UNWRITABLE,
+        FailureCause::Change | FailureCause::WentBack | FailureCause::Other => &codes::UPDATE_FAILED,
+    };
+    let what = failure.blamed.as_ref().map_or_else(|| "its target".to_owned(), ToString::to_string);
+    let mut found = Found::new(kind, format!("agent could not apply {what}{why}"));
+    found.own_remedy = Some(sentence(&failure.remedy(node.name())));
+    let found = match (&failure.blamed, &failure.service) {
+        (Some(blamed), _) => found.about_revision(&blamed.repo, blamed.revision),
+        (None, Some(service)) => found.about(service),
+        (None, None) => found.about(format!("{AGENT}@{}", report.serial)),
+    };
+    refusal(found, node.name(), report)
+}
+
+fn sentence(hint: &str) -> String {
+    let mut sentence = one_line(hint) + ".";
+    if let Some(first) = sentence.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    sentence
+}
+
+fn services(node: &NodeFacts, verdicts: &mut Verdicts) {
+    for (name, service) in node.agent.services() {
+        let found = |kind| Found::new(kind, format!("{name} is {service}")).on(node.name()).about(&name);
+        match service.state {
+            ServiceHealth::Failing => verdicts.add(found(&codes::SERVICE_FAILING)),
+            _ if !service.skipped.is_empty() => verdicts.add(found(&codes::SERVICE_SKIPPED)),
+            ServiceHealth::Healthy => verdicts.pass(node.name(), "services", format!("{} is healthy", one_line(&name))),
+            ServiceHealth::Unknown => {}
+        }
+    }
+}
+
+/// A program that follows the servers itself.
+fn subscriber(node: &NodeFacts, report: &NodeReport, verdicts: &mut Verdicts) {
+    let (name, NodeReport { program, serial, .. }) = (node.name(), report);
+    let target = node.target.as_ref().map_or(0, |target| target.serial);
+    match report.state {
+        ReportState::Failed | ReportState::Refused => {
+            let message = format!("{program} could not apply target {serial}{}", because(&report.detail));
+            verdicts.add(refusal(Found::new(&codes::CONFIGURATION_REFUSED, message).about(program), name, report));
+        }
+        _ if *serial < target => behind(name, program, *serial, &format!(": it is at {serial} of {target}"), verdicts),
+        _ => verdicts.pass(name, "target", format!("{program} is at its target")),
+    }
+}
+
+/// The subject changes with every step forward, so that a stream of commits is no finding.
+fn behind(node: &str, program: &str, serial: u64, why: &str, verdicts: &mut Verdicts) {
+    let message = format!("{program} has not reached its target{why}");
+    verdicts.add(Found::new(&codes::NODE_BEHIND, message).on(node).about(format!("{program}@{serial}")));
+}
+
+/// Makes a finding the event `node_refused`.
+fn refusal(found: Found, node: &str, report: &NodeReport) -> Found {
+    let NodeReport { program, serial, repos, .. } = report;
+    let revisions: Vec<String> = repos.iter().map(|(repo, head)| format!("r{} of {repo}", head.revision)).collect();
+    let revisions = if revisions.is_empty() { format!("target {serial}") } else { revisions.join(", ") };
+    let verb = if report.state == ReportState::Refused { "refuses" } else { "could not apply" };
+    let message = format!("{program} of {node} {verb} {revisions}{}", because(&report.detail));
+    found.on(node).sent_as(AlertEvent::NodeRefused, node, format!("/{program}/{serial}"), &message)
+}
+
+/// The first line of a reason, to be appended to a sentence.
+fn because(reason: &str) -> String {
+    let line = one_line(reason);
+    if line.is_empty() { line } else { format!(": {line}") }
+}

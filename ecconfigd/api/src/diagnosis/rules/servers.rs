@@ -1,0 +1,190 @@
+//! The servers, and what they do together: leading, voting, backups and alerts.
+
+use std::ops::RangeInclusive;
+
+use cluster::api::released_texts::ServerTrouble;
+use cluster::api::{Checkup, MemberState};
+use cluster::version::Obstacle;
+use ecconfigd_replica::entry::rfc3339;
+
+use super::DAY_MS;
+use crate::diagnosis::facts::Facts;
+use crate::findings::{Found, Verdicts, codes, one_line};
+
+/// Clocks that differ by more make logs hard to correlate …
+const SKEW_WARN_MS: u64 = 2_000;
+/// … and certificates not yet valid.
+const SKEW_BAD_MS: u64 = 60_000;
+/// A weekly job may be a little late.
+const BACKUP_VALID_MS: u64 = 7 * DAY_MS + DAY_MS / 4;
+
+pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
+    let leader = leader(facts);
+    if let Err(why) = &leader {
+        verdicts.add(Found::new(&codes::NO_LEADER, why).on(&facts.own));
+    }
+    for member in &facts.survey.members {
+        server(facts, member, leader.as_deref().ok(), verdicts);
+    }
+    voters(facts, verdicts);
+    version(facts, verdicts);
+    backups(facts, verdicts);
+    webhooks(facts, verdicts);
+    verdicts.found.extend(facts.survey.audit_gaps.as_ref().map(|gaps| Found::new(&codes::AUDIT_INCOMPLETE, gaps)));
+}
+
+fn trouble(member: &MemberState) -> Option<ServerTrouble> {
+    member.trouble.as_deref().map(|text| ServerTrouble::of(text).0)
+}
+
+/// Whether this node has a server that answers.
+pub(super) fn answers(facts: &Facts, node: &str) -> bool {
+    facts.survey.members.iter().any(|member| member.node == node && trouble(member) != Some(ServerTrouble::Silent))
+}
+
+fn voter_names(facts: &Facts) -> Vec<&str> {
+    facts.group.members.iter().filter(|member| member.voter).map(|member| member.node.as_str()).collect()
+}
+
+/// The leader, or why there is none. Without a majority, servers remember the last one.
+fn leader(facts: &Facts) -> Result<String, String> {
+    let voters = voter_names(facts);
+    let cannot_write = |member: &&MemberState| {
+        matches!(trouble(member), Some(ServerTrouble::Silent | ServerTrouble::Failed | ServerTrouble::ReadOnly))
+    };
+    let lost = facts.survey.members.iter().filter(|member| voters.contains(&member.node.as_str()));
+    let lost: Vec<&str> = lost.filter(cannot_write).map(|member| member.node.as_str()).collect();
+    match &facts.group.leader {
+        _ if !lost.is_empty() && lost.len() * 2 >= voters.len() => {
+            Err(format!("there is no majority without {}", lost.join(", ")))
+        }
+        Some(leader) if answers(facts, leader) => Ok(leader.clone()),
+        _ => Err("it knows no leader that answers".into()),
+    }
+}
+
+fn server(facts: &Facts, member: &MemberState, leader: Option<&str>, verdicts: &mut Verdicts) {
+    let node = &member.node;
+    let found = |kind| Found::new(kind, member.trouble.as_deref().unwrap_or_default()).on(node);
+    match trouble(member) {
+        Some(ServerTrouble::Silent) => return verdicts.add(found(&codes::SERVER_DOWN)),
+        Some(ServerTrouble::ReadOnly) => verdicts.add(found(&codes::SERVER_READ_ONLY)),
+        Some(ServerTrouble::Starting | ServerTrouble::Stopping) => verdicts.add(found(&codes::SERVER_NOT_READY)),
+        Some(ServerTrouble::OutOfService) => verdicts.add(found(&codes::SERVER_OUT_OF_SERVICE)),
+        Some(ServerTrouble::Failed | ServerTrouble::Other) => verdicts.add(found(&codes::SERVER_FAILED)),
+        None => {
+            verdicts.pass(node, "ready", "the server is ready");
+            if let Some(leader) = leader {
+                verdicts.pass(node, "leader", format!("{leader} leads"));
+            }
+        }
+    }
+    if let Some(checkup) = facts.survey.checkups.get(node) {
+        verdicts.found.extend(checkup.found.iter().cloned());
+        verdicts.passed.extend(checkup.passed.iter().cloned());
+    }
+}
+
+/// Judges a server's report about itself, which it made within `during_ms` by the clock of the server `own`.
+pub(in crate::diagnosis) fn of_checkup(
+    node: &str,
+    checkup: &Checkup,
+    own: &str,
+    during_ms: RangeInclusive<u64>,
+) -> Verdicts {
+    let mut verdicts = Verdicts::default();
+    let skew_ms =
+        checkup.wall_ms.saturating_sub(*during_ms.end()).max(during_ms.start().saturating_sub(checkup.wall_ms));
+    let skewed = |kind| Found::new(kind, format!("its clock differs by {} s from that of {own}", skew_ms / 1000));
+    match skew_ms {
+        0..SKEW_WARN_MS => verdicts.pass(node, "clock", "it agrees with this server's clock"),
+        SKEW_WARN_MS..SKEW_BAD_MS => verdicts.add(skewed(&codes::CLOCK_SKEWED).on(node)),
+        _ => verdicts.add(skewed(&codes::CLOCK_WRONG).on(node)),
+    }
+    match checkup.free_bytes {
+        // Writes end at the reserve, so the operator is warned well above it.
+        Some(free) if free < checkup.reserve_bytes.saturating_mul(4) => {
+            verdicts.add(Found::new(&codes::SERVER_DISK_LOW, format!("only {} MiB are free", free >> 20)).on(node));
+        }
+        Some(free) if free >> 30 < 10 => verdicts.pass(node, "disk", format!("{} MiB are free", free >> 20)),
+        Some(free) => verdicts.pass(node, "disk", format!("{} GiB are free", free >> 30)),
+        None => verdicts.add(Found::new(&codes::SERVER_DISK_UNKNOWN, "the free space is unknown").on(node)),
+    }
+    verdicts.found.extend(checkup.disputed.as_ref().map(|why| Found::new(&codes::REPLICAS_DIFFER, why).on(node)));
+    verdicts
+}
+
+fn voters(facts: &Facts, verdicts: &mut Verdicts) {
+    let servers = facts.group.members.len();
+    match voter_names(facts).as_slice() {
+        _ if servers < 2 => {}
+        [only] => {
+            let message = format!("without {only} nothing can change: it is the only voter of {servers} servers");
+            verdicts.add(Found::new(&codes::SINGLE_VOTER, message));
+        }
+        several => verdicts.pass(&facts.own, "voters", format!("{} of {servers} servers vote", several.len())),
+    }
+}
+
+/// Holding the version back is an operator's decision. Programs that stay behind are forgotten ones.
+fn version(facts: &Facts, verdicts: &mut Verdicts) {
+    let obstacle = facts.version.obstacle.as_ref();
+    let why = obstacle.map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
+    let message = format!("the cluster is at version {}{why}", facts.version.version);
+    match obstacle {
+        Some(Obstacle::Programs(_)) => verdicts.add(Found::new(&codes::VERSION_HELD_BACK, message)),
+        _ => verdicts.pass(&facts.own, "version", message),
+    }
+}
+
+fn backups(facts: &Facts, verdicts: &mut Verdicts) {
+    let scheduled = &facts.scheduled_backup;
+    let newest_ms = scheduled.complete_time_ms.max(facts.backup_taken_ms.unwrap_or(0));
+    let newest = match newest_ms {
+        0 => "no backup is on record".to_owned(),
+        time_ms => format!("the newest backup is of {}", rfc3339(time_ms)),
+    };
+    match &scheduled.node {
+        Some(node) if !scheduled.failure.trim().is_empty() => {
+            let message = format!("the last backup failed on {node}: {}; {newest}", one_line(&scheduled.failure));
+            verdicts.add(Found::new(&codes::BACKUP_FAILED, message));
+        }
+        Some(_) if scheduled.is_overdue(facts.clock_ms) => {
+            verdicts.add(Found::new(&codes::BACKUP_FAILED, format!("no backup was made in time; {newest}")));
+        }
+        Some(node) => verdicts.pass(node.as_str(), "backup", newest),
+        None if facts.now_ms < newest_ms + BACKUP_VALID_MS => verdicts.pass(&facts.own, "backup", newest),
+        None => verdicts.add(Found::new(&codes::NO_BACKUP, newest)),
+    }
+}
+
+/// The leader sends the alerts, and any voter may lead.
+fn webhooks(facts: &Facts, verdicts: &mut Verdicts) {
+    let servers = facts.nodes.iter().filter(|node| answers(facts, node.name()));
+    let (with, without): (Vec<_>, Vec<_>) =
+        servers.partition(|node| node.servers_condition.as_ref().is_some_and(|stored| stored.has_webhook));
+    let Some(model) = with.first() else { return };
+    let voters = voter_names(facts);
+    for node in without.iter().filter(|node| voters.contains(&node.name())) {
+        let message = format!("it lacks the webhook of {}: no alert is sent while it leads", model.name());
+        verdicts.add(Found::new(&codes::WEBHOOK_MISSING, message).on(node.name()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_answer_is_no_wrong_clock() {
+        let codes = |wall_ms: u64| {
+            let checkup = serde_json::json!({
+                "version": "", "wall_ms": wall_ms, "applied": 1, "free_bytes": 1 << 30, "reserve_bytes": 1
+            });
+            let verdicts = of_checkup("n2", &serde_json::from_value(checkup).unwrap(), "n1", 100_000..=105_000);
+            verdicts.found.iter().map(|found| found.kind.code).collect::<String>()
+        };
+        let expected = ["clock-wrong", "clock-skewed", "", "", "clock-skewed"];
+        assert_eq!([1, 97_000, 100_001, 106_000, 108_000].map(codes), expected);
+    }
+}

@@ -1,0 +1,27 @@
+//! The findings about commits on their way to the nodes.
+
+use super::{Kind, bad, kinds, topic, warn};
+
+kinds! {
+    REPOSITORY_FROZEN = warn("repository-frozen", topic::ROLLOUT,
+        "A repository is frozen, and takes no commits",
+        "Run `eccfg subcluster resolve {REPO}`.");
+    REVERT_BLOCKED = bad("revert-blocked", topic::ROLLOUT,
+        "A revert conflicts, and holds back all commits",
+        "Undo {REV} with a commit of your own, and run `eccfg rollout resume --repo {REPO}`.");
+    ROLLOUT_PAUSED = warn("rollout-paused", topic::ROLLOUT,
+        "A rollout is paused, and later commits wait for it",
+        "Run `eccfg rollout resume --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");
+    CHANGE_REVERTED = warn("change-reverted", topic::ROLLOUT,
+        "The cluster has stopped and reverted a change",
+        "Correct the change, and commit it again. The finding ends when any later commit to {REPO} has reached all \
+         nodes.");
+    CONFIRMATION_AWAITED = warn("confirmation-awaited", topic::ROLLOUT,
+        "A commit is reverted unless it is confirmed",
+        "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.")
+        .sent_after(300);
+    CONFIRMATION_EXPIRED = warn("confirmation-expired", topic::ROLLOUT,
+        "A commit was not confirmed in time, and was reverted",
+        "If the change was right, commit it again and confirm it. The finding ends when any later commit to {REPO} \
+         has reached all nodes.");
+}

@@ -1,0 +1,70 @@
+//! The findings about nodes and their services.
+
+use super::{Kind, bad, kinds, topic, warn};
+
+kinds! {
+    NODE_SILENT = bad("node-silent", topic::TARGET,
+        "The agent of a node is not heard",
+        "Run `systemctl restart eccfg-agent` on {NODE}, and read its log. If the machine is gone, run `eccfg node \
+         remove {NODE}`.");
+    NODE_UNKNOWN = warn("node-unknown", topic::TARGET,
+        "It is unknown whether the agent of a node runs",
+        "If this lasts, check with `systemctl status eccfg-agent` that {NODE} runs the present version.")
+        .sent_after(60);
+    NODE_NEVER_REPORTED = warn("node-never-reported", topic::TARGET,
+        "No program of an enrolled node has ever reported",
+        "Run `systemctl enable --now eccfg-agent` on {NODE}, or `eccfg node remove {NODE}`.")
+        .sent_after(60);
+    NODE_BEHIND = warn("node-behind", topic::TARGET,
+        "A program has made no progress towards its target for five minutes",
+        "`eccfg status --node {NODE}` shows where it stands. Read its log on the node.")
+        .shown_after(300);
+    NODE_CLONED = bad("node-cloned", topic::IDENTITY,
+        "Two machines have one identity",
+        "Stop the agent of the copy, and enrol that machine under a name of its own. Then run `systemctl restart \
+         eccfg-agent` on the original.");
+    CERTIFICATE_EXPIRING = warn("certificate-expiring", topic::CERTIFICATE,
+        "A certificate expires within a week, and was not renewed",
+        "Start eccfg-agent or ecconfigd on {NODE}. They renew it when they reach a server.");
+    CERTIFICATE_EXPIRED = bad("certificate-expired", topic::CERTIFICATE,
+        "A certificate has expired",
+        "A voter renews its own. On another node, run `eccfg node enroll --replace` with a new token.");
+    UPDATE_FAILED = bad("update-failed", topic::TARGET,
+        "A node could not apply a revision",
+        "Commit a correction, or run `eccfg revert --commit {REV} --repo {REPO}`. If the cause is on the node, remove \
+         it and run `eccfg node retry {NODE}`.");
+    UPDATE_BLOCKED_BY_EDITS = bad("update-blocked-by-edits", topic::TARGET,
+        "Edits by hand are in the way of an update",
+        "Commit the edits on the node, or save and drop them with `eccfg node discard {NODE}`.");
+    UPDATE_UNWRITABLE = bad("update-unwritable", topic::TARGET,
+        "An update has met an immutable file, or a full or read-only disk",
+        "Make the file or disk writable, and run `eccfg node retry {NODE}`.");
+    PROGRAM_MISSING = bad("program-missing", topic::TARGET,
+        "A command of a service is not installed",
+        "Install it or correct `agent.toml`, and run `eccfg node retry {NODE}`.");
+    ROLLBACK_FAILED = bad("rollback-failed", topic::TARGET,
+        "A service also fails with its former files",
+        "Repair the service, and run `eccfg node retry {NODE}`.");
+    SERVICE_SKIPPED = warn("service-skipped", topic::SERVICES,
+        "A service has not loaded its files, because its unit did not run",
+        "Enable and start the unit of {SUBJECT} on {NODE}.");
+    FILES_EDITED = warn("files-edited", topic::EDITS,
+        "Files were edited by hand",
+        "`eccfg node discard {NODE}` saves and drops the edits. To keep them, run `eccfg adopt SERVICE` or `eccfg \
+         commit` on the node.");
+    SERVICE_FAILING = bad("service-failing", topic::SERVICES,
+        "A service fails its health check",
+        "Read the log of {SUBJECT} on {NODE}, and start or mend the service. The agent does not restart it.");
+    AGENT_SETTINGS_REFUSED = bad("agent-settings-refused", topic::TARGET,
+        "The agent goes on with its former settings",
+        "Correct the file on {NODE}. The agent then reads it by itself.")
+        .reported();
+    DISK_READ_ONLY = bad("disk-read-only", topic::DISK,
+        "A directory that has to be written is read-only",
+        "Look for disk errors with `dmesg` on {NODE}, and mount the file system of {SUBJECT} for writing.")
+        .reported();
+    DISK_FULL = bad("disk-full", topic::DISK,
+        "A directory that has to be written is full",
+        "Free space in the file system of {SUBJECT} on {NODE}.")
+        .reported();
+}

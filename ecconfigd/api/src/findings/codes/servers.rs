@@ -1,0 +1,92 @@
+//! The findings about the servers and the cluster as a whole.
+
+use super::{Kind, Reporter, bad, kinds, topic, warn};
+
+kinds! {
+    NO_LEADER = bad("no-leader", topic::LEADER,
+        "A server reaches no leader, and accepts no changes",
+        "Start the voting servers that are down with `systemctl start ecconfigd`, free their disks, or mend the \
+         network between them.")
+        .sent_after(5);
+    SERVER_DOWN = bad("server-down", topic::REACHABLE,
+        "A server does not answer",
+        "Run `systemctl start ecconfigd` on {NODE}. If the machine is lost, run `eccfg node replace {NODE}`.")
+        .sent_after(5);
+    SERVER_NOT_READY = bad("server-not-ready", topic::READY,
+        "A server is starting, catching up or stopping",
+        "It catches up once it reaches a majority of the voters. If this lasts, read `journalctl -u ecconfigd` on \
+         {NODE}.")
+        .sent_after(30);
+    SERVER_READ_ONLY = bad("server-read-only", topic::READY,
+        "A server is read-only, because its disk is full",
+        "Free disk space on {NODE}. The server then continues by itself.");
+    SERVER_FAILED = bad("server-failed", topic::READY,
+        "A server has failed",
+        "Read `journalctl -u ecconfigd` on {NODE}, remove the cause, and run `systemctl restart ecconfigd`.");
+    SERVER_OUT_OF_SERVICE = bad("server-out-of-service", topic::READY,
+        "A server has left service",
+        "It repairs itself from the others. If it cannot, `journalctl -u ecconfigd` on {NODE} says what to do.");
+    SERVER_SETTINGS_REFUSED = bad("server-settings-refused", topic::SETTINGS,
+        "A server goes on with its former settings, and would not start again",
+        "Correct `ecconfigd.toml` on {NODE}, and run `systemctl reload ecconfigd` there.")
+        .reported_by(Reporter::Server);
+    SERVER_DISK_LOW = warn("server-disk-low", topic::SERVER_DISK,
+        "The disk of a server is nearly full",
+        "Free disk space on {NODE}. A server with a full disk accepts no changes.");
+    SERVER_DISK_UNKNOWN = warn("server-disk-unknown", topic::SERVER_DISK,
+        "The free disk space of a server is unknown",
+        "Check that the data directory of ecconfigd on {NODE} is mounted and responds.")
+        .sent_after(30);
+    CLOCK_SKEWED = warn("clock-skewed", topic::CLOCK,
+        "The clocks of two servers differ by 2 seconds or more",
+        "Run `timedatectl` on both, and `timedatectl set-ntp true` where the clock is not synchronized.")
+        .sent_after(30);
+    CLOCK_WRONG = bad("clock-wrong", topic::CLOCK,
+        "The clocks of two servers differ by a minute or more",
+        "Run `timedatectl` on both, and `timedatectl set-ntp true` where the clock is not synchronized.");
+    REPLICAS_DIFFER = bad("replicas-differ", topic::REPLICAS,
+        "The data of the servers differs",
+        "Keep their data directories, and run `eccfg doctor --deep`. A server that differs from a majority repairs \
+         itself.");
+    EXAMINATION_INCOMPLETE = bad("examination-incomplete", topic::REPLICAS,
+        "`eccfg doctor` could not compare or read all replicas",
+        "Mend the servers that are named, and run `eccfg doctor` again.");
+    OBJECTS_DAMAGED = bad("objects-damaged", topic::OBJECTS,
+        "`eccfg doctor --deep` has found damaged objects",
+        "The server repairs itself from the others. Check the disk of {NODE}.");
+    SINGLE_VOTER = warn("single-voter", topic::VOTERS,
+        "Only one of several servers votes",
+        "Give three servers a vote with `eccfg node promote NODE`. One of them may then fail.")
+        .sent_after(60);
+    VERSION_HELD_BACK = warn("version-held-back", topic::VERSION,
+        "Old programs hold the cluster version back",
+        "Upgrade and restart them. For a node that is gone, run `eccfg cluster version --ignore NODE`.")
+        .sent_after(60);
+    NO_BACKUP = warn("no-backup", topic::BACKUP,
+        "There is no schedule of backups, and none was taken within a week",
+        "Add `[backup]` to `ecconfigd.toml` of the voters and reload them, or run `eccfg backup` regularly.");
+    BACKUP_FAILED = bad("backup-failed", topic::BACKUP,
+        "A scheduled backup has failed or is overdue",
+        "Remove the cause, or correct `[backup]` in `ecconfigd.toml` and reload. A failed backup is repeated after \
+         ten minutes.");
+    AUDIT_INCOMPLETE = bad("audit-incomplete", topic::AUDIT,
+        "The audit log has gaps",
+        "Start the servers that are down, which may have the entries. `eccfg audit verify` names the gaps.");
+    WEBHOOK_FAILING = bad("webhook-failing", topic::WEBHOOK,
+        "Alerts do not reach the webhook",
+        "Mend the receiver, or `[webhook]` in `ecconfigd.toml` of {NODE}. After `systemctl reload ecconfigd`, the \
+         waiting alerts are sent at once.")
+        .reported_by(Reporter::Server);
+    WEBHOOK_KEY_PLAIN = warn("webhook-key-plain", topic::WEBHOOK,
+        "The key of the webhook lacks the prefix that libraries expect",
+        "Replace the key on {NODE} by `whsec_` and the key in base64. The signatures stay the same.")
+        .reported_by(Reporter::Server);
+    WEBHOOK_MISSING = warn("webhook-missing", topic::WEBHOOK,
+        "Only some voters have a webhook",
+        "Copy `[outbound]` and `[webhook]` to `ecconfigd.toml` of {NODE}, and run `systemctl reload ecconfigd` \
+         there.")
+        .sent_after(60);
+    DIAGNOSIS_FAILED = bad("diagnosis-failed", topic::READY,
+        "A server cannot read the state of the cluster",
+        "Ask another server, and read `journalctl -u ecconfigd` on {NODE}.");
+}

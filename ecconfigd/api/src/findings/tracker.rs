@@ -1,0 +1,171 @@
+//! Follows findings from one diagnosis to the next: when each began, and when it has ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ecconfigd_replica::entry::{DiagnosisChange, FindingRecord, SilenceRecord};
+use tokio::time::Instant;
+
+use super::codes::{DIAGNOSIS_FAILED, Onset};
+use super::{Diagnosis, Found, Tracked, Verdicts};
+
+/// A finding that returns within this time has not ended, as while a node tries a failed update again.
+const END_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub(crate) struct Tracker {
+    open: BTreeMap<String, Open>,
+    /// Ended findings whose records the leader has not removed yet.
+    ended: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Open {
+    node: Option<String>,
+    since_ms: u64,
+    first_seen: Instant,
+    missing_since: Option<Instant>,
+    is_recorded: bool,
+}
+
+impl Tracker {
+    /// Takes the verdicts of this moment, with the records of the replicated state.
+    pub fn step(
+        &mut self,
+        verdicts: Verdicts,
+        records: &[FindingRecord],
+        silences: &[SilenceRecord],
+        (now, now_ms): (Instant, u64),
+    ) -> Diagnosis {
+        let Verdicts { found, passed, unobserved } = verdicts;
+        let is_blind = found.iter().any(|found| found.kind.code == DIAGNOSIS_FAILED.code);
+        let present: BTreeMap<String, Found> = found.into_iter().map(|found| (found.id(), found)).collect();
+        let new = |node: &Option<String>| Open {
+            node: node.clone(),
+            since_ms: now_ms,
+            first_seen: now,
+            missing_since: None,
+            is_recorded: false,
+        };
+
+        // A record knows of the time before this server started.
+        let recorded: BTreeSet<&String> = records.iter().map(|record| &record.id).collect();
+        self.ended.retain(|id| recorded.contains(id) && !present.contains_key(id));
+        for record in records.iter().filter(|record| !self.ended.contains(&record.id)) {
+            let open = self.open.entry(record.id.clone()).or_insert_with(|| new(&record.node));
+            open.since_ms = record.since_ms;
+            open.is_recorded = true;
+        }
+
+        // A finding ends only on evidence.
+        self.open.retain(|id, open| {
+            let is_unobserved = is_blind || open.node.as_ref().is_some_and(|node| unobserved.contains(node));
+            if is_unobserved || present.contains_key(id) {
+                open.missing_since = None;
+                return true;
+            }
+            let has_ended = now >= *open.missing_since.get_or_insert(now) + END_AFTER;
+            self.ended.extend(has_ended.then(|| id.clone()));
+            !has_ended
+        });
+
+        let mut findings = Vec::new();
+        for (id, found) in present {
+            let open = self.open.entry(id).or_insert_with(|| new(&found.node));
+            let (Onset::SentAfter(wait) | Onset::ShownAfter(wait)) = found.kind.onset;
+            let is_established = open.is_recorded || now >= open.first_seen + wait;
+            if is_established || matches!(found.kind.onset, Onset::SentAfter(_)) {
+                let silence = silences.iter().find(|silence| found.matches(&silence.selector)).cloned();
+                findings.push(Tracked { found, since_ms: open.since_ms, is_established, silence });
+            }
+        }
+        Diagnosis { findings, passed, unobserved, open: self.open.keys().cloned().collect() }
+    }
+}
+
+impl Diagnosis {
+    /// What the leader has to write so that the records agree with this diagnosis.
+    pub fn change_of(&self, records: &[FindingRecord]) -> Option<DiagnosisChange> {
+        let recorded: BTreeSet<&String> = records.iter().map(|record| &record.id).collect();
+        let record = |Tracked { found, since_ms, .. }: &Tracked| FindingRecord {
+            id: found.id(),
+            node: found.node.clone(),
+            since_ms: *since_ms,
+        };
+        let established = self.findings.iter().filter(|finding| finding.is_established).map(record);
+        let begun: Vec<_> = established.filter(|record| !recorded.contains(&record.id)).collect();
+        let ended: Vec<_> = recorded.into_iter().filter(|id| !self.open.contains(*id)).cloned().collect();
+        (!begun.is_empty() || !ended.is_empty()).then_some(DiagnosisChange::Findings { begun, ended })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::findings::codes::{DAEMON_DOWN, Kind, NODE_BEHIND, SERVICE_FAILING};
+
+    /// A leader and its replicated state.
+    struct Leader {
+        tracker: Tracker,
+        records: Vec<FindingRecord>,
+        writes: usize,
+        start: Instant,
+        unobserved: BTreeSet<String>,
+    }
+
+    impl Leader {
+        fn new() -> Self {
+            let (tracker, records, unobserved) = Default::default();
+            Self { tracker, records, writes: 0, start: Instant::now(), unobserved }
+        }
+
+        /// Returns the second since which each shown finding holds.
+        fn at(&mut self, second: u64, kinds: &[&'static Kind]) -> Vec<u64> {
+            let found = kinds.iter().map(|kind| Found::new(kind, second.to_string()).on("web1")).collect();
+            let verdicts = Verdicts { found, passed: Vec::new(), unobserved: self.unobserved.clone() };
+            let now = (self.start + Duration::from_secs(second), second * 1000);
+            let diagnosis = self.tracker.step(verdicts, &self.records, &[], now);
+            if let Some(DiagnosisChange::Findings { begun, ended }) = diagnosis.change_of(&self.records) {
+                self.records.retain(|record| !ended.contains(&record.id));
+                self.records.extend(begun);
+                self.writes += 1;
+            }
+            diagnosis.findings.iter().map(|finding| finding.since_ms / 1000).collect()
+        }
+    }
+
+    #[test]
+    fn time_survives_a_gap_and_a_restart() {
+        let mut leader = Leader::new();
+        assert_eq!(leader.at(2, &[&SERVICE_FAILING]), [2]);
+        assert!(leader.at(4, &[]).is_empty());
+        assert_eq!(leader.at(6, &[&SERVICE_FAILING]), [2]);
+        leader.tracker = Tracker::default();
+        assert_eq!(leader.at(60, &[&SERVICE_FAILING]), [2]);
+        assert_eq!(leader.writes, 1);
+        leader.at(62, &[]);
+        leader.at(66, &[]);
+        assert_eq!(leader.records, []);
+        assert_eq!(leader.at(68, &[&SERVICE_FAILING]), [68]);
+    }
+
+    #[test]
+    fn finding_of_unobserved_node_does_not_end() {
+        let mut leader = Leader::new();
+        leader.at(0, &[&SERVICE_FAILING]);
+        leader.unobserved.insert("web1".into());
+        leader.at(10, &[]);
+        leader.at(900, &[]);
+        assert_eq!(leader.records.len(), 1);
+    }
+
+    #[test]
+    fn restarts_and_updates_write_nothing() {
+        let mut leader = Leader::new();
+        assert_eq!(leader.at(0, &[&DAEMON_DOWN, &NODE_BEHIND]), [0]);
+        assert!(leader.at(2, &[&NODE_BEHIND]).is_empty());
+        assert_eq!(leader.writes, 0);
+        assert_eq!(leader.at(300, &[&NODE_BEHIND]), [0]);
+        assert_eq!(leader.writes, 1);
+    }
+}
