@@ -8,6 +8,7 @@ mod cluster;
 mod commands;
 mod console;
 mod crash;
+mod diagnosis;
 mod duravip;
 mod eccfg;
 mod ecconfigd;

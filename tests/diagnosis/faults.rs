@@ -1,0 +1,157 @@
+//! Ways to break a running cluster, each with the code of its finding and with its remedy.
+
+use nix::sys::signal::Signal;
+
+use super::fleet::{Fleet, SERIES, wait};
+
+pub struct Fault {
+    pub code: &'static str,
+    pub cause: fn(&mut Fleet),
+    /// What the remedy leaves to the operator's hands.
+    pub repair: fn(&mut Fleet),
+    /// Words of the remedy. If they begin one of its commands, that command is run after the repair.
+    pub remedy: &'static str,
+}
+
+const fn fault(code: &'static str, cause: fn(&mut Fleet), repair: fn(&mut Fleet), remedy: &'static str) -> Fault {
+    Fault { code, cause, repair, remedy }
+}
+
+const NOTHING: fn(&mut Fleet) = |_| {};
+const CONF: &str = "default/app/conf";
+
+/// Runs a script, and optionally commits a new text for the service.
+macro_rules! sh {
+    ($script:expr $(, $text:expr)?) => {
+        |fleet| {
+            fleet.sh($script);
+            $(fleet.commit(CONF, $text);)?
+        }
+    };
+}
+
+/// In a cluster of three servers.
+#[rustfmt::skip]
+pub const OF_SERVERS: &[Fault] = &[
+    fault("server-down", |f| f.kill("n3", "ecconfigd"), NOTHING, "systemctl start"),
+    fault("no-leader", |f| ["n2", "n3"].iter().for_each(|node| f.kill(node, "ecconfigd")),
+        |f| ["n2", "n3"].iter().for_each(|node| f.restart(node, "ecconfigd")), "Start the voting servers"),
+    fault("server-read-only", |f| f.configure("n2", FULL_DISK), |f| f.configure("n2", ""), "Free disk space on n2"),
+    fault("clock-wrong", set_clock_ahead, |f| f.restart("n3", "ecconfigd"), "the clock is not synchronized"),
+];
+
+#[rustfmt::skip]
+pub const OF_SETTINGS: &[Fault] = &[
+    fault("backup-failed", |f| f.configure("n1", &backups_in("/proc/none")),
+        |f| f.configure("n1", &backups_in(&f.path("backups").to_string_lossy())), "correct `[backup]`"),
+    fault("server-settings-refused", |f| f.configure("n1", "[["), sh!("cp n1/settings n1/ecconfigd/ecconfigd.toml"), "systemctl reload"),
+    fault("webhook-key-plain", sh!("echo hush hush > secret"), sh!("echo whsec_aHVzaCBodXNo > secret"), "the key in base64"),
+    fault("webhook-failing", refuse_alerts, accept_alerts, "systemctl reload"),
+    fault("no-leader", |f| f.configure("n1", FULL_DISK), |f| f.configure("n1", ""), "free their disks"),
+    fault("repository-frozen", sh!("eccfg subcluster conflict default"), NOTHING, "eccfg subcluster resolve"),
+    fault("certificate-expiring", enroll_for_a_day, sh!("eccfg node remove brief"), "Start eccfg-agent"),
+];
+
+#[rustfmt::skip]
+pub const OF_CHANGES: &[Fault] = &[
+    fault("update-failed", |f| { f.commit(CONF, "wrong"); f.commit("default/other", "1") }, NOTHING, "eccfg revert"),
+    fault("confirmation-expired", |f| f.commit_with(CONF, "risky", "--confirm 2s"), |f| f.commit(CONF, "safe"), "commit it again"),
+    fault("rollout-paused", |f| { hold(f, "paused"); f.sh("eccfg rollout pause"); }, NOTHING, "eccfg rollout resume"),
+    fault("change-reverted", sh!("eccfg rollout abort"), |f| { f.commit(CONF, "better"); f.sh("eccfg rollout promote"); }, "commit it again"),
+    fault("revert-blocked", |f| { f.commit_with(CONF, "one", "--wait"); f.commit(CONF, "two"); f.sh("eccfg rollout abort || true"); },
+        |f| f.commit(CONF, "mended"), "eccfg rollout resume"),
+];
+
+#[rustfmt::skip]
+pub const OF_SERVICES: &[Fault] = &[
+    fault("service-failing", sh!("touch web/dead"), sh!("rm web/dead"), "start or mend the service"),
+    fault("program-missing", sh!("mv web/check web/away", "a"), sh!("mv web/away web/check"), "eccfg node retry"),
+    fault("update-blocked-by-edits", sh!("echo mine > web/app/conf", "b"), NOTHING, "eccfg node discard"),
+    fault("files-edited", sh!("echo mine > web/conf/default/app/conf; $E eccfg unicast web config reload"), NOTHING, "eccfg node discard"),
+    fault("agent-settings-refused", sh!("echo '[[' >> web/etc/agent.toml"), sh!("sed -i '$d' web/etc/agent.toml"), "Correct the file"),
+    fault("disk-full", sh!("cat /dev/zero > web/eccfg-agent/filler || true"), sh!("rm web/eccfg-agent/filler"), "web/eccfg-agent on web"),
+    fault("disk-read-only", sh!("mount --bind -o ro web/conf web/conf"), sh!("umount -l web/conf"), "web/conf for writing"),
+];
+
+#[rustfmt::skip]
+pub const OF_AGENTS: &[Fault] = &[
+    fault("node-silent", |f| f.kill("web", "eccfg-agent"), NOTHING, "systemctl restart"),
+    fault("node-cloned", clone_node, |f| f.kill("copy", "eccfg-agent"), "systemctl restart"),
+];
+
+/// These take long to show.
+#[rustfmt::skip]
+pub const OF_NODES: &[Fault] = &[
+    fault("rollback-failed", sh!("echo 'timeout = \"5s\"' >> web/etc/agent.toml; $E eccfg unicast web config reload; touch web/unverified", "a"),
+        sh!("rm web/unverified"), "eccfg node retry"),
+    fault("node-never-reported", |f| f.enroll("idle"), NOTHING, "eccfg node remove"),
+];
+
+/// With the daemons on `web`.
+#[rustfmt::skip]
+pub const OF_DAEMONS: &[Fault] = &[
+    fault("address-unowned", sh!("touch smtp-down"), sh!("rm smtp-down"), "duravip explain 192.0.2.100"),
+    fault("daemon-down", |f| f.kill("web", "duravip"), NOTHING, "systemctl restart duravip"),
+    fault("daemon-down", |f| f.signal("web", "logd", Signal::SIGSTOP), NOTHING, "systemctl restart logd"),
+    fault("daemon-down", |f| f.kill("web", "cidr"), NOTHING, "systemctl restart cidr"),
+];
+
+/// With the daemons, too.
+#[rustfmt::skip]
+pub const OF_LOGS: &[Fault] = &[
+    fault("blocks-not-in-firewall", |f| f.commit("web/cidr.toml", &format!("{SERIES}[blocked]\nnftables = 'mistyped'")),
+        |f| f.commit("web/cidr.toml", SERIES), "Mend what the message names"),
+    fault("series-log-unreadable", |f| f.commit("web/cidr.toml", &SERIES.replace("'mail'", "'auth'")),
+        |f| f.commit("web/logd.toml", &(f.logs() + "[log.auth]\nsubscribers = ['cidr']")), "declare the log"),
+    fault("configuration-refused", sh!("cp web/conf/web/cidr.toml .; echo '[[' >> web/conf/web/cidr.toml"),
+        sh!("cp cidr.toml web/conf/web"), "systemctl reload cidr"),
+    fault("log-loses-lines", overflow_backlog, NOTHING, "systemctl restart logd"),
+];
+
+const FULL_DISK: &str = "[limits]\nmin_free_bytes = '1000TiB'\n";
+
+fn backups_in(directory: &str) -> String {
+    format!("[backup]\ndirectory = '{directory}'\nrecipients = ['{}']\n", super::RECIPIENT)
+}
+
+fn set_clock_ahead(fleet: &mut Fleet) {
+    let library = lab::faketime().display().to_string();
+    let environment = [("LD_PRELOAD", &*library), ("FAKETIME", "+120s"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+    fleet.restart_with("n3", "ecconfigd", &environment);
+}
+
+fn refuse_alerts(fleet: &mut Fleet) {
+    fleet.receiver.refuse("service-failing");
+    fleet.sh("touch web/dead");
+}
+
+fn accept_alerts(fleet: &mut Fleet) {
+    fleet.receiver.refuse("nothing at all");
+    fleet.sh("rm web/dead");
+}
+
+fn enroll_for_a_day(fleet: &mut Fleet) {
+    let reloads = |fleet: &Fleet| fleet.sh("grep -c ecconfigd.toml n1/ecconfigd.log || true");
+    let before = reloads(fleet);
+    fleet.configure("n1", "[limits]\ncertificate_life = '1d'\n");
+    wait("the reload", || (reloads(fleet) != before).then_some(()));
+    fleet.enroll("brief");
+}
+
+/// Commits a text that stays in the first ring.
+fn hold(fleet: &Fleet, text: &str) {
+    fleet.commit_with(".rollout.toml", "[[ring]]\nnodes = ['web']\nhold = '1h'", "--wait");
+    fleet.commit_with(CONF, text, "--wait");
+}
+
+fn clone_node(fleet: &mut Fleet) {
+    fleet.sh("mkdir copy; cp -a web/etc copy; rm copy/etc/agent.toml");
+    fleet.restart("copy", "eccfg-agent");
+}
+
+fn overflow_backlog(fleet: &mut Fleet) {
+    let logs = "[log.auth]\nsubscribers = ['cidr']\n[log.flood]\nsubscribers = ['absent']\nmax_backlog = '1MiB'";
+    fleet.commit("web/logd.toml", &(fleet.logs() + logs));
+    wait("the new log", || fleet.sh("$E logd logs || true").contains("flood").then_some(()));
+    fleet.sh("head -c 6000000 /dev/urandom | base64 -w 2000 | $E logd send flood");
+}
