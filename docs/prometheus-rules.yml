@@ -3,6 +3,13 @@
 groups:
   - name: eccluster-configuration
     rules:
+      - alert: EcclusterFinding
+        expr: max by (job, code, level, node) (ecconfigd_findings{silenced="false"}) > 0
+        for: 1m
+        labels: { severity: '{{ if eq $labels.level "bad" }}critical{{ else }}warning{{ end }}' }
+        annotations:
+          summary: "{{ $labels.code }} {{ $labels.node }}"
+          description: "`eccfg doctor` has the facts and the remedy."
       - alert: EcconfigdDown
         expr: up{job="ecconfigd"} == 0
         for: 2m

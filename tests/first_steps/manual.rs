@@ -20,6 +20,7 @@ pub const CLUSTER: &[&str] = &["docs/operating.md", "docs/eccfg.md"];
 /// Follows [`CLUSTER`], once the daemons run.
 pub const DAEMONS: &[&str] = &[
     "docs/accounts.md",
+    "docs/alerts.md",
     "docs/api.md",
     "docs/logs.md",
     "docs/cidr.md",
@@ -52,6 +53,7 @@ const NOT_PLAYED: &[(&str, &str)] = &[
     ("eccfg pull --auto", "of the original"),
     ("sample agent.md [[service]]", "tests/services.rs"),
     ("sample alerts.md scrape_configs", "for Prometheus"),
+    ("sample alerts.md ok", "the output of eccfg doctor"),
     ("sample alerts.md {", "what a webhook gets"),
     ("sample api.md id: 2", "revisions are others here; the event is compared without them"),
     ("sample cidr-protocol.md \"ECB1\"", "a format, whose example is played"),
@@ -263,7 +265,8 @@ fn every_command_is_played() {
         for entry in std::fs::read_dir(root.join(folder)).unwrap() {
             let name = format!("{folder}/{}", entry.unwrap().file_name().into_string().unwrap());
             let name = name.trim_start_matches("./");
-            if !name.ends_with(".md") {
+            // The remedies are generated from the code, and `tests/diagnosis` applies them.
+            if !name.ends_with(".md") || name == "docs/findings.md" {
                 continue;
             }
             let text = page(name);
