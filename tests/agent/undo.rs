@@ -223,3 +223,79 @@ fn pushes_wait_and_are_taken_back() {
     service.node.wait_healthy(reverted);
     assert_eq!(service.read("a.conf"), "three\n");
 }
+
+/// A started service with the files `a.conf` and `b.conf`.
+fn service_with_two_files() -> Service {
+    let mut service = Service::new("0644");
+    service.commit(&[("default/app/a.conf", "one\n"), ("default/app/b.conf", "one\n")]);
+    service.node.start();
+    service
+}
+
+#[test]
+fn revert_counts_among_other_pushed_commits() {
+    let service = service_with_two_files();
+    let (server, clone) = (&service.node.server, service.node.dir.join("clone"));
+    ok(server.git(&service.node.dir).args(["clone", "-q", &server.repo_url("default"), "clone"]));
+    let git = |lines: &str| lines.split("; ").for_each(|line| drop(ok(server.git(&clone).args(line.split(' ')))));
+    fs::write(service.etc.join("c.conf"), "packaged\n").unwrap();
+    for undo in [
+        "revert --no-edit HEAD; rm default/app/b.conf; commit -m Other",
+        "checkout -b fix; revert --no-edit HEAD; checkout main; merge --no-ff --no-edit fix",
+    ] {
+        fs::write(clone.join("default/app/c.conf"), "ours\n").unwrap();
+        git("add .; commit -m Ours; push -o wait");
+        assert_eq!(service.read("c.conf"), "ours\n");
+        git(&format!("{undo}; push -o wait"));
+        assert_eq!(service.read("c.conf"), "packaged\n", "{undo}");
+    }
+}
+
+#[test]
+fn refused_commit_keeps_no_unconfirmed_one_alive() {
+    let service = service_with_two_files();
+    service.node.write("default/app/a.conf", "unconfirmed\n");
+    service.run(&["commit", "-m", "Risky", "--confirm", "1h"]);
+    let refused = service.commit(&[("default/app/b.conf", "bad-check\n")]);
+    service.node.wait_for(refused, ReportState::Refused);
+    ok(service.eccfg().args(["rollout", "abort", &(refused - 1).to_string()]));
+    eventually("the former file", || (service.read("a.conf") == "one\n").then_some(()));
+}
+
+#[test]
+fn edit_that_blocks_another_commit_yields_to_reverts() {
+    let service = service_with_two_files();
+    let bad = service.commit(&[("default/app/a.conf", "two\n")]);
+    service.node.wait_healthy(bad);
+    fs::write(service.etc.join("b.conf"), "by hand\n").unwrap();
+    service.node.wait_for(service.commit(&[("default/app/b.conf", "two\n")]), ReportState::Refused);
+    service.revert(bad);
+    assert!(service.read("a.conf") == "one\n" && service.has_saved("by hand\n"));
+}
+
+#[test]
+#[ignore = "system tier"]
+fn node_goes_back_when_the_cluster_cannot_revert() {
+    let service = service_with_two_files();
+    service.node.write("default/app/a.conf", "unconfirmed\n");
+    service.node.write("default/vars.toml", "port = 25\n");
+    service.run(&["commit", "--add-all", "-m", "Risky", "--confirm", "1h"]);
+    let later = service.commit(&[("default/app/c.conf.j2", "{{ vars.port }}\n")]);
+    service.node.wait_healthy(later);
+    let risky = (later - 1).to_string();
+    ok(service.eccfg().args(["rollout", "abort", &risky]));
+    eventually("the obstacle", || ok(service.eccfg().arg("rollout")).contains("cannot be reverted").then_some(()));
+    assert!(super::fails(service.eccfg().args(["wait", &risky])).contains("cannot be reverted"));
+    eventually("the former file", || (service.read("a.conf") == "one\n").then_some(()));
+    service.node.wait_recovered(service.commit(&[("default/app/c.conf.j2", "587\n")]) + 1);
+    assert_eq!((service.read("a.conf"), service.read("c.conf")), ("one\n".into(), "587\n".into()));
+}
+
+#[test]
+fn adopted_deletion_uncovers_the_next_layer() {
+    let service = service_with_two_files();
+    service.node.wait_healthy(service.commit(&[("n1/app/a.conf", "own\n")]));
+    fs::remove_file(service.etc.join("a.conf")).unwrap();
+    service.run(&["adopt", "app", "--wait"]);
+    assert_eq!(service.read("a.conf"), "one\n");
+}

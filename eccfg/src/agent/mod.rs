@@ -201,7 +201,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     tokio::spawn(limit_start(targets.clone()));
     let uplink = Uplink::new(client.clone(), Some(Arc::clone(&identity)), &data);
     let ((deadline, deadlines), (is_cut_off, cut_off)) = (watch::channel(None), watch::channel(false));
-    shutdown.spawn(servers::listen(uplink.clone(), deadlines, is_cut_off));
+    shutdown.spawn(servers::listen(uplink.clone(), targets.clone(), deadlines, is_cut_off));
     let client = ConfigClient::new(client, identity.current().ca_pem().to_owned());
     let agent = Agent {
         node,

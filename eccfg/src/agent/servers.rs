@@ -8,9 +8,10 @@ use repos::worktree::{Targets, WorkingCopy};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::follow;
 use super::update::attempt::Servers;
 use super::update::uplink::Uplink;
-use super::update::way_back::GRACE;
+use super::update::way_back::{GRACE, is_owed};
 use crate::client::ConfigClient;
 use crate::update::{self, UpdateError};
 
@@ -51,9 +52,11 @@ impl Servers for Cluster {
 }
 
 /// Asks for the leader from each deadline on, and says when none was heard for [`GRACE`]. An open stream proves nothing:
-/// a firewall may spare it, and keep the node from fetching the revert. Ends when `deadlines` is closed.
+/// a firewall may spare it, and keep the node from fetching the revert. A leader that still owes a revert does not
+/// count either, since later commits may have made the revert impossible. Ends when `deadlines` is closed.
 pub(super) async fn listen(
     uplink: Uplink,
+    targets: follow::Targets,
     mut deadlines: watch::Receiver<Option<Instant>>,
     cut_off: watch::Sender<bool>,
 ) {
@@ -66,7 +69,8 @@ pub(super) async fn listen(
             tokio::time::sleep_until(deadline.into()).await;
             let mut heard = Instant::now();
             loop {
-                if uplink.hears_leader().await {
+                let owes_revert = targets.borrow().iter().flat_map(|newest| &newest.timers.unconfirmed).any(is_owed);
+                if !owes_revert && uplink.hears_leader().await {
                     heard = Instant::now();
                 }
                 set(heard.elapsed() >= GRACE);

@@ -120,7 +120,8 @@ async fn commit_found(
     wc: &WorkingCopy,
     cx: &mut Context<'_>,
 ) -> Result<u8, CommandError> {
-    let on_machine: Vec<String> = found.files.iter().map(|file| file.path.clone()).collect();
+    let deleted = found.deleted.iter().map(|file| file.path.clone());
+    let on_machine: Vec<String> = found.files.iter().map(|file| file.path.clone()).chain(deleted).collect();
     let copy = wc.clone();
     let (paths, earlier) = blocking(move || write(&copy, &found)).await?;
     // Before the commit, whose target may reach the agent at once.

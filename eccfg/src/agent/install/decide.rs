@@ -104,10 +104,11 @@ impl<'a> Facts<'a> {
             || below(&self.inventory.files, path).any(|(other, _)| stays(other))
     }
 
-    /// Whether an edit gives way to a change of the plan.
+    /// Whether an edit gives way to a change of the plan. An update is applied as a whole, so none may block one that
+    /// has a revert for this node.
     fn may_replace(self, path: &str, there: Option<&FileState>) -> bool {
-        let is_adopted = there.is_some() && self.inventory.adopted.get(path) == there;
-        self.discarded.contains(path) || self.undone.covers(path) || is_adopted
+        let is_adopted = self.inventory.adopted.get(path).is_some_and(|adopted| adopted.as_ref() == there);
+        self.discarded.contains(path) || !self.undone.is_empty() || is_adopted
     }
 }
 

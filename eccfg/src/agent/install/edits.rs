@@ -38,7 +38,7 @@ impl Installer {
     /// Records that the present edits of these files are committed, or forgets that.
     pub(crate) fn mark_adopted(&mut self, paths: &[String], is_adopted: bool) -> Result<(), InstallError> {
         for path in paths.iter().filter(|path| self.inventory.files.contains_key(*path)) {
-            match access::state(path).ok().flatten().filter(|_| is_adopted) {
+            match access::state(path).ok().filter(|_| is_adopted) {
                 Some(state) => self.inventory.adopted.insert(path.clone(), state),
                 None => self.inventory.adopted.remove(path),
             };

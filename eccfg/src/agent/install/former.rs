@@ -38,6 +38,10 @@ pub(crate) struct Undone {
 }
 
 impl Undone {
+    pub(super) fn is_empty(&self) -> bool {
+        !self.is_everything && self.paths.is_empty()
+    }
+
     pub(super) fn covers(&self, path: &str) -> bool {
         self.is_everything || self.paths.contains(path)
     }

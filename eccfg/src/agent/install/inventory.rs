@@ -32,8 +32,9 @@ pub(crate) struct Inventory {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) displaced: BTreeMap<String, Displaced>,
     /// Edits that `eccfg adopt` has committed. They block no update, although the commit may merge them with others.
+    /// `None` is a deletion, which may uncover the file of another layer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) adopted: BTreeMap<String, FileState>,
+    pub(crate) adopted: BTreeMap<String, Option<FileState>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

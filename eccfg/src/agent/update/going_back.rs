@@ -1,6 +1,6 @@
 //! Takes an accepted update back without the servers' help: from the kept journal, and from objects that are here.
 //!
-//! There are three causes. The node hears no leader after the deadline of an unconfirmed commit. A service fails during
+//! There are three causes. After the deadline of an unconfirmed commit, no leader is heard or can revert it. A service fails during
 //! the hold of its ring. Or the target with the cluster's revert is rejected, as for another commit in it.
 //!
 //! Only the services that the update has changed go back. The working copy goes back as a whole, if the update is its
@@ -19,7 +19,7 @@ use super::files::revisions_of;
 use super::forward::Update;
 use super::record::{Failure, RejectedTarget};
 use super::updater::{Updater, log_settled};
-use super::way_back::{Entry, Return};
+use super::way_back::{Entry, Return, is_owed};
 use crate::agent::fault;
 use crate::agent::install::{InstallError, Installer};
 use crate::update;
@@ -41,12 +41,14 @@ impl Updater {
         Ok(self.way_back.remember(self.affected.iter().map(|service| service.name.clone()).collect(), needs_tree)?)
     }
 
-    /// Takes back what is overdue. The node has heard no leader since its deadline.
+    /// Takes back what is overdue. Since its deadline, the node has heard no leader that could revert it.
     pub(crate) async fn go_back_alone(&mut self, now: Instant) -> Ended {
         while let Some(entry) = self.way_back.overdue(now).cloned() {
             let names = entry.unconfirmed.iter().map(|one| format!("r{} of {}", one.revision, one.repo));
-            let message =
-                format!("{} was not confirmed, and this node heard no leader", names.collect::<Vec<_>>().join(" and "));
+            let message = format!(
+                "{} was not confirmed, and this node heard no leader that could revert it",
+                names.collect::<Vec<_>>().join(" and ")
+            );
             if self.go_back(entry, Failure { message, steps: Vec::new() }, None).await?.is_err() {
                 return Ok(Err(Interrupted));
             }
@@ -56,8 +58,11 @@ impl Updater {
 
     /// Takes back what a rejected target was to revert. Otherwise any bad commit would keep the cluster's reverts out.
     pub(super) async fn go_back_instead(&mut self, update: &Update<'_>, timers: &Timers) -> Ended {
+        // The target with a revert may arrive while the cluster still lists that revert as owed.
+        let mut timers = timers.clone();
+        timers.unconfirmed.retain(|one| !is_owed(one));
         for entry in self.way_back.entries().iter().rev().cloned().collect::<Vec<_>>() {
-            let is_reverted = !entry.is_provisional(update.target, timers)
+            let is_reverted = !entry.is_provisional(update.target, &timers)
                 && !self.changed_paths(&entry.from, &entry.to)?.is_disjoint(&update.reverted.paths);
             let Some(report) = self.record.get().report.clone().filter(|_| is_reverted) else { continue };
             let steps = report.steps.into_iter().filter(cluster::api::StepReport::is_command).collect();

@@ -50,7 +50,8 @@ impl Updater {
                 return Ok(false);
             }
             let commit = reader.commit(id)?;
-            if Revert::is_claimed_by(&commit.message) {
+            // A merge may bring one from its other side.
+            if Revert::is_claimed_by(&commit.message) || commit.parents.len() > 1 {
                 break;
             }
             next = commit.parents.first().copied();

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster::api::{Target, Timers};
+use cluster::api::{Target, Timers, Unconfirmed};
 use cluster::error::Chain;
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +85,9 @@ impl Deadline {
     fn set(&mut self, remaining_ms: Option<u64>, received: Instant) {
         let remaining = remaining_ms.map(Duration::from_millis);
         let at = remaining.and_then(|remaining| received.checked_add(remaining));
-        if self.at != at {
+        // Further targets must not delay a deadline that has passed.
+        let has_passed = remaining_ms == Some(0) && self.at.is_some_and(|at| at <= received);
+        if self.at != at && !has_passed {
             (self.at, self.left) =
                 (at, remaining.map(|remaining| (remaining.saturating_sub(received.elapsed()), SystemTime::now())));
         }
@@ -102,6 +104,11 @@ impl Entry {
     fn deadline(&self) -> Option<Instant> {
         self.unconfirmed.iter().filter_map(|deadline| deadline.at).min()
     }
+}
+
+/// Whether the cluster has yet to commit the revert of a revision whose time is over.
+pub(crate) fn is_owed(revision: &Unconfirmed) -> bool {
+    revision.remaining_ms == Some(0)
 }
 
 /// The timer of a revision; `None` if it has none.
@@ -281,7 +288,7 @@ impl WayBack {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use cluster::api::{Head, Unconfirmed};
+    use cluster::api::Head;
 
     use super::*;
 

@@ -146,6 +146,12 @@ pub struct RevertRecord {
     pub obstacle: Option<Obstacle>,
 }
 
+impl RevertRecord {
+    pub fn includes(&self, repo: &RepoName, revision: u64) -> bool {
+        self.ranges.get(repo).is_some_and(|(after, upto)| *after < revision && revision <= *upto)
+    }
+}
+
 /// Why the revert cannot be committed. An operator has to decide.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Obstacle {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::history::{open_changes, other_parts, why_reverted};
+use super::status::why_blocked;
 use super::step::{Ranges, is_blocked, running, set, set_reverts, stop, untried, without};
 use super::{confirm, undoing};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, Rollout, RolloutRecord};
@@ -162,9 +163,9 @@ fn revert_one(state: &State, view: &View, repo: &RepoName, revision: u64, why: S
     let mut of_targets = view.targets.values().filter_map(|target| target.record.repos.get(repo));
     let is_final =
         of_targets.all(|head| head.revision >= revision) && confirm::waiting_in(view, repo, revision).is_none();
-    let mut owed = view.reverts.reverts.iter().filter_map(|revert| revert.ranges.get(repo));
-    if owed.any(|(after, upto)| *after < revision && revision <= *upto) {
-        return Err(Error::NotPossible(format!("r{revision} of {repo} is being reverted already")));
+    if let Some(owed) = view.reverts.reverts.iter().find(|revert| revert.includes(repo, revision)) {
+        let running = || format!("r{revision} of {repo} is being reverted already");
+        return Err(Error::NotPossible(why_blocked(owed).unwrap_or_else(running)));
     }
     if let Some(why) = why_reverted(state, view, repo, revision).map_err(Error::internal)? {
         return Err(Error::NotPossible(format!("r{revision} of {repo} is reverted already: {why}")));

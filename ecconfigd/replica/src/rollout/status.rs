@@ -12,8 +12,8 @@ use crate::entry::{Head, Phase, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
-/// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`
-/// or was reverted. Blocks.
+/// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`,
+/// was reverted, or a revert waits for an operator. Blocks.
 pub fn stages(
     state: &State,
     view: &View,
@@ -23,7 +23,8 @@ pub fn stages(
     // Once for all: it reads many records after an old revision.
     let reverted = why_reverted(state, view, repo, revision).map_err(Error::internal)?;
     let concerned = view.targets.keys().filter(|name| repo.is_global() || *name == repo);
-    let shown = concerned.filter(|name| repo.is_global() || reverted.is_some() || view.rollouts.contains_key(*name));
+    let is_special = |name| reverted.is_some() || obstacle(view, name).is_some();
+    let shown = concerned.filter(|name| repo.is_global() || is_special(name) || view.rollouts.contains_key(*name));
     Ok(shown.map(|name| (name.clone(), status(view, name, repo, revision, reverted.clone()))).collect())
 }
 
@@ -35,22 +36,24 @@ fn status(
     revision: u64,
     reverted: Option<String>,
 ) -> SubclusterRollout {
+    let owed = view
+        .reverts
+        .reverts
+        .iter()
+        .filter(|revert| revert.includes(repo, revision))
+        .find_map(why_blocked)
+        .filter(|_| reverted.is_none());
     let Some(record) = view.rollouts.get(subcluster) else {
         // All nodes get a revision at once.
         let (state, rings) = match reverted {
             Some(_) => (RolloutStage::Reverted, Vec::new()),
+            None if owed.is_some() => (RolloutStage::Stopped, vec![all_nodes(view, subcluster)]),
             None => (RolloutStage::Done, vec![all_nodes(view, subcluster)]),
         };
+        let blocked = owed.is_some();
+        let reason = reverted.or(owed).or_else(|| obstacle(view, subcluster));
         let subcluster = subcluster.to_string();
-        return SubclusterRollout {
-            subcluster,
-            state,
-            reason: reverted,
-            behind: None,
-            blocked: false,
-            at_once: true,
-            rings,
-        };
+        return SubclusterRollout { subcluster, state, reason, behind: None, blocked, at_once: true, rings };
     };
     let newest = record.newest.as_ref();
     // The next rollout brings a revision together with its revert.
@@ -67,6 +70,7 @@ fn status(
         }
         (Some(Phase::Stopped { why }), _) => (RolloutStage::Reverted, Some(why.clone())),
         (_, Some(why)) => (RolloutStage::Reverted, Some(why)),
+        _ if is_everywhere && owed.is_some() => (RolloutStage::Stopped, owed),
         _ if is_everywhere => (RolloutStage::Done, joined),
         _ => (RolloutStage::Waiting, waits_for(view, subcluster, newest)),
     };

@@ -2,11 +2,12 @@
 //!
 //! A revision undoes earlier ones if every file that it changes returns to a state that it had, as after `rollback`, or
 //! becomes what the inverse of one revision makes of it, as after `revert --commit`.
+//! A push or a merge may bring a revert among other commits. That commit is then judged in the same way.
 
 use std::collections::BTreeSet;
 
 use cluster::api::Revert;
-use repos::{Change, Draft, MergeMode, Oid};
+use repos::{Change, Draft, MergeMode, Oid, Reader};
 
 use super::history::{is_by_cluster, reverted_after};
 use crate::entry::{RepoName, RevisionRecord, Rollout};
@@ -17,6 +18,8 @@ use crate::state::{State, View};
 pub(super) const SEARCHED: u64 = 1000;
 /// The newest revisions of a range among which reverts are listed.
 const LISTED: u64 = 10_000;
+/// Commits of one revision that are judged.
+const PARTS: usize = 64;
 
 /// The revisions after `after` up to `upto` that call themselves reverts, and are. Blocks.
 pub(crate) fn reverts(state: &State, view: &View, repo: &RepoName, (after, upto): (u64, u64)) -> Result<Vec<Revert>> {
@@ -37,6 +40,9 @@ pub(crate) fn reverts(state: &State, view: &View, repo: &RepoName, (after, upto)
         };
         let (commit, replaced) = (record.commit.to_string(), before.commit.to_string());
         found.extend(after.map(|after| Revert { revision: record.revision, after, commit, replaced }));
+        if after.is_none() {
+            found.extend(reverting_parts(state, view, record)?.into_iter().map(|(revert, _)| revert));
+        }
     }
     Ok(found)
 }
@@ -58,7 +64,8 @@ pub(super) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Resul
             // Every deletion returns a file to a state that it once had.
             let is_claimed = Revert::is_claimed_by(&record.message);
             let floor = if is_claimed { record.revision.saturating_sub(SEARCHED) } else { after };
-            let undone = undone_by(state, view, record, floor)?;
+            let mut undone = undone_by(state, view, record, floor)?;
+            undone.extend(reverting_parts(state, view, record)?.into_iter().flat_map(|(_, undone)| undone));
             if let Some(undone) = undone.into_iter().find(|revision| rollout.brings(repo, *revision)) {
                 return Ok(Some(format!("r{} by {} reverts r{undone} of {repo}", record.revision, record.author)));
             }
@@ -72,16 +79,55 @@ pub(super) fn undone_by(state: &State, view: &View, record: &RevisionRecord, flo
     let earlier = state.revisions(&record.repo, floor.max(1), record.revision - 1).map_err(Error::internal)?;
     let known = view.repos.get(&record.repo).ok_or_else(|| Error::no_repo(&record.repo))?;
     let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
-    search(&mut draft, record, &earlier).map_err(Error::internal)
+    let Some(previous) = earlier.last() else { return Ok(Vec::new()) };
+    search(&mut draft, (previous.commit, record.commit), &earlier).map_err(Error::internal)
 }
 
-fn search(draft: &mut Draft, record: &RevisionRecord, earlier: &[RevisionRecord]) -> Result<Vec<u64>, repos::Error> {
-    let Some(previous) = earlier.last() else { return Ok(Vec::new()) };
-    let replaced = draft.tree_of(previous.commit)?;
-    let changes = draft.changes(Some(replaced), draft.tree_of(record.commit)?)?;
+/// The reverts among the commits of a revision that has several, each with the revisions that it undoes. Blocks.
+fn reverting_parts(state: &State, view: &View, record: &RevisionRecord) -> Result<Vec<(Revert, Vec<u64>)>> {
+    let RevisionRecord { repo, revision, .. } = record;
+    let Some(previous) = state.revision(repo, revision - 1)? else { return Ok(Vec::new()) };
+    let store = &view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?.store;
+    let claims =
+        store.reader().and_then(|reader| claims(&reader, previous.commit, record.commit)).map_err(Error::internal)?;
+    if claims.is_empty() {
+        return Ok(Vec::new());
+    }
+    let earlier = state.revisions(repo, revision.saturating_sub(SEARCHED).max(1), revision - 1)?;
+    let (mut draft, mut found) = (Draft::new(store).map_err(Error::internal)?, Vec::new());
+    for (parent, commit) in claims.into_iter().take(PARTS) {
+        let undone = search(&mut draft, (parent, commit), &earlier).map_err(Error::internal)?;
+        if let Some(after) = undone.first().map(|oldest| oldest - 1) {
+            let (commit, replaced) = (commit.to_string(), parent.to_string());
+            found.push((Revert { revision: *revision, after, commit, replaced }, undone));
+        }
+    }
+    Ok(found)
+}
+
+/// The commits after `from` up to `to` that call themselves reverts, each after its parent. None if `to` is the only commit.
+fn claims(reader: &Reader, from: Oid, to: Oid) -> Result<Vec<(Oid, Oid)>, repos::Error> {
+    let mut claims = Vec::new();
+    if reader.commit(to)?.parents != [from] {
+        for id in reader.ancestors(to, &[from])? {
+            let commit = reader.commit(id)?;
+            claims.extend(
+                commit.parents.first().filter(|_| Revert::is_claimed_by(&commit.message)).map(|parent| (*parent, id)),
+            );
+        }
+    }
+    Ok(claims)
+}
+
+/// The revisions that the step from one commit to another undoes.
+fn search(draft: &mut Draft, (from, to): (Oid, Oid), earlier: &[RevisionRecord]) -> Result<Vec<u64>, repos::Error> {
+    let replaced = draft.tree_of(from)?;
+    let changes = draft.changes(Some(replaced), draft.tree_of(to)?)?;
+    let paths: BTreeSet<String> =
+        changes.iter().map(|change| String::from_utf8_lossy(change.path.as_bytes()).into_owned()).collect();
     let mut undone = Vec::new();
     for (before, candidate) in earlier.iter().zip(&earlier[1..]).rev() {
-        if !share_a_path(candidate, record) {
+        if !candidate.paths_truncated && !candidate.paths.iter().any(|path| paths.contains(path)) {
             continue;
         }
         undone.insert(0, candidate.revision);

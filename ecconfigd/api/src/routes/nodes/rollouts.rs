@@ -373,7 +373,8 @@ async fn confirm(
     let Some(confirmed) = app.core.rollouts().confirm(&caller.actor(), &repo, request.revision).await? else {
         let which = request.revision.map_or_else(String::new, |revision| format!("revision {revision} of "));
         let message = format!("{which}{repo} does not wait for a confirmation");
-        return Err(ApiError::new(Code::NotPossible, message).hint("it was confirmed, or reverted: see `eccfg log`"));
+        return Err(ApiError::new(Code::NotPossible, message)
+            .hint("it was confirmed, or its time is over: see `eccfg rollout`"));
     };
     let revisions: BTreeMap<String, u64> =
         confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect();

@@ -167,7 +167,7 @@ async fn confirm_own(State(app): State<Arc<App>>, caller: Caller) -> Result<Json
     app.core.rollouts().require_plans()?;
     let confirmed = app.core.rollouts().confirm_among(&caller.actor(), repos).await?.ok_or_else(|| {
         ApiError::new(Code::NotPossible, "no commit waits for a confirmation")
-            .hint("it was confirmed, or reverted: see `eccfg log`")
+            .hint("it was confirmed, or its time is over: see `eccfg rollout`")
     })?;
     Ok(JsonBody(ConfirmedCommit {
         revisions: confirmed.revisions.into_iter().map(|(repo, revision)| (repo.to_string(), revision)).collect(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster::api::released_texts::NOTE;
 use cluster::api::{NodeHealth, Rollout, RolloutState};
+use cluster::documents::hint;
 use cluster::units::HumanDuration;
 use ecconfigd_replica::entry::RepoName;
 
@@ -46,6 +47,11 @@ impl PushOptions {
                 ("wait", None) => parsed.wait = Some(WAIT),
                 ("wait", Some(text)) => parsed.wait = Some(duration("wait", text)?.min(MAX_WAIT)),
                 ("confirm", text) => parsed.confirm = Some(duration("confirm", text.unwrap_or_default())?),
+                _ if resembles_a_safeguard(option) => {
+                    return Err(format!(
+                        "the push option “{shown}” is not understood; write -o try, or -o confirm=10m"
+                    ));
+                }
                 _ => parsed.notes.push(format!("{NOTE}the push option “{shown}” has no effect here")),
             }
         }
@@ -69,6 +75,15 @@ impl PushOptions {
         }
         lines.into_iter().map(|line| format!("{NOTE}{line}")).collect()
     }
+}
+
+/// Whether the user may have meant `try` or `confirm`, as with `try=n2`, `wait,confirm=1m` or `confrim=1m`. Ignoring that
+/// would make a change final.
+fn resembles_a_safeguard(option: &str) -> bool {
+    let option = option.to_ascii_lowercase();
+    let name = option.split('=').next().unwrap_or_default();
+    let mut words = name.split([',', ' ', ':']).map(|word| word.trim_start_matches('-'));
+    words.any(|word| word == "try" || word.starts_with("confirm") || hint::nearest(word, ["confirm"]).is_some())
 }
 
 fn describe(rollout: &Rollout) -> Vec<String> {
@@ -111,6 +126,10 @@ mod tests {
         let parse = |options: &[&str]| PushOptions::parse(&options.iter().map(|&text| text.into()).collect::<Vec<_>>());
         let both = parse(&["wait", "confirm=10m", "ci.skip"]).unwrap();
         assert_eq!((both.wait, both.confirm, both.notes.len()), (Some(WAIT), Some(Duration::from_secs(600)), 1));
+        for bad in ["try=n2", "try,wait", "wait,confirm=1m", "confirm 5s", "confrim=1m", "--Confirm=1m"] {
+            assert!(parse(&[bad]).unwrap_err().contains("is not understood"), "{bad}");
+        }
+        assert!(parse(&["merge_request.title=try to confirm"]).is_ok());
         for bad in ["confirm", "confirm=", "confirm=soon", "confirm=0s", "wait=long"] {
             assert!(parse(&[bad]).unwrap_err().contains("needs a time"), "{bad}");
         }
