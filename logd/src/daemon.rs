@@ -26,7 +26,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::messages::PROGRAM;
-use crate::control::{Control, Current, lag};
+use crate::control::{Control, Current, lag, symptoms};
 use crate::http::Http;
 use crate::input::Context;
 use crate::manager::writer::WriterError;
@@ -173,6 +173,7 @@ impl Run {
         let commands = daemon.subscription.add_commands(running.control.router(), &shutdown);
         tokio::spawn(socket.serve(commands, ended.child_token()));
         let serving = listener.map(|listener| tokio::spawn(server.serve(listener, ended.child_token())));
+        tokio::spawn(symptoms::watch(running.control.clone(), ended.child_token()));
         tokio::spawn(lag::watch(running.control.clone(), ended.child_token()));
         running.take(first).await;
         service_manager::notify_ready();

@@ -9,6 +9,8 @@ use cluster::sync::locked;
 
 /// What the note about a refused configuration is about.
 pub(crate) const CONFIGURATION: &str = "the configuration";
+/// The same for a subscriber without a reader, whose name and log follow.
+pub(crate) const SUBSCRIBER: &str = "subscriber ";
 
 /// The present notes.
 #[derive(Debug, Clone, Default)]
@@ -48,6 +50,14 @@ impl Notes {
     /// The present note about a thing.
     pub(crate) fn text_about(&self, about: &str) -> Option<String> {
         locked(&self.present).iter().find(|(_, things)| things.contains(about)).map(|(text, _)| text.clone())
+    }
+
+    /// Each note: the first thing that it is about, and its text.
+    pub(crate) fn all(&self) -> Vec<(String, String)> {
+        locked(&self.present)
+            .iter()
+            .filter_map(|(text, things)| Some((things.first()?.clone(), text.clone())))
+            .collect()
     }
 
     pub fn texts(&self) -> Vec<String> {

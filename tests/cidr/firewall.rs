@@ -125,6 +125,7 @@ fn users_sets_are_filled_however_declared() {
         ok(&mut node.cidr(&["block", "198.51.100.7"]));
         wait_for_rules("the set is made", |rules| rules.contains("198.51.100.7 timeout"));
         eventually("nothing uses it", || node.finding("firewall").filter(|message| message.contains("has no rule")));
+        node.wait_for_symptoms(&[("blocks-not-in-firewall", "")]);
         let declare =
             |set: &str| nft(&format!("flush ruleset; table inet filter {{ set cidr_blocked_v4 {{ {set} }}; }}"));
         declare("type inet_service;");

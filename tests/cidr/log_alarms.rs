@@ -70,12 +70,16 @@ fn only_recent_lines_of_files_raise_alarms() {
         append(&top.path().join("east"), &formatted(now(), "%b %e %T h app[1]: from 198.51.100.8"));
         node.finding("lines-old")
     });
+    node.wait_for_symptoms(&[("series-lines-old", "east"), ("series-never-matched", "other")]);
+    write_conf(&top, &[("default/cidr.toml", &cidr.replacen("+05:30", "+00:00", 1))]);
+    node.wait_for_symptoms(&[("series-never-matched", "other")]);
 
     // Not so those that were written while logd was stopped.
     cluster.stop("n1");
     append(&top.path().join("other"), &"from 198.51.100.7\n".repeat(5));
     cluster.start("n1");
     eventually("their age is unknown", || (node.status()["logs"]["other"]["age_unknown"] == 5).then_some(()));
+    node.wait_for_symptoms(&[]);
     assert!(!ok(&mut node.cidr(&["blocks"])).contains("198.51.100.7"));
 }
 

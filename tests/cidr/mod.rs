@@ -12,6 +12,7 @@ mod own_address;
 mod real_programs;
 mod shell;
 mod store_dir;
+mod symptoms;
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
@@ -185,6 +186,11 @@ impl Node {
         let status = self.status();
         let finding = status["findings"].as_array()?.iter().find(|finding| finding["code"] == code)?;
         Some(finding["message"].as_str()?.to_owned())
+    }
+
+    #[track_caller]
+    fn wait_for_symptoms(&self, expected: &[(&str, &str)]) {
+        lab::wait_for_symptoms(&self.home.join("run/cidr.sock"), expected);
     }
 
     fn stop(&mut self, with: Signal) {

@@ -40,6 +40,7 @@ fn full_disks_lose_and_repeat_no_line() {
     // Managers can still read what may have filled it.
     lab.kill("n1");
     lab.start("n1");
+    lab.wait_for_symptoms("n1", &[("log-disk-full", "mainlog")]);
     eventually("the same after a restart", || logs(&lab).contains("the disk is full").then_some(()));
     fs::remove_file(filler).unwrap();
     sender.join().unwrap();
@@ -52,7 +53,9 @@ fn full_disks_lose_and_repeat_no_line() {
     let says = |command: &str, what: &str| text(&lab.run("m1", &[command])).contains(what);
     let is_full = || says("metrics", "logd_manager_disk_full{} 1") && says("logs", "m1: the disk is full: nodes keep");
     eventually("the manager reports its full disk", || is_full().then_some(()));
+    lab.wait_for_symptoms("m1", &[("log-disk-full", "")]);
     fs::remove_file(filler).unwrap();
     eventually("every line", || (lab.lines("mainlog").len() >= 40_000).then_some(()));
+    ["n1", "m1"].iter().for_each(|node| lab.wait_for_symptoms(node, &[]));
     check_exactly_once(&lab.lines("mainlog"), &BTreeMap::from([("one".into(), 40_000)]));
 }

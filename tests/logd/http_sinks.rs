@@ -3,11 +3,12 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use lab::eventually;
-use lab::logs::{Lab, text};
+use lab::logs::{Client, Lab, text};
 use serde_json::Value;
 
 #[derive(Debug, Clone)]
@@ -124,8 +125,20 @@ fn refused_requests_are_saved_and_never_repeated() {
     setup.lab.stop("n1");
     setup.lab.start("n1");
     eventually("the file is reported", || setup.shows("are saved aside in").then_some(()));
+    setup.lab.wait_for_symptoms("n1", &[("sink-refuses-lines", "s")]);
     fs::remove_dir_all(setup.lab.path("n1/data/aside")).unwrap();
+    setup.lab.wait_for_symptoms("n1", &[]);
     eventually("the report ends", || (!setup.shows("are saved aside in")).then_some(()));
+}
+
+#[test]
+fn failing_sink_is_a_symptom_until_mended() {
+    static IS_UP: AtomicBool = AtomicBool::new(false);
+    let setup = Setup::start("otlp", "", |_, _| if IS_UP.load(Ordering::Relaxed) { OK } else { (503, "", b"") });
+    Client::new(setup.lab.socket("n1", "app"), "one").send_until(1);
+    setup.lab.wait_for_symptoms("n1", &[("sink-failing", "s")]);
+    IS_UP.store(true, Ordering::Relaxed);
+    setup.lab.wait_for_symptoms("n1", &[]);
 }
 
 #[test]

@@ -28,6 +28,7 @@ mod rsyslog_sink;
 mod rsyslog_source;
 mod search;
 mod shared_directory;
+mod symptoms;
 mod syslog_limits;
 mod unread_subscribers;
 mod unwritable_files;

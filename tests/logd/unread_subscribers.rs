@@ -33,10 +33,12 @@ fn left_subscriber_is_said_with_its_end() {
     });
     let mut sender = send(&lab, &format!("{}\n", "x".repeat(1000)).repeat(3000));
     eventually("the log stops", || logs(&lab).contains("its inputs wait").then_some(()));
+    lab.wait_for_symptoms("n1", &[("log-blocked", "a")]);
     let removed = lab.run("m1", &command.split(' ').skip(1).collect::<Vec<_>>());
     assert!(removed.status.success(), "{}", text(&removed));
     let sent = eventually("the log goes on", || sender.try_wait().unwrap());
     assert!(sent.success());
+    lab.wait_for_symptoms("n1", &[]);
     eventually("all lines", || (lab.lines("a").len() == lines + 3000).then_some(()));
     assert!(!logs(&lab).contains("no manager and no sink"), "{}", logs(&lab));
 }

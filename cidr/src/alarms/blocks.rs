@@ -91,6 +91,9 @@ pub struct BlockList {
 impl BlockList {
     /// Sets the limit, and forgets the blocks that are no longer allowed.
     pub fn configure(&mut self, max_blocks: usize, is_allowed: impl Fn(&Block) -> bool, now: Timestamp) {
+        if max_blocks > self.max_blocks {
+            self.overflow.last = None;
+        }
         self.max_blocks = max_blocks;
         self.forget(|(block, _), _| !is_allowed(block));
         self.expire(now);

@@ -74,6 +74,7 @@ pub struct Usage {
     pub watched: usize,
     /// Blocks whose events were forgotten early, at `max_watched`.
     pub forgotten: u64,
+    pub is_forgetting: bool,
 }
 
 #[derive(Debug, Default)]
@@ -398,7 +399,13 @@ impl Alarms {
 
     pub fn usage(&self) -> Usage {
         let (blocked, tally) = (&self.blocked, &self.tally);
-        Usage { blocks: blocked.len(), overflow: blocked.overflow, watched: tally.len(), forgotten: tally.forgotten }
+        Usage {
+            blocks: blocked.len(),
+            overflow: blocked.overflow,
+            watched: tally.len(),
+            forgotten: tally.forgotten,
+            is_forgetting: tally.is_forgetting(),
+        }
     }
 }
 

@@ -73,6 +73,8 @@ pub struct Tally {
     last_change: u64,
     /// Blocks whose events were forgotten early.
     pub forgotten: u64,
+    /// The limit at which that happened last.
+    full_at: Option<usize>,
 }
 
 impl Tally {
@@ -165,6 +167,12 @@ impl Tally {
         let last = *ranks.select_nth_unstable(excess - 1).1;
         self.retain(|key, watched| rank(key, watched) > last);
         self.forgotten += excess as u64;
+        self.full_at = Some(self.max_watched);
+    }
+
+    /// True if events were forgotten at the present limit, and it may soon be reached again.
+    pub fn is_forgetting(&self) -> bool {
+        self.full_at.is_some_and(|limit| limit >= self.max_watched) && self.len() >= self.max_watched / 2
     }
 
     fn retain(&mut self, mut is_kept: impl FnMut(&Key, &mut Watched) -> bool) {

@@ -9,7 +9,7 @@ use cluster::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::firewall::{Firewall, Wanted};
-use crate::service::findings::{CODES, FIREWALL, LOG_UNREADABLE, NEVER_MATCHED};
+use crate::service::findings::{CODES, FIREWALL, LOG_UNREADABLE, NEVER_MATCHED, UNDELIVERED};
 use crate::service::{Service, saved};
 use crate::settings::Settings;
 
@@ -167,8 +167,8 @@ pub async fn report_findings(service: Arc<Service>, stop: CancellationToken) {
         for code in CODES {
             let of_kind: Vec<_> = findings.iter().filter(|finding| finding.code == code).collect();
             service.metrics.set_findings(code, of_kind.len());
-            // The readers of logs report their own, and every series begins without a match.
-            if of_kind.is_empty() || [LOG_UNREADABLE, NEVER_MATCHED].contains(&code) {
+            // Readers and deliveries log their own, and every series begins without a match.
+            if of_kind.is_empty() || [LOG_UNREADABLE, UNDELIVERED, NEVER_MATCHED].contains(&code) {
                 logged.remove(code);
             } else if logged.insert(code) {
                 of_kind.iter().for_each(|finding| tracing::warn!(code, "{}", finding.message));

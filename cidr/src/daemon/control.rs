@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cidr_engine::ingest::parse_line;
 use cidr_engine::{Address, Block, Day, Family, Format, MaintenanceReport};
 use cluster::api::daemons::cidr::Series;
+use cluster::api::symptoms;
 use cluster::control::{ControlError, Failure, Parts, Router, Server, ServerOptions};
 use cluster::delegation::programs::{METRICS, cidr as declared};
 use cluster::sync::blocking;
@@ -175,6 +176,9 @@ pub fn router(service: Arc<Service>) -> Router {
     let router = add(router, "unblock", "Removes blocks of alarms on all nodes", |s, a, _| Box::pin(unblock(s, a)));
     let router = add(router, declared::STATUS.name, declared::STATUS.help, |s, _, _| {
         Box::pin(blocking_command(move || Ok(status(&s))))
+    });
+    let router = add(router, symptoms::COMMAND, symptoms::HELP, |s, _, _| {
+        Box::pin(blocking_command(move || Ok(json!(s.symptoms()))))
     });
     let router = add(router, "maintain", "Builds days, condenses and expires now", |s, _, _| Box::pin(maintain(s)));
     let router = add(router, "verify", "Reads every byte of the store", |s, _, p| Box::pin(verify(s, p)));

@@ -19,6 +19,7 @@ use crate::metrics::ServerLabel;
 use crate::outbox::{Deliveries, is_full};
 use crate::peers::PeerError;
 use crate::service::Service;
+use crate::service::findings::UNDELIVERED;
 
 /// How often the metric of waiting records is updated.
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
@@ -99,20 +100,23 @@ async fn deliver_to(service: Arc<Service>, server: String, stop: CancellationTok
     let mut has_failed = false;
     while !stop.is_cancelled() {
         match deliver_until_error(&service, &server, &stop, &mut backoff, &mut has_failed).await {
-            Ok(()) => return,
+            Ok(()) => break,
             Err(error) => {
+                let message = format!("counts wait for the server {server}: {}", Chain(&error));
+                service.problems.set(UNDELIVERED, &server, Some(message));
                 if !std::mem::replace(&mut has_failed, true) {
                     tracing::warn!(server, error = %Chain(&error), "windows wait for this server");
                 }
             }
         }
         tokio::select! {
-            () = stop.cancelled() => return,
+            () = stop.cancelled() => break,
             () = tokio::time::sleep(backoff.next_delay()) => {}
             // The server may have another address now.
             () = service.reconfigured.notified() => {}
         }
     }
+    service.problems.set(UNDELIVERED, &server, None);
 }
 
 /// Returns `Ok` only when `stop` is cancelled.
@@ -144,6 +148,7 @@ async fn deliver_until_error(
         }
         if std::mem::take(has_failed) {
             tracing::info!(server, "windows are delivered again");
+            service.problems.set(UNDELIVERED, server, None);
         }
         backoff.reset();
         // A crash before this repeats the delivery, which the server then skips.

@@ -8,6 +8,7 @@ pub mod default_retention;
 pub mod findings;
 pub mod saved;
 pub mod store_dir;
+mod symptoms;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -275,6 +276,7 @@ impl Service {
         if self.settings().version.is_empty() {
             saved::restore(self, &settings);
         }
+        self.forget_former_zones(&settings);
         self.settings.store(Arc::new(settings));
         self.reconfigured.notify_waiters();
         Ok(())

@@ -8,6 +8,7 @@ use cluster::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::Control;
+use crate::notes::SUBSCRIBER;
 use crate::subscriptions::unread::unread;
 use crate::wire::protocol::LogStatus;
 
@@ -25,7 +26,7 @@ pub async fn watch(control: Control, stop: CancellationToken) {
         // Without a configuration no subscriber seems to have a reader.
         let is_configured = control.current().applied;
         let now = if is_configured { unread(&subscriptions.permissions.conf(), node, &logs) } else { Vec::new() };
-        let about = |(log, subscriber): &(String, String)| format!("subscriber {subscriber} of {log}");
+        let about = |(log, subscriber): &(String, String)| format!("{SUBSCRIBER}{subscriber} of {log}");
         let before = std::mem::replace(&mut without_reader, now.iter().map(|(key, _)| key.clone()).collect());
         before.difference(&without_reader).for_each(|key| notes.clear(&about(key)));
         now.iter().for_each(|(key, text)| notes.set(&about(key), text));

@@ -7,11 +7,13 @@ pub mod lag;
 mod lines;
 pub mod messages;
 mod metrics;
+pub mod symptoms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use cluster::api::daemons::logd::{LagHistory, NoteCode};
+use cluster::api::symptoms::{self as diagnosis, Symptom};
 use cluster::control::{Failure, Parts, Router};
 use cluster::delegation::programs::{METRICS, logd as declared};
 use cluster::documents::schema::cluster::Cluster;
@@ -59,6 +61,7 @@ pub struct Control {
     current: Arc<Mutex<Current>>,
     process: Metrics,
     notes: Notes,
+    symptoms: Arc<Mutex<Vec<Symptom>>>,
 }
 
 /// Why a node could not execute a request.
@@ -124,7 +127,7 @@ impl Control {
     pub fn new(node: &str, credentials: Credentials, logs: Arc<Logs>, subscriptions: Arc<Subscriptions>) -> Self {
         let process = Metrics::new(PROGRAM, node);
         let (current, notes) = (Arc::default(), Notes::default());
-        Self { node: node.into(), credentials, logs, subscriptions, current, process, notes }
+        Self { node: node.into(), credentials, logs, subscriptions, current, process, notes, symptoms: Arc::default() }
     }
 
     /// What `logd logs` shows beside the journals.
@@ -145,7 +148,9 @@ impl Control {
         let [logs, lag, subscriber, files, inputs, probe, metrics] = std::array::from_fn(|_| self.clone());
         let [tail, grep] = std::array::from_fn(|_| self.clone());
         let [hold, records, acknowledge] = std::array::from_fn(|_| self.subscriptions.clone());
+        let symptoms = self.symptoms.clone();
         Router::new()
+            .command(diagnosis::COMMAND, diagnosis::HELP, move |_, _| std::future::ready(to_json(&*locked(&symptoms))))
             .declare(&declared::TAIL, move |args, parts| {
                 let control = tail.clone();
                 async move { control.tail(args, parts).await }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use cluster::sync::blocking;
 
 use super::Feed;
+use crate::log::problems::Kind;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -22,10 +23,11 @@ pub(super) fn watch(feed: &Feed, socket: &impl AsFd, is_ipv6: bool, what: String
         let mut known = 0_u32;
         while feed.stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
             let Ok(Ok(sockets)) = blocking(move || std::fs::read_to_string(table)).await else {
-                return feed
-                    .log
-                    .problems
-                    .begin(table, format!("{table} cannot be read: drops on {what} are not counted"));
+                return feed.log.problems.begin_as(
+                    Kind::Warning,
+                    table,
+                    format!("{table} cannot be read: drops on {what} are not counted"),
+                );
             };
             let Some(drops) = drops_of(&sockets, &inode).filter(|drops| *drops != known) else { continue };
             let new = u64::from(drops.wrapping_sub(std::mem::replace(&mut known, drops)));

@@ -120,7 +120,7 @@ impl Log {
         let options = Options {
             node: context.names.node.clone(),
             sync_delay: None,
-            on_event: Some(event_listener(&context.names.log, &counters)),
+            on_event: Some(event_listener(&context.names.log, &counters, &problems)),
             ..Options::default()
         };
         let journal = Arc::new(Journal::open(&context.dir, options)?);
@@ -235,13 +235,14 @@ impl Log {
     }
 }
 
-/// Turns journal events into log messages and counters.
-fn event_listener(log: &str, counters: &Arc<Counters>) -> logd_journal::Listener {
-    let (log, counters) = (log.to_owned(), Arc::clone(counters));
+/// Turns journal events into log messages, counters and losses.
+fn event_listener(log: &str, counters: &Arc<Counters>, problems: &Arc<Problems>) -> logd_journal::Listener {
+    let (log, counters, problems) = (log.to_owned(), Arc::clone(counters), Arc::clone(problems));
     Arc::new(move |event| match event {
         Event::Dropped(dropped) => {
             let records = dropped.sequences.end - dropped.sequences.start;
             counters.dropped_lines.fetch_add(records, Ordering::Relaxed);
+            problems.mark_losing("the oldest lines were dropped unread at max_backlog", Instant::now());
             tracing::error!(log, records, lost = ?dropped.lost, "max_backlog is reached: the oldest lines are dropped unread");
         }
         Event::Blocked { subscriber } => {
@@ -249,10 +250,11 @@ fn event_listener(log: &str, counters: &Arc<Counters>) -> logd_journal::Listener
                 tracing::error!(log, subscriber, "max_backlog is reached: writers wait for this subscriber");
             }
         }
-        Event::Corrupted { .. }
-        | Event::SegmentsMissing { .. }
-        | Event::DamagedSubscriber { .. }
-        | Event::SyncFailed { .. } => {
+        Event::Corrupted { .. } | Event::SegmentsMissing { .. } => {
+            problems.mark_losing("lines may be missing, because the journal is damaged", Instant::now());
+            tracing::error!(log, ?event, "the journal is damaged");
+        }
+        Event::DamagedSubscriber { .. } | Event::SyncFailed { .. } => {
             tracing::error!(log, ?event, "the journal is damaged");
         }
         Event::TornTail { .. } | Event::UnfinishedSegment { .. } => {

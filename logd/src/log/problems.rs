@@ -1,10 +1,11 @@
 //! What is wrong with a log, for the daemon's own log and for `logd logs`.
 //!
 //! A problem is logged once, when it begins, and once when it is over, however often its cause is tried again.
-//! Possible losses have no end; they stay in `logd logs` for a day.
+//! Possible losses have no end; they stay in `logd logs` for a day, and are a symptom for an hour.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 use cluster::sync::locked;
 
@@ -12,12 +13,27 @@ use crate::path::{now_us, rfc3339_local};
 
 /// How long a possible loss is shown.
 const LOSS_SHOWN_US: u64 = 24 * 3_600 * 1_000_000;
+/// How long a log counts as losing lines after its last loss.
+const LOSING_FOR: Duration = Duration::from_secs(3_600);
 /// The interval at which a loss that goes on is logged.
 const LOSS_LOGGED_US: u64 = 60 * 1_000_000;
 /// Possible losses that are shown; the daemon's log has all.
 const MAX_LOSSES: usize = 20;
 /// Problems of one log, so that a directory with thousands of unreadable files is not one list of them.
 const MAX_PROBLEMS: usize = 50;
+
+/// What a problem means for the lines.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// An input does not take them.
+    Input,
+    /// They wait for this sink.
+    SinkFails(String),
+    /// This sink has refused some.
+    SavedAside(String),
+    /// None is known to be held up.
+    Warning,
+}
 
 #[derive(Debug, Default)]
 pub struct Problems {
@@ -28,8 +44,10 @@ pub struct Problems {
 #[derive(Debug, Default)]
 struct State {
     /// By what they concern.
-    current: BTreeMap<String, String>,
+    current: BTreeMap<String, (Kind, String)>,
     losses: VecDeque<Loss>,
+    /// Of successive losses, the message of the first and the time of the last.
+    losing: Option<(String, Instant)>,
 }
 
 #[derive(Debug)]
@@ -47,20 +65,26 @@ impl Problems {
         Self { log: log.into(), state: Mutex::default() }
     }
 
-    /// Records a problem, and logs it if it is new. `about` identifies it.
+    /// Records a problem of an input, and logs it if it is new. `about` identifies it.
     pub fn begin(&self, about: &str, message: impl Into<String>) {
+        self.begin_as(Kind::Input, about, message);
+    }
+
+    /// The same for any kind of problem.
+    pub(crate) fn begin_as(&self, kind: Kind, about: &str, message: impl Into<String>) {
         let message = message.into();
         let mut state = self.state();
-        if state.current.get(about) == Some(&message) || state.current.len() >= MAX_PROBLEMS {
+        let is_known = state.current.get(about).is_some_and(|(_, known)| *known == message);
+        if is_known || (kind == Kind::Input && state.current.len() >= MAX_PROBLEMS) {
             return;
         }
         tracing::error!(log = self.log, "{message}");
-        state.current.insert(about.into(), message);
+        state.current.insert(about.into(), (kind, message));
     }
 
     /// Ends a problem, and logs that if there was one.
     pub fn end(&self, about: &str) {
-        if let Some(message) = self.state().current.remove(about) {
+        if let Some((_, message)) = self.state().current.remove(about) {
             tracing::info!(log = self.log, "over: {message}");
         }
     }
@@ -74,7 +98,7 @@ impl Problems {
 
     /// Removes all problems of inputs that do not run any more.
     pub fn clear(&self) {
-        self.state().current.clear();
+        self.state().current.retain(|_, (kind, _)| matches!(kind, Kind::SinkFails(_) | Kind::SavedAside(_)));
     }
 
     /// Records that lines may be missing.
@@ -84,7 +108,26 @@ impl Problems {
 
     /// The same for a loss that goes on, which `about` identifies. Its newest message replaces the former one.
     pub fn may_be_missing_of(&self, about: &str, message: impl Into<String>) {
-        let (message, time_us, mut state) = (message.into(), now_us(), self.state());
+        let message = message.into();
+        self.mark_losing(&message, Instant::now());
+        self.list_loss(about, message);
+    }
+
+    /// Records a loss for the symptoms only.
+    pub(crate) fn mark_losing(&self, message: &str, now: Instant) {
+        let first = self.losing(now).unwrap_or_else(|| format!("{}: {message}", &rfc3339_local(now_us())[..19]));
+        self.state().losing = Some((first, now));
+    }
+
+    /// How the losses began, if the last one is recent.
+    pub(crate) fn losing(&self, now: Instant) -> Option<String> {
+        let (first, last) = self.state().losing.clone()?;
+        (now.duration_since(last) < LOSING_FOR).then_some(first)
+    }
+
+    /// Records a loss for the daemon's log and `logd logs` only.
+    pub(crate) fn list_loss(&self, about: &str, message: String) {
+        let (time_us, mut state) = (now_us(), self.state());
         let former = state.losses.iter().position(|loss| !about.is_empty() && loss.about == about);
         let logged_us = former.and_then(|at| state.losses.remove(at)).map(|former| former.logged_us);
         let logged_us = logged_us.filter(|logged_us| time_us.abs_diff(*logged_us) < LOSS_LOGGED_US);
@@ -109,7 +152,11 @@ impl Problems {
         let since = now_us().saturating_sub(LOSS_SHOWN_US);
         let losses = state.losses.iter().filter(|loss| loss.time_us >= since);
         let losses = losses.map(|loss| format!("{}: {}", &rfc3339_local(loss.time_us)[..19], loss.message));
-        state.current.values().cloned().chain(losses).collect()
+        state.current.values().map(|(_, message)| message.clone()).chain(losses).collect()
+    }
+
+    pub(crate) fn current(&self) -> Vec<(Kind, String)> {
+        self.state().current.values().cloned().collect()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -120,6 +167,15 @@ impl Problems {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn losing_ends_an_hour_after_last_loss() {
+        let (problems, start) = (Problems::new("a"), Instant::now());
+        problems.mark_losing("1 line is missing", start);
+        problems.mark_losing("2 lines are missing", start + LOSING_FOR / 2);
+        assert!(problems.losing(start + LOSING_FOR).is_some_and(|first| first.ends_with(": 1 line is missing")));
+        assert_eq!(problems.losing(start + LOSING_FOR * 3 / 2), None);
+    }
 
     #[test]
     fn problems_last_until_they_end() {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use cluster::documents::schema::logd::PathPattern;
 
-use super::problems::Problems;
+use super::problems::{Kind, Problems};
 
 use crate::path::{Names, render};
 
@@ -58,7 +58,7 @@ impl TextCopy {
             Err((path, error)) => {
                 self.open = None;
                 let message = format!("lines are missing in the copy {}: {error}", path.display());
-                self.problems.begin("text", message);
+                self.problems.begin_as(Kind::Warning, "text", message);
             }
         }
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cluster::backoff::Backoff;
 use cluster::documents::schema::logd::MASTER;
 use cluster::error::Chain;
-use cluster::sync::blocking;
+use cluster::sync::{blocking, locked};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -64,33 +64,41 @@ pub struct Shared {
     pub blocks: Arc<Semaphore>,
 }
 
+impl Shared {
+    /// Records why a node's logs cannot be read, and logs a new reason.
+    fn set_unreachable(&self, node: &Node, error: &ClientError) {
+        let error = Chain(error).to_string();
+        let former = locked(&self.writer.metrics.unreachable).insert(node.name.clone(), error.clone());
+        if former.as_ref() != Some(&error) {
+            tracing::warn!(node = node.name, error, "its logs cannot be read; retrying");
+        }
+    }
+
+    fn clear_unreachable(&self, node: &Node) {
+        locked(&self.writer.metrics.unreachable).remove(&node.name);
+    }
+}
+
 /// Reads a node until `stop` is cancelled.
 pub async fn follow(node: Node, shared: Shared, stop: CancellationToken) {
     let mut backoff = Backoff::new(BACKOFF.start, BACKOFF.end);
-    let mut reported = String::new();
     while !stop.is_cancelled() {
         let connecting = Client::connect(&shared.credentials, &shared.own_name, &node.name, &node.address);
-        let Some(connected) = stop.run_until_cancelled(connecting).await else { return };
+        let Some(connected) = stop.run_until_cancelled(connecting).await else { break };
         match connected {
             Ok(client) => {
                 tracing::info!(node = node.name, "connected");
-                reported.clear();
                 backoff.reset();
                 serve(&Arc::new(client), &node, &shared, &stop).await;
                 if !stop.is_cancelled() {
                     tracing::info!(node = node.name, "the connection ended");
                 }
             }
-            Err(error) => {
-                let message = cluster::error::Chain(&error).to_string();
-                if message != reported {
-                    tracing::warn!(node = node.name, error = message, "its logs cannot be read; retrying");
-                    reported = message;
-                }
-            }
+            Err(error) => shared.set_unreachable(&node, &error),
         }
         let _ = stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
     }
+    shared.clear_unreachable(&node);
 }
 
 /// The streams of one connection.
@@ -125,14 +133,15 @@ async fn serve(client: &Arc<Client>, node: &Node, shared: &Shared, stop: &Cancel
         match response {
             Ok(Response::Logs { known: now, logs }) => {
                 known = now;
+                shared.clear_unreachable(node);
                 streams.update(node, &logs).await;
             }
             Ok(other) => {
-                tracing::warn!(node = node.name, error = %client.unexpected(&other), "its logs cannot be read; retrying");
+                shared.set_unreachable(node, &client.unexpected(&other));
                 break;
             }
             Err(error) => {
-                tracing::warn!(node = node.name, %error, "its logs cannot be read; retrying");
+                shared.set_unreachable(node, &error);
                 break;
             }
         }

@@ -7,10 +7,10 @@
 //! source's position was read by a stream that did not know of another one's block. It is discarded, and the
 //! stream starts again. So is a block whose files cannot be opened: its lines wait at their node.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -37,7 +37,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the writer owns a file after closing it.
 const RELEASE_AFTER: Duration = Duration::from_secs(60);
 /// What the note about a full disk is about.
-const DISK: &str = "the disk of the aggregated files";
+pub(crate) const DISK: &str = "the disk of the aggregated files";
 
 #[derive(Debug)]
 pub struct Work {
@@ -93,6 +93,8 @@ pub struct ManagerMetrics {
     pub truncated_bytes: AtomicU64,
     pub open_files: AtomicU64,
     pub full: AtomicBool,
+    /// The nodes whose logs cannot be read, with the reason.
+    pub unreachable: Mutex<BTreeMap<String, String>>,
 }
 
 /// The positions of all sources as of the last commit.

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Context, Delivery, Learned, Message, Sent, SinkConnection, SinkError, SinkMetrics, open};
 use crate::log::Log;
+use crate::log::problems::Kind;
 use crate::path::Names;
 
 /// The size of a batch. Together with the sink's own copy of it, this is all the memory that a log and a sink
@@ -26,6 +27,8 @@ const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(200)..Duration:
 const OBJECT_ATTEMPTS: u32 = 8;
 /// The longest time between two reads.
 const READ_INTERVAL: Duration = Duration::from_secs(20);
+/// Without records to send, a failure is over once a connection has lasted so long.
+const RECOVERED_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct Feed {
     pub(super) sink: String,
@@ -83,9 +86,14 @@ impl Feed {
     async fn pause_after(&self, error: &SinkError, backoff: &mut Backoff) {
         self.metrics.failures.fetch_add(1, Ordering::Relaxed);
         self.metrics.waiting.store(true, Ordering::Relaxed);
-        let message = cluster::error::Chain(error).to_string();
-        self.log.problems.begin(&self.about("waits"), format!("the records of the sink {} wait: {message}", self.sink));
+        let message = format!("the records of the sink {} wait: {}", self.sink, cluster::error::Chain(error));
+        self.log.problems.begin_as(Kind::SinkFails(self.sink.clone()), &self.about("waits"), message);
         tokio::time::sleep(backoff.next_delay().max(error.retry_after())).await;
+    }
+
+    fn end_failure(&self) {
+        self.metrics.waiting.store(false, Ordering::Relaxed);
+        self.log.problems.end(&self.about("waits"));
     }
 
     /// Connects and sends until an error occurs. Returns `Ok` when the log is closed.
@@ -104,10 +112,12 @@ impl Feed {
             if messages.is_empty() && progress.unconfirmed == 0 {
                 // Skipped numbers (damage, `max_backlog`) have no records to wait for.
                 progress.sent = next;
+                let has_failed = self.metrics.waiting.load(Ordering::Relaxed);
                 tokio::select! {
                     arrived = synced.wait_for(|synced| *synced > next) => if arrived.is_err() { return Ok(()) },
                     // The next read closes a file that was removed meanwhile. Without its space, no record may come.
                     () = tokio::time::sleep(READ_INTERVAL) => {}
+                    () = tokio::time::sleep(RECOVERED_AFTER), if has_failed => self.end_failure(),
                     error = connection.idle(), if !connection.is_spent() => return Err(error),
                 }
                 continue;
@@ -216,8 +226,7 @@ impl Feed {
         let (log, subscriber, next) = (self.log.clone(), self.settings.subscriber.clone(), progress.sent);
         blocking(move || log.journal().checkpoint(&subscriber, next).map(drop)).await??;
         self.metrics.confirmed.fetch_add(std::mem::take(&mut progress.unconfirmed), Ordering::Relaxed);
-        self.metrics.waiting.store(false, Ordering::Relaxed);
-        self.log.problems.end(&self.about("waits"));
+        self.end_failure();
         progress.since = Instant::now();
         Ok(())
     }

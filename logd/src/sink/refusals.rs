@@ -10,6 +10,7 @@ use cluster::sync::blocking;
 use super::aside::{self, Aside};
 use super::feed::Feed;
 use super::{Message, SinkError};
+use crate::log::problems::Kind;
 
 /// The interval at which the files are checked: an operator may delete them at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -36,7 +37,7 @@ impl Feed {
         let (sink, problems, file) = (&self.sink, &self.log.problems, path.display());
         let all = self.metrics.refused.fetch_add(refused, Relaxed) + refused;
         let message = format!("the sink {sink} has refused {all} lines since logd started, the last because: {reason}");
-        problems.may_be_missing_of(&self.about("refused"), message);
+        problems.list_loss(&self.about("refused"), message);
         while let Err(error) = append(&path, messages, max_bytes).await {
             if self.log.settings().is_none_or(|settings| settings.at_limit != AtLimit::Block) {
                 let lost = self.metrics.lost.fetch_add(refused, Relaxed) + refused;
@@ -45,8 +46,8 @@ impl Feed {
                 return problems.may_be_missing_of(&self.about("lost"), message);
             }
             self.metrics.waiting.store(true, Relaxed);
-            problems
-                .begin(&self.about("full"), format!("the sink {sink} waits to save refused lines: {file}: {error}"));
+            let message = format!("the sink {sink} waits to save refused lines: {file}: {error}");
+            problems.begin_as(Kind::SinkFails(sink.clone()), &self.about("full"), message);
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
         problems.end(&self.about("full"));
@@ -64,7 +65,7 @@ impl Feed {
                 let message = format!("{which} that the sink {sink} did not accept are saved aside in {path}");
                 match bytes {
                     0 => self.log.problems.end(&self.about(which)),
-                    _ => self.log.problems.begin(&self.about(which), message),
+                    _ => self.log.problems.begin_as(Kind::SavedAside(sink.clone()), &self.about(which), message),
                 }
             }
             tokio::time::sleep(CHECK_INTERVAL).await;

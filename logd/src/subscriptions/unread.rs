@@ -8,7 +8,7 @@ use cluster::documents::schema::logd::Logd;
 use crate::wire::protocol::LogStatus;
 
 /// The daemon of counts reads journals in place under this name, and confirms at the end of a window.
-const COUNTS: &str = "cidr";
+pub(crate) const COUNTS: &str = "cidr";
 
 /// The subscribers without a reader on a node: each with its log, and a sentence for the operator.
 pub fn unread(logd: &Logd, node: &str, logs: &[LogStatus]) -> Vec<((String, String), String)> {

@@ -30,6 +30,7 @@ mod random;
 pub mod released;
 mod server;
 pub mod servers;
+mod symptoms;
 mod tmpfs;
 pub mod transcript;
 pub mod up;
@@ -45,6 +46,7 @@ pub use process::{
 pub use promtool::check_metrics;
 pub use random::Random;
 pub use server::Server;
+pub use symptoms::wait_for_symptoms;
 pub use tiers::{Need, library, needs, node_modules, python, setting};
 pub use tmpfs::Tmpfs;
 pub use wait::{DEADLINE, eventually};

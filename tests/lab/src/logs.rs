@@ -234,6 +234,11 @@ impl Lab {
         self.command(node).args(args).output().unwrap()
     }
 
+    #[track_caller]
+    pub fn wait_for_symptoms(&self, node: &str, expected: &[(&str, &str)]) {
+        crate::wait_for_symptoms(&self.path(node).join("run/logd.sock"), expected);
+    }
+
     /// The value of a metric, which is named with its labels. Those of a manager appear after the daemon's start.
     pub fn metric(&self, node: &str, name: &str) -> Option<u64> {
         let metrics = text(&self.run(node, &["metrics"]));

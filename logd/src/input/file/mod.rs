@@ -39,6 +39,7 @@ use logd_journal::Batch;
 
 use super::Feed;
 use super::lines::Encoding;
+use crate::log::problems::Kind;
 use crate::log::{Closed, Receipt};
 use crate::path::{Names, now_us};
 use dates::Dates;
@@ -272,7 +273,7 @@ impl Tailer {
         }
         let since = *self.nothing_since.get_or_insert_with(Instant::now);
         if !self.matched_once || since.elapsed() >= QUIET_PERIOD {
-            self.feed.log.problems.begin("files", self.pattern.explain_nothing());
+            self.feed.log.problems.begin_as(Kind::Warning, "files", self.pattern.explain_nothing());
         }
     }
 
