@@ -56,6 +56,9 @@ pub enum Feature {
     Plans,
     /// The conditions that nodes report, the records of findings and silences, and their routes.
     Diagnosis,
+    /// In `duravip.toml`: required and named hooks, and checks that rank. Also the messages between members that these
+    /// need.
+    RequiredHooks,
     /// The keys of `logd.toml` that came with the `retention` of a single log.
     LogRetention,
     /// In `cidr.toml`: thresholds over all nodes, ready patterns and cidr's own firewall table. Also the messages
@@ -82,7 +85,7 @@ impl Feature {
             | Self::Epochs
             | Self::BackupSchedule
             | Self::DeleteSubcluster => 2,
-            Self::Plans | Self::Diagnosis | Self::LogRetention | Self::ClusterBlocks => 3,
+            Self::Plans | Self::Diagnosis | Self::RequiredHooks | Self::LogRetention | Self::ClusterBlocks => 3,
         }
     }
 }

@@ -82,6 +82,9 @@ pub struct Ownership {
     pub at_rest: Option<bool>,
     pub members: Vec<Member>,
     pub vips: Vec<Vip>,
+    /// The hooks whose last run has failed on any member, for people.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_hooks: Vec<String>,
 }
 
 /// A node that takes part.
@@ -186,6 +189,10 @@ pub enum AddressState {
     Unowned,
     /// Its owner does not reach the clients.
     Unreachable,
+    /// The required hooks of its owner have not finished yet.
+    Pending,
+    /// A required hook or a check of the owner fails.
+    Failing,
     /// Only the leader knows, and it does not answer.
     #[default]
     Unknown,
@@ -203,6 +210,8 @@ impl AddressState {
             Self::Conflict => "conflict",
             Self::Unowned => "unowned",
             Self::Unreachable => "unreachable",
+            Self::Pending => "pending",
+            Self::Failing => "failing",
             Self::Unknown => "unknown",
             Self::Other(word) => word,
         }
@@ -211,8 +220,17 @@ impl AddressState {
 
 impl From<String> for AddressState {
     fn from(word: String) -> Self {
-        let known =
-            [Self::Safe, Self::Unsafe, Self::Broken, Self::Conflict, Self::Unowned, Self::Unreachable, Self::Unknown];
+        let known = [
+            Self::Safe,
+            Self::Unsafe,
+            Self::Broken,
+            Self::Conflict,
+            Self::Unowned,
+            Self::Unreachable,
+            Self::Pending,
+            Self::Failing,
+            Self::Unknown,
+        ];
         known.into_iter().find(|state| state.as_str() == word).unwrap_or(Self::Other(word))
     }
 }
@@ -259,6 +277,9 @@ pub struct Explanation {
     /// The members that may own it, also with restrictions. Only from a leader after the second release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eligible: Option<Vec<String>>,
+    /// As in [`Ownership`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_hooks: Vec<String>,
 }
 
 impl Explanation {

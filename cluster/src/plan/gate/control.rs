@@ -51,6 +51,7 @@ enum Values {
 
 const RULES: &[Rule] = &[
     Rule { document: DocumentKind::Duravip, path: &["hook"], values: Values::All },
+    Rule { document: DocumentKind::Duravip, path: &["hooks"], values: Values::All },
     Rule { document: DocumentKind::Duravip, path: &["check", "*", "exec"], values: Values::All },
     Rule { document: DocumentKind::Duravip, path: &["check", "*", "http"], values: Values::All },
     Rule { document: DocumentKind::Logd, path: &["sinks", "*", "url"], values: Values::All },
@@ -204,6 +205,7 @@ mod tests {
             (duravip, "", Some("check.smtp.exec")),
             ("", duravip, Some("check.smtp.exec")),
             ("", "unset = [\"hook\"]\n", Some("hook")),
+            ("", "[hooks.cloud]\nacquired = [\"/bin/hook\"]\n", Some("hooks")),
             ("", "unset = [\"check\"]\n", Some("check")),
             ("", "[check]\nunset = [\"smtp\"]", Some("check.smtp")),
             ("", "[check.smtp]\nunset = [\"exec\"]", Some("check.smtp.exec")),

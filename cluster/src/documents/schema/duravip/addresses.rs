@@ -17,6 +17,7 @@ use crate::names;
 pub(super) struct References {
     networks: BTreeSet<Network>,
     checks: BTreeSet<String>,
+    hooks: BTreeSet<String>,
 }
 
 impl References {
@@ -24,6 +25,7 @@ impl References {
         Self {
             networks: document.topologies.keys().copied().collect(),
             checks: document.checks.keys().cloned().collect(),
+            hooks: document.hooks.keys().cloned().collect(),
         }
     }
 
@@ -67,7 +69,7 @@ pub(super) fn resolve(
             let message = format!("{address} is in no topology");
             check.refuse_with_hint(&path, message, "a [topology.\"NETWORK\"] sets the interface that carries it");
         }
-        check_lists(written, &references.checks, &path, check);
+        check_lists(written, references, &path, check);
         let placement = resolve_placement(*address, written, follows, &path, context, check);
         // The finding above makes the caller discard the result.
         let Some(topology) = topology else { continue };
@@ -81,6 +83,7 @@ pub(super) fn resolve(
                 services: written.services.iter().flatten().cloned().collect(),
                 checks: written.checks.iter().flatten().cloned().collect(),
                 labels: written.labels.iter().flatten().cloned().collect(),
+                hooks: written.hooks.iter().flatten().cloned().collect(),
             },
         );
     }
@@ -98,18 +101,30 @@ fn check_address(address: IpAddr, own: &BTreeMap<IpAddr, &str>, path: &KeyPath, 
     }
 }
 
-fn check_lists(raw: &RawVip, checks: &BTreeSet<String>, path: &KeyPath, check: &mut Checker<'_>) {
+fn check_lists(raw: &RawVip, references: &References, path: &KeyPath, check: &mut Checker<'_>) {
     if raw.name.as_deref().is_some_and(|name| names::item_name_error(name).is_some() || name.parse::<IpAddr>().is_ok())
     {
         check.refuse(&path.key("name"), "a name has letters, digits and - _ . and is not an address");
     }
-    for (index, name) in raw.checks.iter().flatten().enumerate() {
-        if checks.contains(name) {
+    check_names(raw.checks.as_deref(), "check", &references.checks, &path.key("checks"), check);
+    check_names(raw.hooks.as_deref(), "hooks", &references.hooks, &path.key("hooks"), check);
+}
+
+/// Refuses the names that `table` does not have.
+fn check_names(
+    names: Option<&[String]>,
+    table: &str,
+    known: &BTreeSet<String>,
+    path: &KeyPath,
+    check: &mut Checker<'_>,
+) {
+    for (index, name) in names.into_iter().flatten().enumerate() {
+        if known.contains(name) {
             continue;
         }
-        let path = path.key("checks").index(index);
-        let message = format!("there is no [check.{}]", quoted_key(&shortened(name)));
-        match hint::nearest(name, checks.iter().map(String::as_str)) {
+        let path = path.index(index);
+        let message = format!("there is no [{table}.{}]", quoted_key(&shortened(name)));
+        match hint::nearest(name, known.iter().map(String::as_str)) {
             Some(near) => check.refuse_with_hint(&path, message, format!("did you mean \"{near}\"?")),
             None => check.refuse(&path, message),
         }

@@ -2,22 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
 
 use crate::documents::location::KeyPath;
-use crate::documents::schema::agent::check_argv;
-use crate::documents::schema::values::{Host, HostPort, Network};
+use crate::documents::schema::values::{Host, Network};
 use crate::documents::schema::{Checker, Context, DocumentKind, Schema};
-use crate::names;
 use crate::units::HumanDuration;
 
 mod addresses;
+mod checks;
 mod follow;
+mod hooks;
 mod layered;
 mod raw;
 
 use addresses::References;
+pub use checks::{Check, Probe};
 use follow::Follows;
+pub use hooks::Hook;
 pub(crate) use layered::Examiner;
 pub use raw::{NoQuorum, Plumb, RawCheck, RawDuravip, RawHook, RawMember, RawTopology, RawVip, Rebalance};
 
@@ -43,7 +44,12 @@ pub struct Duravip {
     pub weights: BTreeMap<String, u32>,
     /// By name.
     pub checks: BTreeMap<String, Check>,
+    /// The hooks of all addresses.
     pub hook: Hook,
+    /// The hooks of the addresses that name them.
+    pub hooks: BTreeMap<String, Hook>,
+    /// How long a node is avoided after a required hook or a check of the owner has failed there.
+    pub retry_after: HumanDuration,
 }
 
 /// The interface that carries a network's addresses.
@@ -69,6 +75,8 @@ pub struct Vip {
     pub checks: BTreeSet<String>,
     /// Labels that a node must have, all of them, to own it.
     pub labels: BTreeSet<String>,
+    /// Its entries of `hooks`.
+    pub hooks: BTreeSet<String>,
 }
 
 /// How the owner of an address is chosen.
@@ -80,44 +88,6 @@ pub enum Placement {
     Preferred(String),
     /// The owner of this address, which is not a follower itself; both move in the same step.
     Follows(IpAddr),
-}
-
-/// A check of a member's health.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Check {
-    pub probe: Probe,
-    /// The time between two runs.
-    pub interval: HumanDuration,
-    /// For each run.
-    pub timeout: HumanDuration,
-    /// Consecutive successes after which the member is healthy.
-    pub rise: u32,
-    /// Consecutive failures after which the member is unhealthy.
-    pub fall: u32,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Probe {
-    /// Opens a TCP connection.
-    Tcp(HostPort),
-    Exec(Vec<String>),
-    /// Requests a URL. For https, the optional file has the CAs to trust instead of the machine's.
-    Http(String, Option<PathBuf>),
-}
-
-/// Commands that run after changes of ownership, each an argv.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Hook {
-    /// After this node acquired an address.
-    pub acquired: Option<Vec<String>>,
-    /// After this node released an address.
-    pub released: Option<Vec<String>>,
-    /// After any change of an address's state.
-    pub state: Option<Vec<String>>,
-    /// Run a command once per batch of addresses instead of once per address.
-    pub batch: bool,
-    /// For each command.
-    pub timeout: HumanDuration,
 }
 
 impl Duravip {
@@ -146,6 +116,10 @@ fn resolve_settings(raw: RawDuravip, has_vips: bool, context: &Context<'_>, chec
         check_electorate(raw.no_quorum, context, check);
         check_members(context, check);
     }
+    let retry_after = raw.retry_after.unwrap_or(HumanDuration::from_secs(300));
+    if retry_after < HumanDuration::from_secs(1) {
+        check.refuse(&KeyPath::keys(["retry_after"]), "retry_after must be at least 1s");
+    }
     Duravip {
         no_quorum: raw.no_quorum.unwrap_or_default(),
         dead_after,
@@ -157,8 +131,10 @@ fn resolve_settings(raw: RawDuravip, has_vips: bool, context: &Context<'_>, chec
         topologies: resolve_topologies(raw.topology.unwrap_or_default(), check),
         vips: BTreeMap::new(),
         weights: resolve_members(raw.member.unwrap_or_default(), context, check),
-        checks: resolve_checks(raw.check.unwrap_or_default(), check),
-        hook: resolve_hook(raw.hook.unwrap_or_default(), check),
+        checks: checks::resolve(raw.check.unwrap_or_default(), check),
+        hook: hooks::resolve(raw.hook.unwrap_or_default(), &KeyPath::keys(["hook"]), check),
+        hooks: hooks::resolve_named(raw.hooks.unwrap_or_default(), check),
+        retry_after,
     }
 }
 
@@ -262,74 +238,17 @@ fn resolve_topologies(raw: BTreeMap<Network, RawTopology>, check: &mut Checker<'
     topologies
 }
 
-/// The kernel's rules for names of interfaces.
+/// The kernel's rules for names of interfaces. Only alternative names are longer than 15 bytes.
 fn refuse_interface(name: &str) -> Option<String> {
-    let bad = name.len() > 15
+    let bad = name.len() > 127
         || matches!(name, "." | "..")
         || name.contains(|c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control());
     bad.then(|| {
         format!(
-            "\"{}\" is not a valid name of an interface (1 to 15 characters without / and :)",
+            "\"{}\" is not a valid name of an interface (1 to 127 characters without / and :)",
             crate::documents::location::shortened(name)
         )
     })
-}
-
-fn resolve_checks(raw: BTreeMap<String, RawCheck>, check: &mut Checker<'_>) -> BTreeMap<String, Check> {
-    let mut checks = BTreeMap::new();
-    for (name, raw) in raw {
-        let path = KeyPath::keys(["check", &name]);
-        if let Some(reason) = names::item_name_error(&name) {
-            check.refuse(&path, reason);
-        }
-        check_argv(raw.exec.as_deref(), &path.key("exec"), check);
-        let mut probes = Vec::new();
-        probes.extend(raw.tcp.map(Probe::Tcp));
-        probes.extend(raw.exec.map(Probe::Exec));
-        if let Some(url) = &raw.http
-            && !is_http_url(url)
-        {
-            check.refuse(&path.key("http"), "expected a URL such as \"http://127.0.0.1:8080/health\"");
-        }
-        if let Some(ca) = &raw.ca {
-            if !raw.http.as_ref().is_some_and(|url| url.starts_with("https://")) {
-                check.refuse(&path.key("ca"), "ca needs http = \"https://…\"");
-            } else if !ca.starts_with('/') {
-                check.refuse(&path.key("ca"), "expected the absolute path of a PEM file");
-            }
-        }
-        probes.extend(raw.http.map(|url| Probe::Http(url, raw.ca.map(PathBuf::from))));
-        if probes.len() != 1 {
-            check.refuse(&path, format!("the check \"{name}\" needs exactly one of tcp, exec and http"));
-        }
-        let interval = raw.interval.unwrap_or(HumanDuration::from_secs(1));
-        let timeout = raw.timeout.unwrap_or(HumanDuration::from_secs(1));
-        for (key, written) in [("interval", raw.interval), ("timeout", raw.timeout)] {
-            if written.is_some_and(|written| written < HumanDuration::from_millis(10)) {
-                check.refuse(&path.key(key), format!("{key} must be at least 10ms"));
-            }
-        }
-        for (key, written) in [("rise", raw.rise), ("fall", raw.fall)] {
-            if written == Some(0) {
-                check.refuse(&path.key(key), format!("{key} must be at least 1"));
-            }
-        }
-        if let Some(probe) = probes.pop() {
-            checks.insert(
-                name,
-                Check { probe, interval, timeout, rise: raw.rise.unwrap_or(2), fall: raw.fall.unwrap_or(3) },
-            );
-        } else {
-            // Keep the name, so that addresses which use the check have no follow-up finding.
-            checks.insert(name, Check { probe: Probe::Exec(Vec::new()), interval, timeout, rise: 1, fall: 1 });
-        }
-    }
-    checks
-}
-
-fn is_http_url(url: &str) -> bool {
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-    rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/') && !url.contains(char::is_whitespace))
 }
 
 fn resolve_members(
@@ -349,18 +268,4 @@ fn resolve_members(
         weights.insert(name, raw.weight.unwrap_or(1));
     }
     weights
-}
-
-fn resolve_hook(raw: RawHook, check: &mut Checker<'_>) -> Hook {
-    let path = KeyPath::keys(["hook"]);
-    for (key, argv) in [("acquired", &raw.acquired), ("released", &raw.released), ("state", &raw.state)] {
-        check_argv(argv.as_deref(), &path.key(key), check);
-    }
-    Hook {
-        acquired: raw.acquired,
-        released: raw.released,
-        state: raw.state,
-        batch: raw.batch.unwrap_or(false),
-        timeout: raw.timeout.unwrap_or(HumanDuration::from_secs(10)),
-    }
 }

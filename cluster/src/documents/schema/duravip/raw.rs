@@ -18,11 +18,13 @@ pub struct RawDuravip {
     pub mature: Option<HumanDuration>,
     pub arp_all_hosts: Option<bool>,
     pub rebalance: Option<Rebalance>,
+    pub retry_after: Option<HumanDuration>,
     pub topology: Option<BTreeMap<Network, RawTopology>>,
     pub vip: Option<BTreeMap<Address, RawVip>>,
     pub member: Option<BTreeMap<String, RawMember>>,
     pub check: Option<BTreeMap<String, RawCheck>>,
     pub hook: Option<RawHook>,
+    pub hooks: Option<BTreeMap<String, RawHook>>,
 }
 
 /// What members without a quorum do.
@@ -85,6 +87,7 @@ pub struct RawVip {
     pub services: Option<Vec<String>>,
     pub checks: Option<Vec<String>>,
     pub labels: Option<Vec<String>>,
+    pub hooks: Option<Vec<String>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -104,6 +107,11 @@ pub struct RawCheck {
     pub timeout: Option<HumanDuration>,
     pub rise: Option<u32>,
     pub fall: Option<u32>,
+    pub service: Option<String>,
+    pub soft: Option<bool>,
+    pub weight: Option<u32>,
+    pub owner_only: Option<bool>,
+    pub grace: Option<HumanDuration>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -114,4 +122,9 @@ pub struct RawHook {
     pub state: Option<Vec<String>>,
     pub batch: Option<bool>,
     pub timeout: Option<HumanDuration>,
+    pub before_release: Option<Vec<String>>,
+    pub group: Option<bool>,
+    pub required: Option<bool>,
+    pub attempts: Option<u32>,
+    pub backoff: Option<HumanDuration>,
 }

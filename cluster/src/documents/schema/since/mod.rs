@@ -4,6 +4,7 @@
 //! cluster has reached the [version](crate::version) that every program with that key has.
 
 mod cidr;
+mod duravip;
 mod logd;
 
 use super::DocumentKind;
@@ -19,19 +20,18 @@ struct NewKey {
     feature: Feature,
 }
 
-const NEW_KEYS: &[NewKey] = &[
-    NewKey { document: DocumentKind::Cluster, path: &["node", "*", "duravip"], feature: Feature::DuravipKey },
-    NewKey { document: DocumentKind::Duravip, path: &["topology", "*", "reach"], feature: Feature::Reach },
-];
+const NEW_KEYS: &[NewKey] =
+    &[NewKey { document: DocumentKind::Cluster, path: &["node", "*", "duravip"], feature: Feature::DuravipKey }];
 
 /// Refuses the keys of one layer that programs of the cluster may not know yet.
 pub fn check(kind: DocumentKind, document: &Document, reached: &Reached) -> Findings {
     let mut findings = match kind {
         DocumentKind::Cidr => cidr::check_days(document, reached),
+        DocumentKind::Duravip => duravip::check_interfaces(document, reached),
         DocumentKind::Logd => logd::check_values(document, reached),
         _ => Findings::new(),
     };
-    let new_keys = NEW_KEYS.iter().chain(cidr::NEW_KEYS).chain(logd::NEW_KEYS);
+    let new_keys = NEW_KEYS.iter().chain(cidr::NEW_KEYS).chain(duravip::NEW_KEYS).chain(logd::NEW_KEYS);
     for new in new_keys.filter(|new| new.document == kind && new.feature.version() > reached.version) {
         let (needed, now) = (new.feature.version(), reached.version);
         visit(&document.root, &KeyPath::ROOT, new.path, &mut |path, location| {
