@@ -97,6 +97,10 @@ impl Router {
         self.command(declaration.name, declaration.help, handler)
     }
 
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.commands.contains_key(name)
+    }
+
     /// Executes a request.
     pub async fn run(&self, request: Request, parts: Parts) -> Result<Value, Failure> {
         match (self.commands.get(request.command.as_str()), request.command.as_str()) {
