@@ -149,7 +149,7 @@ fn limited_committer_learns_only_the_state() {
     let password = node.dir.join("password");
     fs::write(&password, "correct horse").unwrap();
     let add = ["user", "add", "dev", "--role", "committer", "--path", "default:default/web", "--password-stdin"];
-    ok(eccfg(&node).args(add).stdin(fs::File::open(&password).unwrap()));
+    ok(eccfg(&node).args(add).args(["--read", "default:default/web"]).stdin(fs::File::open(&password).unwrap()));
     let as_dev = |args: &[&str]| {
         let mut command = lab::eccluster(&node.dir);
         command.env("ECCFG_SERVER", node.server.url()).env("ECCFG_CA", node.server.ca());

@@ -114,8 +114,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let wants_stops = revision.is_none();
     let rollouts = read(&client, &repo, revision).await?;
-    let stops =
-        if wants_stops && client.supports(Feature::Plans).await? { client.stops(&repo).await? } else { Vec::new() };
+    let mut stops = Vec::new();
+    if wants_stops && client.supports(Feature::Plans).await? {
+        match client.stops(&repo).await {
+            Err(error) if error.status() == Some(403) => cx.ui.note("earlier stops are hidden from this account"),
+            answer => stops = answer?,
+        }
+    }
     for rollout in &rollouts {
         for stage in &stages(rollout) {
             show(rollout, stage, &stops, cx)?;

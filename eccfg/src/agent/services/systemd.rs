@@ -118,9 +118,20 @@ impl UnitCommand {
 
     /// The state of the unit that is doing worst. `None` if systemd does not answer, or no unit has to run.
     pub(crate) async fn condition(&self) -> Option<ServiceState> {
-        let units = self.show().await?;
+        let mut units = self.show().await?;
+        for unit in units.iter_mut().filter(|unit| unit.get("ActiveState") != "active") {
+            if !self.is_any_active(unit.get("TriggeredBy")).await {
+                unit.0.remove("TriggeredBy");
+            }
+        }
         let states = self.units.iter().zip(&units).filter_map(|(name, unit)| unit.condition(name));
         states.min_by_key(|found| (!found.unit_down, found.state == ServiceHealth::Healthy))
+    }
+
+    /// Whether one of these sockets or timers can start its service.
+    async fn is_any_active(&self, names: &str) -> bool {
+        let triggers = UnitCommand { units: names.split_whitespace().map(str::to_owned).collect(), ..self.clone() };
+        !names.is_empty() && triggers.show().await.iter().flatten().any(|unit| unit.get("ActiveState") == "active")
     }
 
     /// The present state of each unit. `None` where systemd does not answer.
