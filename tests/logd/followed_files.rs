@@ -501,3 +501,56 @@ fn files_of_other_logs_are_no_rotated_copies() {
     let logs = text(&lab.run("n1", &["logs"]));
     assert_eq!(logs.matches("may be missing").count(), others.len(), "{logs}");
 }
+
+/// Each generation begins with the same header, and logd has read nothing else of the first.
+#[test]
+fn generations_behind_a_known_header_arrive_in_order() {
+    let names = ["renamed", "renamedgzip", "copied", "copiedgzip", "equalgzip"];
+    let mut lab = Lab::new(&["n1"], &conf(&names.map(|name| (name, "app.log", ""))));
+    let set_age = |path: &Path, minutes: u64| {
+        File::open(path).unwrap().set_modified(SystemTime::now() - Duration::from_secs(60 * minutes)).unwrap();
+    };
+    for name in names {
+        fs::create_dir(lab.path(name)).unwrap();
+        append(&lab.path(name).join("app.log"), "header\n");
+        set_age(&lab.path(name).join("app.log"), 4);
+    }
+    lab.start("n1");
+    names.iter().for_each(|name| expect(&lab, name, &["header"]));
+    lab.stop("n1");
+    for name in names {
+        let log = lab.path(name).join("app.log");
+        for (number, row) in [(3, "a\n"), (2, "b\n"), (1, "c\n")] {
+            let rotated = lab.path(name).join(format!("app.log.{number}"));
+            if name.starts_with("copied") {
+                copytruncate(&log, &rotated)
+            } else {
+                fs::rename(&log, &rotated).unwrap()
+            }
+            append(&log, &format!("header\n{}", if name == "equalgzip" { "" } else { row }));
+            set_age(&rotated, number);
+            if name.ends_with("gzip") {
+                compress(&rotated);
+            }
+        }
+    }
+    lab.start("n1");
+    for name in &names[..4] {
+        eventually(name, || lab.lines(name).contains(&"c".to_owned()).then_some(()));
+        assert_eq!(lab.lines(name), ["header", "header", "a", "header", "b", "header", "c"], "{name}");
+    }
+    let shows = |note: &str| text(&lab.run("n1", &["logs"])).contains(note).then_some(());
+    eventually("equal generations are reported", || shows("equalgzip/app.log.2.gz is not read"));
+}
+
+#[test]
+fn truncation_without_a_copy_is_noted() {
+    let mut lab = Lab::new(&["n1"], &conf(&[("a", "app.log", "")]));
+    fs::create_dir(lab.path("a")).unwrap();
+    append(&lab.path("a/app.log"), "the first run\n");
+    lab.start("n1");
+    expect(&lab, "a", &["the first run"]);
+    fs::write(lab.path("a/app.log"), "another\n").unwrap();
+    expect(&lab, "a", &["the first run", "another"]);
+    assert!(text(&lab.run("n1", &["logs"])).contains("app.log was truncated without a copy"));
+}

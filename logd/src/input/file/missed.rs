@@ -98,8 +98,16 @@ impl Unread {
     }
 }
 
+/// True if a file has one of the texts with stored positions.
+pub(super) fn is_known_text(file: &Candidate, stored: &[(Inode, Position)]) -> bool {
+    let mut marks = stored.iter().map(|(_, position)| position.mark).filter(|mark| !mark.is_empty());
+    // Services may begin several files with the same few words.
+    let is_same = |mut text: Text| text.is_distinctive() || text.read(&mut [0]).is_ok_and(|read| read == 0);
+    marks.any(|mark| Text::behind(file, &mark).is_some_and(is_same))
+}
+
 /// True if a file begins with all of a text. The first lines are not enough: every generation may have them.
-fn is_start_of(mut text: Text, file: &File) -> bool {
+pub(super) fn is_start_of(mut text: Text, file: &File) -> bool {
     let (mut buffer, mut offset) = (vec![0; 64 << 10], 0);
     loop {
         // An archive that is being written ends with an error.
@@ -173,12 +181,6 @@ impl Tailer {
         let path = rotated.path.as_path();
         let nearby = Nearby::in_dir(&rotated.dir, path);
         let names = nearby.names();
-        let is_known_text = |file: &Candidate| {
-            let mut marks = stored.iter().map(|(_, position)| position.mark).filter(|mark| !mark.is_empty());
-            // Services may begin several files with the same few words.
-            let is_same = |mut text: Text| text.is_distinctive() || text.read(&mut [0]).is_ok_and(|read| read == 0);
-            marks.any(|mark| Text::behind(file, &mark).is_some_and(is_same))
-        };
         let mut missed = nearby.by_name(|file, found| {
             let name = file.file_name().unwrap_or_default();
             let is_next = |known: &OsString| is_numbered_like(path, known, name);
@@ -198,7 +200,7 @@ impl Tailer {
                     && position.mark.is_empty() == (file.bytes == 0)
                     && position.mark.is_in(&file.file)
             };
-            !stored.iter().any(is_finished) && !self.is_followed_text(path, file) && !is_known_text(file)
+            !stored.iter().any(is_finished) && !self.is_followed_text(path, file) && !is_known_text(file, stored)
         });
         // Late lines change the time of a file, and an archive is created long after its text.
         let born = |file: &Candidate| birth_of(&file.file.metadata().ok().filter(|_| file.compression.is_none())?);

@@ -15,6 +15,7 @@ mod drain;
 mod edited;
 mod events;
 mod generations;
+mod headers;
 mod kinship;
 mod missed;
 mod nearby;
@@ -298,7 +299,7 @@ impl Tailer {
                 Repeated::No => (stored.mark, false),
                 // It has grown, or only its time has changed.
                 _ if was_closed && stored.path == path => (stored.mark, false),
-                Repeated::Perhaps => {
+                Repeated::Perhaps if was_closed || !self.was_rotated(&file, &stored) => {
                     self.feed.log.problems.may_be_missing(format!(
                         "{} is longer than when logd was stopped; if it was truncated in between, its first {} bytes, \
                          which were read earlier, are missing once",
@@ -309,7 +310,7 @@ impl Tailer {
                 }
                 // A new file with the first words and the inode of one that is gone.
                 Repeated::Yes if was_closed || stored.state == State::Finished => (Mark::default(), true),
-                Repeated::Yes => {
+                Repeated::Yes | Repeated::Perhaps => {
                     self.lost.push(Generation::stored(inode, stored));
                     (Mark::default(), false)
                 }

@@ -123,6 +123,7 @@ impl Tailer {
         known.sort_by(|a, b| (&a.path, b.changed).cmp(&(&b.path, a.changed)));
         known.dedup_by(|next, newest| next.path == newest.path);
         self.wait_for_acks(0)?;
+        known.iter().for_each(|text| self.report_equal_generations(text, stored));
         // What was read until now is known, too, and so are positions that new files have replaced.
         let stored = [stored, self.stored_positions().as_slice()].concat();
         for rotated in known {
@@ -178,9 +179,14 @@ impl Tailer {
                 true => log
                     .problems
                     .may_be_missing(format!("{} was truncated before its last lines were read", path.display())),
-                false => {
-                    tracing::info!(log = log.name(), path = %path.display(), "truncated in place: reading from its start")
-                }
+                // Many services do this at each start, so it is no symptom.
+                false => log.problems.list_loss(
+                    &format!("truncated:{}", path.display()),
+                    format!(
+                        "{} was truncated without a copy: lines that it got just before would be missing",
+                        path.display()
+                    ),
+                ),
             }
         }
         let unread = Unread::truncated(file.rewritten_for());
@@ -333,6 +339,11 @@ impl Tailer {
             |candidate: &Candidate| !nearby.originals.iter().any(|original| is_below(&candidate.path, original));
         candidates
             .sort_by_cached_key(|candidate| (kinship(candidate), is_apart(candidate), Reverse(candidate.changed)));
+        if lost.stored.is_some()
+            && let Some(oldest) = self.generations_with(&lost.newest(), &lost.path, lost.modified_s).first()
+        {
+            candidates.sort_by_key(|candidate| candidate.inode != oldest.inode);
+        }
         for candidate in candidates {
             let kinship = kinship(&candidate);
             if kinship == Kinship::Foreign && !self.files.contains_key(&candidate.inode) {
