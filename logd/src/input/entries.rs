@@ -30,6 +30,8 @@ struct Join {
     dropped_bytes: u64,
     /// The next line that is not indented is the summary of a Python traceback, and its end.
     in_traceback: bool,
+    /// The entry has a Python traceback, to which others may be chained across empty lines.
+    has_traceback: bool,
     /// The entry is a message, behind which its exception may follow.
     is_message: bool,
     /// All bytes up to the end of the last entry that was emitted, and of the last line.
@@ -50,6 +52,7 @@ impl Entries {
             entry: None,
             dropped_bytes: 0,
             in_traceback: false,
+            has_traceback: false,
             is_message: false,
             emitted_bytes: 0,
             line_end: 0,
@@ -115,6 +118,7 @@ impl Join {
             joined.extend_from_slice(line);
         }
         self.in_traceback = line.starts_with(TRACEBACK) || (self.in_traceback && is_indented(line));
+        self.has_traceback = self.in_traceback || (self.has_traceback && continues);
         self.is_message = !continues && !is_exception(line);
         truncated
     }
@@ -138,14 +142,30 @@ impl Join {
         }
         is_indented(line)
             || self.in_traceback
+            || (self.has_traceback && (line.is_empty() || starts_with_any(line, &CHAINED)))
+            || (self.entry.as_ref().is_some_and(|entry| starts_with_any(entry, &PANIC)) && continues_panic(line))
             || (self.is_message && is_exception(line))
-            || MORE.iter().any(|start| line.starts_with(start))
+            || starts_with_any(line, &MORE)
     }
 }
 
 const TRACEBACK: &[u8] = b"Traceback (most recent call last)";
 /// What Java, Python, .NET and others print below the first line of an error without indenting it.
 const MORE: [&[u8]; 5] = [TRACEBACK, b"Caused by: ", b"Suppressed: ", b"...", b"--- End of"];
+/// What Python prints between two tracebacks.
+const CHAINED: [&[u8]; 2] = [b"During handling of the above exception", b"The above exception was the direct cause"];
+/// How the last words of a Go program begin.
+const PANIC: [&[u8]; 2] = [b"panic: ", b"fatal error: "];
+
+fn starts_with_any(line: &[u8], starts: &[&[u8]]) -> bool {
+    starts.iter().any(|start| line.starts_with(start))
+}
+
+/// True for the lines of Go's stack traces that are not indented, such as `main.f(0x1, 0x2)`.
+fn continues_panic(line: &[u8]) -> bool {
+    let is_call = line.ends_with(b")") && line.iter().find(|byte| matches!(byte, b' ' | b'(')) == Some(&b'(');
+    line.is_empty() || is_call || starts_with_any(line, &[b"goroutine ", b"created by ", b"[signal "])
+}
 
 fn is_indented(line: &[u8]) -> bool {
     matches!(line.first(), Some(b' ' | b'\t'))
@@ -190,6 +210,16 @@ mod tests {
             entries("auto", &[python]),
             ["job failed#012Traceback (most recent call last):#012  File \"a.py\"#012ValueError: no", "next"]
         );
+    }
+
+    #[test]
+    fn empty_lines_within_traces_end_no_entry() {
+        let traceback = "Traceback (most recent call last):\n a\nKeyError: 1";
+        let python = format!("{traceback}\n\nDuring handling of the above exception\n\n{traceback}");
+        for trace in [python.as_str(), "panic: x\n\ngoroutine 1 [running]:\nmain.f(0x1, 0x2)\n\t/a.go:1 +0x1"] {
+            let joined = trace.replace('\n', "#012");
+            assert_eq!(entries("auto", &[trace, "\nup (again)\n\n"]), [joined.as_str(), "up (again)", ""]);
+        }
     }
 
     #[test]

@@ -172,9 +172,14 @@ impl Lines {
     }
 }
 
-/// Appends the marker of a truncated line.
+/// Appends the marker of a truncated line, in place of a character of UTF-8 that was cut.
 pub(super) fn mark_truncated(line: &mut Vec<u8>, dropped_bytes: u64) {
     let whole = line.len() as u64 + dropped_bytes;
+    if let Err(error) = std::str::from_utf8(line)
+        && error.error_len().is_none()
+    {
+        line.truncate(error.valid_up_to());
+    }
     line.extend_from_slice(format!(" [logd: cut, the line had {whole} bytes]").as_bytes());
 }
 
@@ -212,6 +217,13 @@ mod tests {
         }
         truncated += lines.finish(|line| out.push(format!("{}…", String::from_utf8_lossy(line)))).truncated;
         (out, truncated)
+    }
+
+    #[test]
+    fn long_line_is_cut_between_characters() {
+        let mut found = Vec::new();
+        Lines::new(5).feed("€€€\n".as_bytes(), |line| found = line.to_vec());
+        assert_eq!(found, "€ [logd: cut, the line had 9 bytes]".as_bytes());
     }
 
     #[test]

@@ -50,6 +50,10 @@ impl Matcher {
         let mut text = if options.fixed { regex::escape(pattern) } else { pattern.to_owned() };
         // By itself first: an error shows the text as it was typed, and `a)|(b` is one.
         parse(&text)?;
+        // As for grep, each line is a pattern, unless the flag `x` spreads one over several.
+        if text.contains('\n') && !text.starts_with("(?x") && text.split('\n').all(|line| parse(line).is_ok()) {
+            text = format!("(?:{})", text.replace('\n', ")|(?:"));
+        }
         if options.word {
             // The halves do not hold beside a byte that is not UTF-8.
             text = format!(r"(?:\b{{start-half}}|\b{{start}})(?:{text})(?:\b{{end-half}}|\b{{end}})");
@@ -143,6 +147,15 @@ fn within_a_line(expression: &Hir) -> Option<Hir> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn each_line_of_a_pattern_is_searched() {
+        for fixed in [false, true] {
+            let matcher = Matcher::new("4AA11\n4BB22", Options { word: true, fixed, ..Options::default() }).unwrap();
+            assert!(matcher.matches(b"4AA11: sent") && matcher.matches(b"as 4BB22") && !matcher.matches(b"4AA110"));
+            assert_eq!(matcher.needles().len(), 2);
+        }
+    }
 
     #[test]
     fn words_end_at_bytes_of_other_encodings() {

@@ -48,7 +48,7 @@ pub(super) fn line_of(message: &[u8], source: Source<'_>, out: &mut Vec<u8>) {
     };
     let Header { time, host, sequence, rest } = header(rest, source);
     let host = if names_no_machine(host.as_bytes()) { source.host } else { host };
-    let (app, process, text) = tag(rest);
+    let (app, process, text) = if begins_with_data(rest) { ("-", "-", rest) } else { tag(rest) };
     out.extend_from_slice(format!("<{priority}>1 {time} {host} {app} {process} - ").as_bytes());
     let before = out.len();
     if let Some(number) = sequence {
@@ -219,6 +219,20 @@ fn host_word(bytes: &[u8]) -> Option<&str> {
     let is_name = word.starts_with(|c: char| c.is_ascii_alphanumeric())
         && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
     (is_name || word.parse::<IpAddr>().is_ok()).then_some(word)
+}
+
+/// True if the first colon is within JSON, an address, a time, a URL or `CEF:0`. Other words are split there, because
+/// some senders write no blank behind their tag.
+fn begins_with_data(rest: &[u8]) -> bool {
+    let word = rest.split(|byte| *byte == b' ').next().unwrap_or_default();
+    let Some(colon) = memchr::memchr(b':', word) else { return false };
+    let (name, behind) = (&word[..colon], &word[colon + 1..]);
+    if name.starts_with(b"{") {
+        return true;
+    }
+    let is_address = || word.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b':') && behind.contains(&b':');
+    let is_number = behind.first().is_some_and(u8::is_ascii_digit);
+    !name.ends_with(b"]") && (is_number || behind.starts_with(b"//") || is_address())
 }
 
 /// Program, process and text of `tag[process]: text`.

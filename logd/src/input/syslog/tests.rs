@@ -118,6 +118,18 @@ const FORMS: &str = r#"
     2026-12-18T21:25:06Z 10.0.0.9 app - - [x@1 a="b"] new form, no host
 <165>1 2026-12-18T21:25:06Z LOCALHOST app 7 - - new form, useless host
     2026-12-18T21:25:06Z 10.0.0.9 app 7 - - new form, useless host
+<13>Dec 18 21:25:06 relay {"a": "b"}
+    2026-12-18T21:25:06 relay - - - - {"a": "b"}
+<13>Dec 18 21:25:06 relay fe80::1 is down
+    2026-12-18T21:25:06 relay - - - - fe80::1 is down
+<13>Dec 18 21:25:06 relay CEF:0|a|b
+    2026-12-18T21:25:06 relay - - - - CEF:0|a|b
+<13>Dec 18 21:25:06 relay 12:30:01 job
+    2026-12-18T21:25:06 relay - - - - 12:30:01 job
+<13>Dec 18 21:25:06 relay http://example.com/
+    2026-12-18T21:25:06 relay - - - - http://example.com/
+<13>Dec 18 21:25:06 relay app:no blank
+    2026-12-18T21:25:06 relay app - - - no blank
 <999>a b
     now 10.0.0.9 - - - - <999>a b
 no priority at all here
