@@ -195,8 +195,9 @@ impl Reader<'_> {
                         for file in matching(path, pattern) {
                             let included = self.read(&file, depth + 1)?;
                             block.statements.extend(included);
+                            // A pattern that matches nothing stays, and gets a note.
+                            block.words.clear();
                         }
-                        block.words.clear();
                     }
                     block.finish(None);
                 }
@@ -247,6 +248,11 @@ impl Block {
             (_, block) if !self.words.is_empty() => {
                 let (at, words) = (std::mem::take(&mut self.at), std::mem::take(&mut self.words));
                 self.statements.push(Statement { at, words, quoted: self.quoted, block });
+            }
+            // A block without a keyword, such as the placeholder of a template.
+            (_, Some(block)) if !block.is_empty() => {
+                let (at, words) = (block[0].at.clone(), vec!["{…}".to_owned()]);
+                self.statements.push(Statement { at, words, quoted: false, block: Some(block) });
             }
             _ => {}
         }

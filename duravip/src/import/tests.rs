@@ -44,8 +44,18 @@ fn an_instance_with_a_check_is_translated() {
     let check = &document.checks["chk_web"];
     assert!(matches!(&check.probe, Probe::Exec(argv) if argv.len() == 3), "{check:?}");
     assert_eq!((check.interval.to_string(), check.rise, check.fall), ("2s".into(), 1, 3));
-    assert_eq!(document.hook.acquired, Some(vec!["/etc/keepalived/up.sh".into(), "now".into()]));
-    for expected in ["notification_email", "weight -20", "authentication", "no_quorum"] {
+    assert_eq!(document.hooks["VI_1"].acquired, Some(vec!["/etc/keepalived/up.sh".into(), "now".into()]));
+    for expected in [
+        "notification_email",
+        "weight -20",
+        "label ens3:1",
+        "advert_int",
+        "priority 100",
+        "smtp_server",
+        "router_id",
+        "authentication",
+        "no_quorum",
+    ] {
         assert!(notes.iter().any(|note| note.contains(expected)), "{expected}: {notes:?}");
     }
     assert!(!notes.iter().any(|note| note.contains("s3cret")), "{notes:?}");
@@ -121,5 +131,107 @@ fn processes_and_checks_of_groups_become_checks() {
     assert!(matches!(&document.checks["web"].probe, Probe::Exec(argv) if argv[1] == "nginx"), "{document:?}");
     for expected in ["highest priority", "@other"] {
         assert_eq!(notes.iter().filter(|note| note.contains(expected)).count(), 1, "{expected}: {notes:?}");
+    }
+}
+
+/// An instance with the address 192.0.2.`last` and these further lines.
+fn instance(name: &str, last: u8, lines: &str) -> String {
+    format!("vrrp_instance {name} {{\n interface eth0\n virtual_ipaddress {{\n 192.0.2.{last}\n }}\n{lines}\n}}\n")
+}
+
+#[test]
+fn options_of_a_tracking_line_override_the_script() {
+    let cases = [("", Some(20), true), ("weight 0", None, true), ("weight 7 reverse", Some(7), false)];
+    let mut text = "vrrp_script s {\n script true\n weight -20\n}\n".to_owned();
+    text.extend(
+        (1..)
+            .zip(cases)
+            .map(|(last, (options, ..))| instance("a", last, &format!("track_script {{\n s {options}\n}}"))),
+    );
+    let (document, _) = duravip(&text);
+    assert_eq!(document.vips.len(), cases.len());
+    for (vip, (options, weight, passes)) in document.vips.values().zip(cases) {
+        let check = &document.checks[vip.checks.first().unwrap()];
+        let Probe::Exec(argv) = &check.probe else { panic!("{check:?}") };
+        let status = std::process::Command::new(&argv[0]).args(&argv[1..]).status().unwrap();
+        assert_eq!((check.soft_weight, status.success()), (weight, passes), "{options}");
+    }
+}
+
+#[test]
+fn notifications_stay_with_their_instance() {
+    let lines = ["notify_master up\nnotify_fault alarm\nnotify_backup down", "priority 90\nnotify all", ""];
+    let text: String = (1..).zip(lines).map(|(last, lines)| instance(&format!("i{last}"), last, lines)).collect();
+    let (document, notes) = duravip(&text);
+    let commands = |name: &String| {
+        let hook = &document.hooks[name];
+        assert!(hook.group);
+        [&hook.acquired, &hook.released].map(|argv| argv.as_ref().unwrap().join(" ")).join(", ")
+    };
+    let hooks: Vec<String> = document.vips.values().map(|vip| vip.hooks.iter().map(commands).collect()).collect();
+    assert_eq!(hooks, ["up, down", "all INSTANCE i2 MASTER 90, all INSTANCE i2 BACKUP 90", ""]);
+    assert!(notes.iter().any(|note| note.contains("notify_fault alarm: left out")), "{notes:?}");
+}
+
+#[test]
+fn scripts_that_depend_on_keepalived_get_a_note() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("check.sh");
+    for (code, is_noted) in [
+        ("pidof nginx || /etc/init.d/keepalived stop", true),
+        ("ps ax | grep [k]eepalived", true),
+        ("kill $(cat /run/keepalived.pid)", true),
+        ("test -e /etc/keepalived/down", false),
+    ] {
+        std::fs::write(&file, format!("# for keepalived\n{code}\n")).unwrap();
+        for command in [code.to_owned(), format!("sh {}", file.display())] {
+            let notes = imported(&format!("vrrp_script s {{\n script \"{command}\"\n}}\n")).notes;
+            assert_eq!(notes.iter().any(|note| note.contains("s seems to stop keepalived")), is_noted, "{notes:?}");
+        }
+    }
+}
+
+/// Has every kind of line that is translated.
+const COMPLETE: &str = "global_defs {\ndefault_interface eth1\n}\n\
+    vrrp_script s {\nscript \"true\"\ninterval 2\ntimeout 1\nrise 2\nfall 3\nweight 4 reverse\n}\n\
+    vrrp_track_process p {\nprocess nginx\n}\nvrrp_sync_group g {\ngroup {\na\nb\n}\nnotify all\n}\n\
+    vrrp_instance a {\ninterface eth0\nstate MASTER\npriority 9\npreempt_delay 5\nvirtual_router_id 1\n\
+    virtual_ipaddress {\n192.0.2.1/24 dev eth2\n}\ntrack_script {\ns weight 1\n}\ntrack_interface {\neth0\n}\n}\n\
+    vrrp_instance b {\nnopreempt\nvirtual_ipaddress {\n192.0.2.2/16\n}\ntrack_process {\np\n}\nnotify_master up\n}\n";
+
+#[test]
+fn no_added_word_or_line_is_dropped_silently() {
+    for (end, _) in COMPLETE.match_indices('\n') {
+        for addition in [" surplus", "\nsurplus 1"] {
+            let text = [&COMPLETE[..end], addition, &COMPLETE[end..]].concat();
+            let Imported { document, notes, .. } = imported(&text);
+            assert!((document + &notes.concat()).contains("surplus"), "{text}");
+        }
+    }
+}
+
+#[test]
+fn any_replaced_word_gives_a_valid_document() {
+    let long = "x".repeat(200);
+    let odd = [
+        "0",
+        "-1",
+        "0.001",
+        "1e99",
+        "\"\"",
+        "eth0:1",
+        "224.0.0.1",
+        "192.0.2.2",
+        "::/0",
+        "a",
+        "unset",
+        "\u{7f}ü",
+        &long,
+    ];
+    let words: BTreeSet<&str> = COMPLETE.split_whitespace().filter(|word| !"{}".contains(word)).collect();
+    for (word, other) in words.iter().flat_map(|word| odd.map(|other| (*word, other))) {
+        let replace = |part: &str| if part.trim_end() == word { part.replace(word, other) } else { part.to_owned() };
+        let (document, _) = duravip(&COMPLETE.split_inclusive([' ', '\n']).map(replace).collect::<String>());
+        assert!(document.vips.len() <= 2);
     }
 }
