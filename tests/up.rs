@@ -522,12 +522,9 @@ fn virtual_address_leaves_a_killed_owner() {
     let address = line.trim().strip_prefix("http://").unwrap().split('/').next().unwrap().parse().unwrap();
     let owner = || Some(page_at(address)?.split_once("<small>node ")?.1.split(',').next()?.to_owned());
     let first = eventually("a node has the address", owner);
-    let runs_duravip = |pid: &&u32| {
-        let words = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        words.contains(&format!("\0duravip\0run\0--node\0{first}\0"))
-    };
-    let daemon = *up.pids.iter().find(runs_duravip).expect("duravip runs");
-    lab::signal(daemon, Signal::SIGKILL);
+    let printed =
+        output.lines().find(|line| line.starts_with(&format!("  {first}  duravip"))).expect("duravip is printed");
+    lab::signal(printed.split_once("kill -9 ").unwrap().1.parse().unwrap(), Signal::SIGKILL);
     eventually("another node has the address", || owner().filter(|owner| *owner != first));
     up.interrupt();
 }

@@ -45,11 +45,18 @@ fn alarming(text: String) -> String {
 /// Prints a process event. A program that cannot be started is an error.
 pub(crate) fn event(node: &str, event: Event) -> anyhow::Result<()> {
     match event {
+        Event::Started(Role::Duravip, pid) => {
+            line(&format!("{node}  duravip runs again, pid {pid}{}", how_to_kill(pid)))
+        }
         Event::Started(role, pid) => line(&format!("{node}  {} runs again, pid {pid}", role.name())),
         Event::Ended(role, status) => line(&format!("{node}  {} ended ({status}) and is started again", role.name())),
         Event::Failed(role, error) => return Err(error.context(format!("the {} of {node}", role.name()))),
     }
     Ok(())
+}
+
+fn how_to_kill(duravip: u32) -> String {
+    format!("; to move the virtual address away from here: kill -9 {duravip}")
 }
 
 /// Prints which programs run where.
@@ -73,7 +80,7 @@ pub(crate) fn summary(layout: &Layout, capabilities: &Capabilities, nodes: &[Arc
     line("");
     for node in nodes {
         let pid = |role: Role| {
-            pids.iter().find(|(name, of, _)| *name == node.name && *of == role).map_or(0, |(_, _, pid)| *pid)
+            pids.iter().rfind(|(name, of, _)| *name == node.name && *of == role).map_or(0, |(_, _, pid)| *pid)
         };
         line(&format!(
             "  {}  https://{}  ecconfigd pid {}, agent pid {}, web service http://{} pid {}",
@@ -84,6 +91,9 @@ pub(crate) fn summary(layout: &Layout, capabilities: &Capabilities, nodes: &[Arc
             node.web_address(),
             pid(Role::Web)
         ));
+        if count > 1 && matches!(capabilities.network, Network::Own(_)) {
+            line(&format!("  {}  duravip pid {}{}", node.name, pid(Role::Duravip), how_to_kill(pid(Role::Duravip))));
+        }
     }
 }
 
