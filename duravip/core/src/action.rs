@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Timing};
 use crate::electorate::Electorate;
+use crate::hook_spec::HookAction;
 use crate::ids::{Incarnation, MemberId, Term, Version};
 use crate::message::{AdminCommand, AdminReply, Impairment, Message, Unservable};
 use crate::table::AdminState;
@@ -48,6 +49,8 @@ pub enum Event {
     NetworkAlive,
     /// An operator's command, with a number that its reply repeats.
     AdminCommand(u64, AdminCommand),
+    /// The run of a hook has ended, with the reason if it has failed.
+    HookEnded(u64, Result<(), String>),
     /// Planned shutdown: hand all addresses over.
     Leave,
 }
@@ -72,6 +75,7 @@ pub enum Action {
     Probe(Vec<IpAddr>),
     /// Repeat the announcements of the addresses.
     Announce(Vec<IpAddr>),
+    Hook(HookAction),
     AdminReply(u64, AdminReply),
     /// For the history, metrics and the log.
     Notice(Notice),
@@ -93,6 +97,8 @@ pub enum Notice {
     Rejoined,
     /// Two leaders in one term: a majority has lost its disks. Must never occur.
     TwoLeaders(Term),
+    /// An operator wants this member tried again: what has failed while it was an owner no longer counts.
+    Retrying,
 }
 
 /// The state that must survive a crash; Raft's persistent state without a log.

@@ -9,13 +9,14 @@
 //!
 //! Ties are broken by id and address, never by the order of the input.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
 use crate::ascending::Ascending;
-use crate::config::{MemberSpec, Placement, Spec, VipSpec};
-use crate::ids::MemberId;
+use crate::config::{CheckRank, MemberSpec, Placement, Spec, VipSpec};
+use crate::ids::{FencingNumber, MemberId};
 use crate::message::{Difference, Impairment, Report, Unservable};
 use crate::table::{AdminState, Entry};
 
@@ -56,35 +57,91 @@ pub enum Eligibility {
     MissingLabel(String),
     FailedCheck(String),
     Unservable(Unservable),
+    /// It fails this soft check, and may own the address if no other member does better.
+    FailedSoftCheck(String),
+    /// This check has failed while it was the owner. It may own the address if no other member can.
+    FailedOwnerCheck(String),
+    /// The same for a required hook.
+    FailedHook,
 }
 
 impl fmt::Display for Eligibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Eligible => f.write_str("candidate"),
-            Self::Impaired(impairment) if self.rank() == Some(0) => write!(f, "candidate, but {impairment}"),
-            Self::Impaired(impairment) => write!(f, "candidate if there is no better one: {impairment}"),
-            Self::Absent => f.write_str("not there"),
-            Self::Unreported => f.write_str("has not said yet what it can do"),
-            Self::NotMember => f.write_str("not a member in the configuration"),
-            Self::Witness => f.write_str("a witness"),
-            Self::Draining => f.write_str("drained or leaving"),
-            Self::MissingLabel(label) => write!(f, "lacks the label {label}"),
-            Self::FailedCheck(check) => write!(f, "fails the check {check}"),
-            Self::Unservable(reason) => reason.fmt(f),
+        match self.rank() {
+            Some(0) if *self != Self::Eligible => write!(f, "candidate, but {}", self.reason()),
+            Some(1..) => write!(f, "candidate if there is no better one: {}", self.reason()),
+            _ => f.write_str(&self.reason()),
         }
     }
 }
 
 impl Eligibility {
+    /// What excludes the member or lowers its rank, for people.
+    pub fn reason(&self) -> String {
+        match self {
+            Self::Eligible => "candidate".into(),
+            Self::Impaired(impairment) => impairment.to_string(),
+            Self::Absent => "not there".into(),
+            Self::Unreported => "has not said yet what it can do".into(),
+            Self::NotMember => "not a member in the configuration".into(),
+            Self::Witness => "a witness".into(),
+            Self::Draining => "drained or leaving".into(),
+            Self::MissingLabel(label) => format!("lacks the label {label}"),
+            Self::FailedCheck(check) => format!("fails the check {check}"),
+            Self::Unservable(reason) => reason.to_string(),
+            Self::FailedSoftCheck(check) => format!("fails the soft check {check}"),
+            Self::FailedOwnerCheck(check) => format!("failed the check {check} as the owner"),
+            Self::FailedHook => "a required hook has failed".into(),
+        }
+    }
+
     /// How well the member can serve the address, 0 being best; `None` if it may not own it.
     pub fn rank(&self) -> Option<u8> {
         match self {
             Self::Eligible | Self::Impaired(Impairment::Filtered | Impairment::Shared) => Some(0),
-            Self::Impaired(impairment) => Some(1 + *impairment as u8),
+            Self::Impaired(impairment) => Some(2 + *impairment as u8),
+            Self::FailedSoftCheck(_) => Some(1),
+            Self::FailedOwnerCheck(_) | Self::FailedHook => Some(u8::MAX),
             _ => None,
         }
     }
+
+    /// Whether the member has had the address, and could not serve it.
+    pub fn has_failed_as_owner(&self) -> bool {
+        matches!(self, Self::FailedOwnerCheck(_) | Self::FailedHook)
+    }
+}
+
+/// Orders the members that may own an address; the lowest is best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+struct Rank {
+    class: u8,
+    /// Where hooks fail everywhere, the provider probably still points to the member on which they succeeded last.
+    succeeded: Reverse<FencingNumber>,
+    soft_weight: u64,
+}
+
+impl Rank {
+    /// `None` if the member may not own the address.
+    fn of(member: &MemberSpec, report: &Report, vip: &VipSpec, address: IpAddr) -> Option<Self> {
+        let eligibility = fit(member, report, vip, address);
+        let class = eligibility.rank()?;
+        if class == 0 {
+            return Some(Self::default());
+        }
+        let hooks = report.hooks.required.get(&address).filter(|_| eligibility == Eligibility::FailedHook);
+        let weight = |(_, rank)| if let CheckRank::Soft(weight) = rank { u64::from(weight) } else { 0 };
+        Some(Self {
+            class,
+            succeeded: Reverse(hooks.map(|hooks| hooks.succeeded).unwrap_or_default()),
+            soft_weight: ranking_checks(report, vip).map(weight).sum(),
+        })
+    }
+}
+
+/// The checks of an address that fail on a member without excluding it.
+fn ranking_checks<'a>(report: &'a Report, vip: &'a VipSpec) -> impl Iterator<Item = (&'a String, CheckRank)> {
+    report.ranking_checks.iter().filter(|(name, _)| vip.checks.contains(*name)).map(|(name, rank)| (name, *rank))
 }
 
 /// The input of the assignment.
@@ -166,7 +223,10 @@ impl ClusterState<'_> {
 
     /// Whether the member may own the address, and no other member can serve it better.
     pub fn is_best(&self, member: &MemberStatus<'_>, address: IpAddr) -> bool {
-        let rank = |member: &MemberStatus<'_>| self.eligibility(member, address).rank();
+        let rank = |member: &MemberStatus<'_>| {
+            let spec = self.spec.members.get(&member.id).filter(|_| self.member_obstacle(member).is_none())?;
+            Rank::of(spec, member.report?, self.spec.vips.get(&address)?, address)
+        };
         rank(member).is_some() && rank(member) == self.members.iter().filter_map(rank).min()
     }
 
@@ -249,9 +309,20 @@ fn fit(member: &MemberSpec, report: &Report, vip: &VipSpec, address: IpAddr) -> 
     {
         return Eligibility::FailedCheck(check.clone());
     }
-    match report.unservable.get(&address) {
-        Some(reason) => Eligibility::Unservable(*reason),
-        None => report.impaired.get(&address).map_or(Eligibility::Eligible, |why| Eligibility::Impaired(*why)),
+    if let Some(reason) = report.unservable.get(&address) {
+        return Eligibility::Unservable(*reason);
+    }
+    if report.hooks.required.get(&address).is_some_and(|hooks| hooks.gave_up) {
+        return Eligibility::FailedHook;
+    }
+    let reach = report.impaired.get(&address).map_or(Eligibility::Eligible, |why| Eligibility::Impaired(*why));
+    if report.ranking_checks.is_empty() {
+        return reach;
+    }
+    match ranking_checks(report, vip).max_by_key(|(_, rank)| *rank == CheckRank::Owner) {
+        Some((name, CheckRank::Owner)) => Eligibility::FailedOwnerCheck(name.clone()),
+        Some((name, _)) if reach.rank() == Some(0) => Eligibility::FailedSoftCheck(name.clone()),
+        _ => reach,
     }
 }
 
@@ -360,7 +431,7 @@ impl<'a> Balancer<'a> {
             unit,
             size: unit.addresses.len() as u64,
             eligible,
-            impaired: rank > 0,
+            impaired: rank.is_none_or(|rank| rank.class > 1),
             suspect: current.is_some_and(|current| has(self.suspect, current)),
             current,
             excluded,
@@ -371,8 +442,8 @@ impl<'a> Balancer<'a> {
 
     /// The members that can serve all of a unit best, and their rank. If none may own all of it, those that
     /// can serve its primary address best: a follower that cannot be served there gets no owner.
-    fn eligible_members(&self, unit: &Unit, primary: Option<&VipSpec>) -> (u64, u8) {
-        let Some(primary) = primary.map(|vip| (unit.primary, vip)) else { return (0, u8::MAX) };
+    fn eligible_members(&self, unit: &Unit, primary: Option<&VipSpec>) -> (u64, Option<Rank>) {
+        let Some(primary) = primary.map(|vip| (unit.primary, vip)) else { return (0, None) };
         let followers = unit.addresses.iter().filter(|address| **address != unit.primary);
         let followers = followers.filter_map(|address| Some((*address, self.cluster.spec.vips.get(address)?)));
         let all = std::iter::once(primary).chain(followers);
@@ -383,17 +454,17 @@ impl<'a> Balancer<'a> {
     }
 
     /// Of the members that may own all of these addresses, those with the lowest rank.
-    fn best_members<'b>(&self, vips: impl Iterator<Item = (IpAddr, &'b VipSpec)> + Clone) -> (u64, u8) {
-        let (mut lowest, mut members) = (u8::MAX, 0);
+    fn best_members<'b>(&self, vips: impl Iterator<Item = (IpAddr, &'b VipSpec)> + Clone) -> (u64, Option<Rank>) {
+        let (mut lowest, mut members) = (None, 0);
         for (index, spec, report) in &self.able_members {
-            let rank = |(address, vip)| fit(spec, report, vip, address).rank();
-            let Some(worst) = vips.clone().try_fold(0, |worst, vip| Some(rank(vip)?.max(worst))) else {
+            let rank = |(address, vip)| Rank::of(spec, report, vip, address);
+            let Some(worst) = vips.clone().try_fold(Rank::default(), |worst, vip| Some(rank(vip)?.max(worst))) else {
                 continue;
             };
-            if worst < lowest {
-                (lowest, members) = (worst, 0);
+            if lowest.is_none_or(|lowest| worst < lowest) {
+                (lowest, members) = (Some(worst), 0);
             }
-            if worst == lowest {
+            if Some(worst) == lowest {
                 members |= 1 << index;
             }
         }
@@ -414,7 +485,7 @@ impl<'a> Balancer<'a> {
         // members would already be full.
         open.sort_by_key(|number| {
             let state = &self.units[*number];
-            (state.eligible.count_ones(), std::cmp::Reverse(state.size), state.unit.primary)
+            (state.eligible.count_ones(), Reverse(state.size), state.unit.primary)
         });
         for number in open {
             let owner = self.least_loaded(number).map(|index| self.cluster.members[index].id);

@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::hook_spec::HookConfig;
 use crate::ids::{ConfigId, MemberId};
 
 /// Twice the number of members that one network segment is designed for. The assignment stores sets of
@@ -29,6 +31,18 @@ pub struct Config {
     /// Addresses that only the files of other members have. This member knows them, so that the table does
     /// not depend on who leads, and reports that it cannot serve them.
     pub remote_vips: BTreeSet<IpAddr>,
+    pub hooks: Arc<HookConfig>,
+    /// The checks whose failure ranks this member lower. Any other one excludes it.
+    pub ranking_checks: BTreeMap<String, CheckRank>,
+}
+
+/// What the failure of a check means, if it does not exclude the member.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum CheckRank {
+    /// The members whose failed soft checks weigh least get the address.
+    Soft(u32),
+    /// The service has failed while the member owned the address. It gets it only if no other one can.
+    Owner,
 }
 
 /// The input of the assignment. It is replicated with the table, so that a leader or owner does not depend on
@@ -245,7 +259,15 @@ impl Config {
                 }
             }
         }
-        Ok(Self { id, timing, spec, external_witness: false, remote_vips: BTreeSet::new() })
+        Ok(Self {
+            id,
+            timing,
+            spec,
+            external_witness: false,
+            remote_vips: BTreeSet::new(),
+            hooks: Arc::default(),
+            ranking_checks: BTreeMap::new(),
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::assign::{self, ClusterState, Eligibility, Liveness, Reason, Unit};
 use crate::ids::MemberId;
-use crate::message::{Difference, Impairment};
+use crate::message::{Difference, HookStage, Impairment};
 use crate::table::Entry;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,10 +46,14 @@ pub enum Problem {
     Unsafe,
     /// Members' configurations differ in its name: not assigned.
     Broken,
+    /// The required hooks of its owner have not finished yet.
+    Pending,
+    /// A required hook or a check of the owner fails.
+    Failing,
 }
 
 /// Derives the problem of an address from its table entry and the members' reports. An address that is in
-/// transit, or whose owner has just fallen silent, has none.
+/// transit, or whose owner has just fallen silent, has none unless it has required hooks.
 fn problem(state: &ClusterState<'_>, address: IpAddr) -> Option<Problem> {
     let entry = state.entries.get(&address)?;
     let difference = state.difference(address);
@@ -61,17 +65,19 @@ fn problem(state: &ClusterState<'_>, address: IpAddr) -> Option<Problem> {
     }
     let eligibility = |member: &assign::MemberStatus<'_>| state.eligibility(member, address);
     let unanswered = match entry.owner {
-        Some(owner) => match state.members.iter().find(|member| member.id == owner).map(eligibility) {
-            Some(Eligibility::Impaired(Impairment::Shared)) => Some(Problem::Conflict),
-            Some(Eligibility::Impaired(why)) if why != Impairment::Returned => Some(Problem::Unreachable),
-            _ => None,
-        },
+        Some(owner) => state
+            .members
+            .iter()
+            .find(|member| member.id == owner)
+            .and_then(|owner| problem_of_owner(state, owner, address)),
         // A new leader does not have the reports of all members yet.
         None => {
             let cannot = |member| {
                 !matches!(eligibility(member), Eligibility::Unreported) && eligibility(member).rank().is_none()
             };
-            state.members.iter().all(cannot).then_some(Problem::Unowned)
+            let mut reports = state.members.iter().filter_map(|member| member.report);
+            let has_hooks = reports.any(|report| report.hooks.required.contains_key(&address));
+            state.members.iter().all(cannot).then_some(Problem::Unowned).or(has_hooks.then_some(Problem::Pending))
         }
     };
     unanswered.or(match difference {
@@ -81,12 +87,39 @@ fn problem(state: &ClusterState<'_>, address: IpAddr) -> Option<Problem> {
     })
 }
 
+fn problem_of_owner(state: &ClusterState<'_>, owner: &assign::MemberStatus<'_>, address: IpAddr) -> Option<Problem> {
+    let eligibility = state.eligibility(owner, address);
+    if eligibility.has_failed_as_owner() {
+        return Some(Problem::Failing);
+    }
+    let report = owner.report?;
+    match report.impaired.get(&address).filter(|_| eligibility.rank().is_some()) {
+        Some(Impairment::Shared) => return Some(Problem::Conflict),
+        Some(Impairment::Returned) | None => {}
+        Some(_) => return Some(Problem::Unreachable),
+    }
+    match report.hooks.required.get(&address)?.stage {
+        HookStage::Ready => None,
+        HookStage::Failing => Some(Problem::Failing),
+        _ => Some(Problem::Pending),
+    }
+}
+
+/// Whether an owner's required hooks have neither succeeded nor used all their attempts.
+fn awaits_hooks(state: &ClusterState<'_>, member: &assign::MemberStatus<'_>) -> bool {
+    let owns = |address| state.entries.get(address).is_some_and(|entry| entry.owner == Some(member.id));
+    let mut hooks = member.report.into_iter().flat_map(|report| &report.hooks.required);
+    hooks.any(|(address, hooks)| hooks.stage != HookStage::Ready && !hooks.gave_up && owns(address))
+}
+
 pub fn problems(state: &ClusterState<'_>) -> BTreeMap<IpAddr, Problem> {
     let reports = state.members.iter().filter_map(|member| member.report);
+    let has_conditions =
+        reports.clone().any(|report| !report.hooks.required.is_empty() || !report.ranking_checks.is_empty());
     let reported: BTreeSet<&IpAddr> =
         reports.flat_map(|report| report.differences.keys().chain(report.impaired.keys())).collect();
     let troubled = |(address, entry): &(&IpAddr, &Entry)| {
-        entry.conflict.is_some() || entry.owner.is_none() || reported.contains(address)
+        entry.conflict.is_some() || entry.owner.is_none() || has_conditions || reported.contains(address)
     };
     let of = |(address, _): (&IpAddr, &Entry)| Some((*address, problem(state, *address)?));
     state.entries.iter().filter(troubled).filter_map(of).collect()
@@ -138,6 +171,7 @@ pub fn is_converged(state: &ClusterState<'_>, units: &[Unit], rebalancing: bool)
         assignment.owner == owner(unit) && assignment.reason != Reason::OwnerSuspect
     };
     state.members.iter().all(is_settled)
+        && !state.members.iter().any(|member| awaits_hooks(state, member))
         && assignments.iter().zip(units).all(as_assigned)
         && (!rebalancing || state.rebalance(units, 1).is_empty())
 }

@@ -31,6 +31,11 @@ impl HeldAddresses {
         self.addresses.contains_key(&address)
     }
 
+    /// Whether the address is installed, or on its way there.
+    pub(crate) fn is_kept(&self, address: IpAddr) -> bool {
+        self.get(address).is_some_and(|state| state != HoldState::Removing)
+    }
+
     /// Adds an address, or changes its state.
     pub(crate) fn set(&mut self, address: IpAddr, state: HoldState) {
         let before = self.addresses.insert(address, state);

@@ -89,6 +89,26 @@ impl fmt::Debug for Version {
     }
 }
 
+/// Orders the owners of an address, for hooks and the systems that they call. In decimal it is the table's term,
+/// followed by ten digits for its step.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct FencingNumber(pub u64);
+
+impl FencingNumber {
+    const PER_TERM: u64 = 10_000_000_000;
+
+    pub(crate) fn of(version: Version) -> Self {
+        Self(version.term.number.saturating_mul(Self::PER_TERM).saturating_add(version.step))
+    }
+
+    /// Above all numbers of the cluster's last term, and below those of its next. Members without a quorum have
+    /// nothing in common but the wall clock.
+    pub(crate) fn without_quorum(term: u64, wall_clock_s: u64) -> Self {
+        let half = Self::PER_TERM / 2;
+        Self(term.saturating_mul(Self::PER_TERM).saturating_add(half + wall_clock_s.min(half - 1)))
+    }
+}
+
 /// Identifies a configuration. Revisions are ordered, so that a leader that lags behind never rolls the table
 /// back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]

@@ -6,8 +6,8 @@
 //!
 //! A leader, backed by a quorum of voters, maintains one replicated ownership table and grants time leases to
 //! the members. `group` holds the rules and the argument why they are sufficient, `member` applies them to
-//! the node's interfaces, `assign` decides which member should own which address, and `envelope`
-//! authenticates messages.
+//! the node's interfaces, `assign` decides which member should own which address, `hooks` when hooks run,
+//! and `envelope` authenticates messages.
 //!
 //! # Obligations of the daemon
 //! * Pass one event at a time, with the clock read immediately before.
@@ -16,6 +16,7 @@
 //! * Remove the addresses of earlier processes before the first packet.
 //! * Report `Removed` only when the address no longer responds.
 //! * Keep the fence open until the end of the newest `Lease`, and no longer.
+//! * End a required hook at its deadline, and every hook when the process dies.
 
 mod action;
 mod ascending;
@@ -26,6 +27,8 @@ pub mod envelope;
 mod explain;
 mod group;
 mod held;
+mod hook_spec;
+mod hooks;
 mod ids;
 mod member;
 mod message;
@@ -36,16 +39,17 @@ mod time;
 
 pub use action::{Action, Event, HardState, Notice};
 pub use config::{
-    Config, ConfigError, MAX_MEMBERS, MemberSpec, NoQuorum, Placement, Rebalance, Spec, Timing, TimingError, VipSpec,
-    number_members,
+    CheckRank, Config, ConfigError, MAX_MEMBERS, MemberSpec, NoQuorum, Placement, Rebalance, Spec, Timing, TimingError,
+    VipSpec, number_members,
 };
 pub use electorate::Electorate;
 pub use explain::{Change, Explanation, Problem};
-pub use ids::{ConfigId, Incarnation, MemberId, Term, Version};
+pub use hook_spec::{Binding, BindingKey, HookAction, HookConfig, HookEvent, HookRun, HookSpec, Subject, Tenure};
+pub use ids::{ConfigId, FencingNumber, Incarnation, MemberId, Term, Version};
 pub use member::{KnownVersions, Member, Startup};
 pub use message::{
-    Ack, AdminCommand, AdminReply, Candidacy, Difference, GroupId, GroupMessage, Heartbeat, Impairment, Message,
-    Progress, Report, Unservable, VoteRejection,
+    Ack, AdminCommand, AdminReply, Candidacy, Difference, GroupId, GroupMessage, Heartbeat, HookMessage, HookReport,
+    HookStage, HookStatus, Impairment, Message, Progress, Report, Unservable, VoteRejection,
 };
 pub use table::{AdminState, Entry, Header, MemberView, Table, TableUpdate};
 pub use time::Time;

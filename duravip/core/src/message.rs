@@ -12,10 +12,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::config::CheckRank;
 use crate::electorate::Electorate;
-use crate::ids::{ConfigId, Incarnation, MemberId, Term, Version};
+use crate::ids::{ConfigId, FencingNumber, Incarnation, MemberId, Term, Version};
 use crate::table::TableUpdate;
 
 /// The group that a message belongs to: the whole cluster, or a partition of it that serves without a quorum.
@@ -41,6 +42,23 @@ pub enum Message {
     /// An operator's command, forwarded to the leader, with a number that the reply repeats.
     AdminCommand(u64, AdminCommand),
     AdminReply(u64, AdminReply),
+    /// Unknown to the first two releases. Only keys of the configuration that they refuse cause it, or a report that
+    /// they do not send.
+    Hook(HookMessage),
+}
+
+/// The messages about hooks.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum HookMessage {
+    /// From the leader: before this version assigned the addresses, all hooks of former owners had ended. If it is
+    /// lost, the owner only repeats its hooks once more than necessary.
+    HandedOver(Version, Vec<IpAddr>),
+    /// From a former owner: its required hooks for the addresses have just ended. The reply repeats the serial.
+    RanLate(u64, Vec<IpAddr>),
+    /// The sender holds these of the addresses, and runs its required hooks again.
+    Repeats(u64, Vec<IpAddr>),
+    /// From the leader, after an operator's command: forget what has failed.
+    Retry,
 }
 
 /// The messages of a group: Raft's elections with a pre-vote phase, heartbeats that grant leases, and table
@@ -167,7 +185,7 @@ impl Progress {
 }
 
 /// What a member can serve. Sent when it changes.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Deserialize)]
 pub struct Report {
     /// Counts the reports of this incarnation; 0 means none.
     pub number: u64,
@@ -177,10 +195,78 @@ pub struct Report {
     pub failed_checks: BTreeSet<String>,
     /// Addresses of the table that the member's own configuration describes differently.
     pub differences: BTreeMap<IpAddr, Difference>,
-    /// Addresses that the member can hold, but whose clients it may not reach. Unknown to the first release;
-    /// must stay the last field.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "or_default")]
+    /// Addresses that the member can hold, but whose clients it may not reach. Unknown to the first release.
+    #[serde(deserialize_with = "or_default")]
     pub impaired: BTreeMap<IpAddr, Impairment>,
+    /// Failed checks that do not exclude the member. From here on unknown to the second release.
+    #[serde(deserialize_with = "or_default")]
+    pub ranking_checks: BTreeMap<String, CheckRank>,
+    #[serde(deserialize_with = "or_default")]
+    pub hooks: Arc<HookReport>,
+}
+
+/// Not derived: the fields of a later release are left out only if all that follow are empty, too.
+impl Serialize for Report {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let first = (self.number, self.config, &self.unservable, &self.failed_checks, &self.differences);
+        if !self.ranking_checks.is_empty() || *self.hooks != HookReport::default() {
+            (first, &self.impaired, &self.ranking_checks, &self.hooks).serialize(serializer)
+        } else if !self.impaired.is_empty() {
+            (first, &self.impaired).serialize(serializer)
+        } else {
+            first.serialize(serializer)
+        }
+    }
+}
+
+/// The state of a member's hooks.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct HookReport {
+    /// Every address that has required hooks, whether the member holds it or not.
+    pub required: BTreeMap<IpAddr, HookStatus>,
+    /// Hooks of any kind whose last run has failed, for people.
+    pub failures: Vec<(IpAddr, String)>,
+}
+
+/// The required hooks of one address on one member.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct HookStatus {
+    pub stage: HookStage,
+    /// All attempts of `acquired` have failed, so another member should try.
+    pub gave_up: bool,
+    /// The last tenure in which `acquired` has succeeded.
+    pub succeeded: FencingNumber,
+}
+
+impl HookStatus {
+    /// Adds another table of hooks of the same address.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.stage = self.stage.max(other.stage);
+        self.gave_up |= other.gave_up;
+        self.succeeded = self.succeeded.min(other.succeeded);
+    }
+}
+
+/// Of the stages of several hooks, the last in this order counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum HookStage {
+    /// A planned release is complete, and no call of this or an earlier owner can still land.
+    HandedOver,
+    /// There is nothing to wait for.
+    Idle,
+    Ready,
+    Starting,
+    Failing,
+    /// The hooks of a planned release run.
+    Ending,
+}
+
+impl HookStage {
+    /// Whether the next owner has to wait. The member reports such a stage from the acquisition on, so that no
+    /// acknowledgement of the release can overtake it.
+    pub(crate) fn delays_successor(self) -> bool {
+        self > Self::Idle
+    }
 }
 
 /// Reads the last field of a message, which messages of earlier releases lack.

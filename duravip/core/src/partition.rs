@@ -103,6 +103,10 @@ impl Member {
         if self.partition.policy == NoQuorum::Stop || self.cluster.leadership().is_some() {
             return Time::NEVER;
         }
+        if self.leaving {
+            // It sends no hello and starts no election any more, however long its hooks take.
+            return self.partition.group().filter(|group| group.leader().is_some()).map_or(Time::NEVER, Group::wake_at);
+        }
         self.partition.group().map_or(Time::NEVER, Group::wake_at).min(self.partition.next_hello)
     }
 
@@ -213,6 +217,7 @@ impl Member {
         // If this member leads the cluster, it continues with the partition's owners, so that addresses do
         // not move back and forth.
         self.cluster.continue_partition(&group.table);
+        self.has_rejoined = true;
         self.reset_scan();
         out.push(Action::Notice(Notice::Rejoined));
     }

@@ -59,6 +59,14 @@ pub(crate) enum Rule {
     /// of those whose messages arrived first. Otherwise it knows of no eligible member but itself, takes all
     /// free addresses, and rebalancing moves some of them again.
     CollectReportsFirst,
+    /// A tenure is stored before its `acquired` runs, so that its `released` runs after a crash.
+    RecordTenures,
+    /// A planned move waits for the required hooks of the previous owner.
+    WaitForHooks,
+    /// After any other move, the owner repeats its required hooks once those of the previous one have timed out.
+    RepeatAfterTimeout,
+    /// A required hook that ends on a former owner makes the present one repeat its own.
+    ReportLateHooks,
 }
 
 #[inline]

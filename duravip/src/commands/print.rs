@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use cluster::api::daemons::duravip::{
-    Debugging, Done, Explanation, History, HistoryEntry, Host, Member, Membership, Move, Neighbours, Overview,
-    Simulation, Status, Vip,
+    AddressState, Debugging, Done, Explanation, History, HistoryEntry, Host, Member, Membership, Move, Neighbours,
+    Overview, Simulation, Status, Vip,
 };
 use cluster::columns::table;
 
@@ -23,7 +23,7 @@ pub fn show(answer: &Overview) -> String {
     for vip in vips {
         text.extend(claim(&vip.address, &vip.owner, &vip.claimed_by, &vip.claimed_by_node));
     }
-    text
+    text + &failed_hooks(&answer.ownership.failed_hooks)
 }
 
 pub fn tables(answer: &Overview) -> String {
@@ -42,7 +42,7 @@ pub fn tables(answer: &Overview) -> String {
     };
     let Overview { status, ownership } = answer;
     let titles = ["ADDRESS", "NAME", "OWNER", "STATE", "SINCE", "CANDIDATES", "WHY"];
-    let addresses = table(&titles, ownership.vips.iter().map(row));
+    let addresses = table(&titles, ownership.vips.iter().map(row)) + &failed_hooks(&ownership.failed_hooks);
     format!("{}{}\n{addresses}", head(status, ownership.at_rest == Some(false)), member_table(&ownership.members))
 }
 
@@ -62,6 +62,9 @@ pub fn explain(answer: &Explanation) -> String {
     if answer.lead != answer.address {
         let _ = writeln!(lines, "it follows {}", answer.lead);
     }
+    if answer.state == Some(AddressState::Pending) {
+        lines.push_str("pending: required hooks have not finished yet\n");
+    }
     if let Some(difference) = &answer.difference {
         let _ = writeln!(lines, "{difference}");
     }
@@ -69,7 +72,7 @@ pub fn explain(answer: &Explanation) -> String {
     for (node, verdict) in &answer.members {
         let _ = writeln!(lines, "  {node}: {verdict}");
     }
-    lines
+    lines + &failed_hooks(&answer.failed_hooks)
 }
 
 pub fn moves(answer: &Simulation) -> String {
@@ -92,6 +95,10 @@ pub fn debugging(answer: Debugging) -> String {
 
 pub fn done(answer: &Done) -> String {
     format!("done, in version {}\n", answer.version.as_deref().unwrap_or("?"))
+}
+
+fn failed_hooks(failures: &[String]) -> String {
+    failures.iter().map(|failure| format!("hook failed for {failure}\n")).collect()
 }
 
 fn or_dash(value: &Option<impl ToString>) -> String {

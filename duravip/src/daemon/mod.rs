@@ -60,13 +60,15 @@ use tokio_util::sync::CancellationToken;
 
 use self::addresses::announcer::Announcer;
 use self::addresses::guard::Guard;
-use self::addresses::hooks::Hooks;
+use self::addresses::hooks::tenures::Tenures;
+use self::addresses::hooks::{HookContext, Hooks};
 use self::addresses::installer::{InstalledAddresses, Installer, InstallerContext};
 use self::addresses::lease::Lease;
 use self::addresses::prober::Prober;
 use self::addresses::watcher::{Watcher, WatcherInput};
 use self::engine::{Engine, Pending, StableSince, Workers};
 use self::health::checks::Checks;
+use self::health::owner_checks::Holdings;
 use self::health::reach::Reach;
 use self::inbox::{Inbox, Input, inbox};
 use self::node_config::{NodeConfig, NodeConfigError};
@@ -78,6 +80,7 @@ use self::status::control::ControlService;
 use self::status::history::History;
 use self::status::metrics::Metrics;
 use self::status::readiness::Readiness;
+use self::status::troubles::Troubles;
 use self::store::Store;
 use crate::effects::address_manager::AddressManager;
 use crate::effects::fence::Fence;
@@ -240,20 +243,29 @@ async fn start(
     let history = History::open(data).context("the history cannot be opened")?;
     let (inbox, inputs) = inbox()?;
     let witness = config.core.spec.members.get(&config.me).is_some_and(|member| member.witness);
-    let mut warnings = Vec::new();
+    let (troubles, holdings) = (Troubles::default(), Holdings::default());
     let mut resolver = PeerResolver::in_dir(data);
     let socket = endpoint::bind(&config, &mut resolver, readiness, &history, shutdown).await?;
     readiness.set_waiting(None);
     if let Err(error) = sys::lock_memory() {
         tracing::debug!(%error, "memory is not locked");
     }
-    let hooks = Hooks::start(shutdown.tracker());
-    hooks.configure(config.clone());
     let (workers, lease, next) = if witness {
         (None, Lease::start(None)?, Arc::default())
     } else {
-        start_workers(&config, &inbox, &history, &metrics, &hooks, &mut warnings)?
+        start_workers(&config, &inbox, &history, &metrics, &holdings, &troubles)?
     };
+    let tenures = load_tenures(data, &troubles);
+    let unfinished = tenures.open.values().cloned().collect();
+    let context = HookContext {
+        node: node.into(),
+        inbox: inbox.clone(),
+        history: history.clone(),
+        metrics: metrics.clone(),
+        troubles: troubles.clone(),
+        processes: workers.as_ref().map(|workers| workers.guard.hook_processes()).transpose()?,
+    };
+    let hooks = Hooks::start(shutdown.tracker(), config.clone(), tenures, context);
     if !resolver.recall(&config) {
         resolver.resolve(&config).await;
     }
@@ -261,7 +273,7 @@ async fn start(
     let incarnation = Incarnation(wall_clock_ms().max(last_incarnation + 1));
     let seed = config.me.0 ^ incarnation.0 ^ u64::from(std::process::id());
     let startup = Startup { me: config.me, stored, incarnation, config: config.core.clone(), seed };
-    let (member, actions) = Member::new(sys::now(), startup);
+    let (member, actions) = Member::with_tenures(sys::now(), startup, unfinished);
     let local_address = socket.local_addr()?;
     let (key, identity) = match credentials {
         Credentials::Shared(key) => (key, None),
@@ -275,8 +287,8 @@ async fn start(
     let since = Arc::new(Mutex::new(StableSince { view: now, config: now, owners: now }));
     let ended = CancellationToken::new();
     let debug = Arc::new(AtomicBool::new(false));
-    let checks = Arc::new(Mutex::new(Checks::default()));
-    checks.lock().unwrap_or_else(PoisonError::into_inner).configure(&config.checks, &inbox);
+    let checks = Arc::new(Mutex::new(Checks::new(holdings.clone())));
+    checks.lock().unwrap_or_else(PoisonError::into_inner).configure(&config, &inbox);
     let (configs, config_receiver) = watch::channel(config.clone());
     let control_service = ControlService {
         node: node.into(),
@@ -290,7 +302,8 @@ async fn start(
         since: since.clone(),
         debug: debug.clone(),
         data: data.to_owned(),
-        warnings: Arc::new(warnings),
+        troubles: troubles.clone(),
+        onsets: Arc::default(),
     };
     shutdown.spawn(control_service.clone().answer_queries(query_receiver));
     let (learned, learned_endpoints) = watch::channel(Endpoints::new());
@@ -318,6 +331,8 @@ async fn start(
         inputs,
         workers,
         hooks,
+        holdings,
+        troubles,
         lease,
         history,
         metrics,
@@ -333,6 +348,16 @@ async fn start(
     Ok(Running { inbox, config: configs, next, witness, checks, ended, control_service, endpoints: learned_endpoints })
 }
 
+/// A damaged file does not keep the node from serving.
+fn load_tenures(data: &std::path::Path, troubles: &Troubles) -> Tenures {
+    let mut tenures = Tenures::in_dir(data);
+    if let Err(error) = tenures.load() {
+        let warning = format!("the hook released has not run for the addresses of the last run: {}", Chain(&error));
+        troubles.set("lost-tenures", Some(warning));
+    }
+    tenures
+}
+
 type StartedWorkers = (Option<Workers>, Lease, Arc<Mutex<WatcherInput>>);
 
 /// Starts the threads that change the node's network state, after removing the addresses of earlier processes
@@ -342,8 +367,8 @@ fn start_workers(
     inbox: &Inbox,
     history: &History,
     metrics: &Metrics,
-    hooks: &Hooks,
-    warnings: &mut Vec<String>,
+    holdings: &Holdings,
+    troubles: &Troubles,
 ) -> anyhow::Result<StartedWorkers> {
     let needs = "addresses are managed with CAP_NET_ADMIN and CAP_NET_RAW";
     // Remove leftovers before the fence of their process is replaced: in between there is none.
@@ -359,16 +384,16 @@ fn start_workers(
         history.record("leftovers", format!("{left} addresses of an earlier run taken off"));
     }
     if let Err(error) = &mut fence {
-        warnings.push(format!(
+        let warning = format!(
             "no kernel fence ({error}): a daemon that hangs answers until its guard has taken the addresses off"
-        ));
-        tracing::warn!("{}", warnings[warnings.len() - 1]);
+        );
+        troubles.set("fence", Some(warning));
     }
     let fence = fence.ok();
     if fence.as_ref().is_some_and(|fence| !fence.filters_outgoing) {
-        warnings.push(
-            "this kernel filters no outgoing packets (Linux 5.16 does): a node without a lease may still send".into(),
-        );
+        let warning =
+            "this kernel filters no outgoing packets (Linux 5.16 does): a node without a lease may still send".into();
+        troubles.set("outgoing-fence", Some(warning));
     }
     let lease = Lease::start(fence.is_some().then(Fence::open).transpose()?)?;
     let installed = InstalledAddresses::default();
@@ -380,16 +405,16 @@ fn start_workers(
         inbox: inbox.clone(),
         unfenced: fence.is_none(),
         announcer: announcer.clone(),
-        hooks: hooks.clone(),
+        holdings: holdings.clone(),
         metrics: metrics.clone(),
         history: history.clone(),
     })?;
     let prober = Prober::start(lease.clone(), inbox.clone(), history.clone())?;
     let reach = Reach::start(config.clone(), installed.clone(), announcer.clone(), inbox.clone(), history.clone())?;
     if !reach.may_announce() {
-        warnings.push(
-            "this node may not announce addresses (CAP_NET_RAW): it gets them only if no other node can serve".into(),
-        );
+        let warning =
+            "this node may not announce addresses (CAP_NET_RAW): it gets them only if no other node can serve".into();
+        troubles.set("announcements", Some(warning));
     }
     prober.configure(config.clone());
     let next = Arc::<Mutex<WatcherInput>>::default();
@@ -445,7 +470,7 @@ impl Running {
     }
 
     fn apply(&mut self, config: Arc<NodeConfig>) {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner).configure(&config.checks, &self.inbox);
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner).configure(&config, &self.inbox);
         self.config.send_replace(config.clone());
         if self.witness {
             self.inbox.send(Input::Config(config));
@@ -453,6 +478,12 @@ impl Running {
             // The watcher passes the configuration on, once the fence protects its new addresses.
             self.next.lock().unwrap_or_else(PoisonError::into_inner).config = Some(config);
         }
+    }
+
+    /// How long hooks may keep a handover from making progress: up to three follow each other.
+    fn longest_hooks(&self) -> Duration {
+        let longest = self.config.borrow().core.hooks.bindings.iter().map(|binding| binding.hook.timeout).max();
+        longest.unwrap_or_default().saturating_mul(3)
     }
 
     /// Hands all addresses over. Waits while there is progress, or until a second signal.
@@ -464,7 +495,11 @@ impl Running {
                 () = self.ended.cancelled() => break true,
                 () = shutdown.forced() => break false,
                 () = tokio::time::sleep(POLL_INTERVAL) => {
-                    if progress.stalled(self.control_service.metrics.held.get(), Instant::now()) {
+                    let metrics = &self.control_service.metrics;
+                    if metrics.hooks_running.get() > 0 {
+                        progress.patience = HANDOVER_TIMEOUT.max(self.longest_hooks());
+                    }
+                    if progress.stalled(metrics.held.get(), Instant::now()) {
                         break false;
                     }
                 }
@@ -490,19 +525,20 @@ impl Running {
 struct Progress {
     least: i64,
     since: Instant,
+    patience: Duration,
 }
 
 impl Progress {
     fn new(now: Instant) -> Self {
-        Self { least: i64::MAX, since: now }
+        Self { least: i64::MAX, since: now, patience: HANDOVER_TIMEOUT }
     }
 
     /// Whether the handover has made no progress for too long.
     fn stalled(&mut self, held: i64, now: Instant) -> bool {
         if held < self.least {
-            *self = Self { least: held, since: now };
+            (self.least, self.since) = (held, now);
         }
-        now.duration_since(self.since) >= HANDOVER_TIMEOUT
+        now.duration_since(self.since) >= self.patience
     }
 }
 

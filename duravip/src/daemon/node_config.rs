@@ -13,10 +13,11 @@ use cluster::documents::schema::values::{Host, HostPort, Network};
 use cluster::documents::{ConfError, NodeConf};
 use cluster::subscription::Version;
 use duravip_core::{
-    Config, ConfigError, ConfigId, MemberId, MemberSpec, NoQuorum, Placement, Rebalance, Spec, Timing, TimingError,
-    VipSpec,
+    CheckRank, Config, ConfigError, ConfigId, MemberId, MemberSpec, NoQuorum, Placement, Rebalance, Spec, Timing,
+    TimingError, VipSpec,
 };
 
+use crate::daemon::addresses::hooks::config as hooks;
 use crate::effects::address_manager::{Attachment, Mode};
 use crate::effects::spread;
 
@@ -118,8 +119,8 @@ pub fn read(conf: &NodeConf<'_>, version: &Version, votes_in: Option<&str>) -> R
     };
     if subcluster == conf.subcluster() {
         let duravip: Duravip = conf.load()?;
-        let remote_vips = remote_vips(conf, &duravip, &nodes)?;
-        member_config(duravip, remote_vips, version, own, &nodes)
+        let others = other_layers(conf, &duravip, &nodes)?;
+        member_config(duravip, others, version, own, &nodes)
     } else {
         external_witness_config(own, &nodes)
     }
@@ -172,22 +173,27 @@ fn peers(own: &Node, nodes: &[&Node]) -> Result<BTreeMap<MemberId, HostPort>, No
     Ok(peers)
 }
 
-/// The addresses that only other members' layers define, as the first of these members defines them.
+/// What this member has to know of the other members' layers.
+struct OtherLayers {
+    /// The addresses that only they define, as the first of these members defines them.
+    remote_vips: BTreeMap<IpAddr, VipSpec>,
+    /// The longest timeout of their required hooks.
+    hook_timeout: Duration,
+}
+
 /// Documents are parsed once per distinct set of layers. Errors in another member's document are for that
 /// member to report.
-fn remote_vips(
-    conf: &NodeConf<'_>,
-    own: &Duravip,
-    nodes: &[&Node],
-) -> Result<BTreeMap<IpAddr, VipSpec>, NodeConfigError> {
+fn other_layers(conf: &NodeConf<'_>, own: &Duravip, nodes: &[&Node]) -> Result<OtherLayers, NodeConfigError> {
     let mut seen = BTreeSet::from([conf.layers(DOCUMENT)?]);
     let mut remote_vips = BTreeMap::new();
+    let mut hook_timeout = Duration::ZERO;
     for node in nodes.iter().filter(|node| !node.witness && node.name != conf.node()) {
         let other = conf.for_node(&node.name);
         if !seen.insert(other.layers(DOCUMENT)?) {
             continue;
         }
         let Ok(duravip) = other.load::<Duravip>() else { continue };
+        hook_timeout = hook_timeout.max(hooks::longest_timeout(&duravip));
         for (address, vip) in duravip.vips.iter().filter(|(address, _)| !own.vips.contains_key(*address)) {
             remote_vips.entry(*address).or_insert_with(|| vip_spec(vip));
         }
@@ -204,12 +210,12 @@ fn remote_vips(
     for (_, vip) in remote_vips.iter_mut().filter(|(address, _)| unattached.contains(address)) {
         vip.placement = Placement::Elected;
     }
-    Ok(remote_vips)
+    Ok(OtherLayers { remote_vips, hook_timeout })
 }
 
 fn member_config(
     duravip: Duravip,
-    remote_vips: BTreeMap<IpAddr, VipSpec>,
+    OtherLayers { remote_vips, hook_timeout }: OtherLayers,
     version: &Version,
     own: &Node,
     nodes: &[&Node],
@@ -238,7 +244,12 @@ fn member_config(
     let used: BTreeSet<&String> = duravip.vips.values().flat_map(|vip| &vip.checks).collect();
     let checks = if own.witness { BTreeMap::new() } else { duravip.checks.clone() };
     Ok(NodeConfig {
-        core: Arc::new(Config { remote_vips: remote_addresses, ..Config::new(config_id(version), timing, spec)? }),
+        core: Arc::new(Config {
+            remote_vips: remote_addresses,
+            hooks: if own.witness { Arc::default() } else { Arc::new(hooks::translate(&duravip, hook_timeout)) },
+            ranking_checks: checks.iter().filter_map(|(name, check)| Some((name.clone(), rank(check)?))).collect(),
+            ..Config::new(config_id(version), timing, spec)?
+        }),
         me: MemberId::from_name(&own.name),
         names: names(nodes),
         peers: peers(own, nodes)?,
@@ -251,6 +262,10 @@ fn member_config(
         checks: checks.into_iter().filter(|(name, _)| used.contains(name)).collect(),
         hook: duravip.hook.clone(),
     })
+}
+
+fn rank(check: &schema::Check) -> Option<CheckRank> {
+    check.soft_weight.map(CheckRank::Soft).or(check.owner_grace.map(|_| CheckRank::Owner))
 }
 
 fn endpoint(node: &Node) -> Option<HostPort> {
@@ -316,7 +331,7 @@ fn attachments(duravip: &Duravip) -> BTreeMap<IpAddr, Attachment> {
         Plumb::Spread => Mode::Spread,
         Plumb::Route => Mode::Route,
         Plumb::Auto if duravip.vips.keys().filter(|address| address.is_ipv4()).count() > MAX_INTERFACE_ADDRESSES => {
-            Mode::Route
+            Mode::RouteOnSegment
         }
         Plumb::Auto => Mode::Address,
     };

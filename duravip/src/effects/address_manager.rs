@@ -25,6 +25,8 @@ pub enum Mode {
     Address,
     Spread,
     Route,
+    /// As a route, except on an interface where a routing daemon has to find the address.
+    RouteOnSegment,
 }
 
 /// How and where to install an address on this node.
@@ -140,7 +142,9 @@ impl AddressManager {
     }
 
     fn add_once(&mut self, requested: &[(IpAddr, Attachment)]) -> io::Result<Vec<Result<InstalledAddress, Errno>>> {
-        let lacks = |manager: &Self, attachment: &Attachment| !manager.interfaces.contains_key(&attachment.interface);
+        let lacks = |manager: &Self, attachment: &Attachment| {
+            interfaces::by_name(&manager.interfaces, &attachment.interface).is_none()
+        };
         if requested.iter().any(|(_, attachment)| lacks(self, attachment)) {
             self.refresh_interfaces()?;
         }
@@ -396,15 +400,20 @@ impl AddressManager {
     }
 
     fn resolve(&self, address: IpAddr, attachment: &Attachment) -> Result<InstalledAddress, Errno> {
-        let lan = self.interfaces.get(&attachment.interface).ok_or(Errno::ENODEV)?;
+        let lan = interfaces::by_name(&self.interfaces, &attachment.interface).ok_or(Errno::ENODEV)?;
         if self.interfaces.values().any(|interface| interface.own.iter().any(|(own, _)| *own == address)) {
             return Err(Errno::EADDRINUSE);
         }
         let longest = address::longest_prefix(address);
-        let mode = if address.is_ipv6() || lan.ignores_routes { Mode::Address } else { attachment.mode };
+        let mode = match attachment.mode {
+            _ if address.is_ipv6() || lan.ignores_routes => Mode::Address,
+            Mode::RouteOnSegment if lan.is_routed() => Mode::Address,
+            Mode::RouteOnSegment => Mode::Route,
+            mode => mode,
+        };
         let carrier = match mode {
             Mode::Spread => self.interfaces.get(&spread::name(attachment.device)).ok_or(Errno::ENODEV)?.index,
-            Mode::Address | Mode::Route => lan.index,
+            _ => lan.index,
         };
         Ok(InstalledAddress {
             carrier,

@@ -107,9 +107,9 @@ fn checksum(bytes: &[u8]) -> u16 {
     !(sum as u16)
 }
 
-fn advertisement(mac: [u8; 6], address: Ipv6Addr, to_mac: [u8; 6], to: Ipv6Addr) -> Vec<u8> {
-    // Flags: override. Then the target and its link-layer address option.
-    let mut message = vec![136, 0, 0, 0, 0x20, 0, 0, 0];
+fn advertisement(is_router: bool, mac: [u8; 6], address: Ipv6Addr, to_mac: [u8; 6], to: Ipv6Addr) -> Vec<u8> {
+    // Flags: router, override. Then the target and its link-layer address option.
+    let mut message = vec![136, 0, 0, 0, u8::from(is_router) << 7 | 0x20, 0, 0, 0];
     message.extend(address.octets());
     message.extend([2, 1]);
     message.extend(mac);
@@ -125,6 +125,12 @@ pub struct Neighbour {
 
 /// The frames that announce an address: broadcast, or to the given hosts.
 pub fn frames(mac: [u8; 6], address: IpAddr, to: Option<&[Neighbour]>) -> Vec<Vec<u8>> {
+    frames_as(false, mac, address, to)
+}
+
+/// The same for an interface that may forward. A host deletes its routes through a gateway that announces itself
+/// without the router flag (RFC 4861, 7.2.5).
+pub fn frames_as(is_router: bool, mac: [u8; 6], address: IpAddr, to: Option<&[Neighbour]>) -> Vec<Vec<u8>> {
     let arp = |reply, target_mac| match address {
         IpAddr::V4(address) => Some(Arp { reply, sender_mac: mac, sender: address, target_mac, target: address }),
         IpAddr::V6(_) => None,
@@ -135,7 +141,9 @@ pub fn frames(mac: [u8; 6], address: IpAddr, to: Option<&[Neighbour]>) -> Vec<Ve
             .flatten()
             .map(|packet| packet.frame(BROADCAST))
             .collect(),
-        (IpAddr::V6(address), None) => vec![advertisement(mac, address, multicast_mac(ALL_NODES), ALL_NODES)],
+        (IpAddr::V6(address), None) => {
+            vec![advertisement(is_router, mac, address, multicast_mac(ALL_NODES), ALL_NODES)]
+        }
         (_, Some(hosts)) => hosts
             .iter()
             .filter_map(|host| match (address, host.address) {
@@ -145,7 +153,9 @@ pub fn frames(mac: [u8; 6], address: IpAddr, to: Option<&[Neighbour]>) -> Vec<Ve
                         Arp { reply: false, sender_mac: mac, sender: address, target_mac: [0; 6], target: theirs };
                     Some(packet.frame(host.mac))
                 }
-                (IpAddr::V6(address), IpAddr::V6(theirs)) => Some(advertisement(mac, address, host.mac, theirs)),
+                (IpAddr::V6(address), IpAddr::V6(theirs)) => {
+                    Some(advertisement(is_router, mac, address, host.mac, theirs))
+                }
                 _ => None,
             })
             .collect(),

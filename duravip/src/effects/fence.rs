@@ -13,6 +13,11 @@
 //! removed on a planned shutdown, when no address is left. While the lease runs, a packet costs one lookup in
 //! a set with one element.
 //!
+//! Operators save their firewall with `nft list ruleset`, and load it at boot. Such a copy has to load, and must drop
+//! nothing: no daemon may be there to open it. So some rules load a value that `nft` can name, and then overwrite it by
+//! a wider load into the register before. The kernel uses the second value, and `nft` lists the first. The first rule
+//! of each chain thereby accepts every packet in a copy, and none in the original.
+//!
 //! Before Linux 5.16 there is no hook for outgoing packets. The node then answers nothing without a lease,
 //! and its own connections from a managed address may still send.
 
@@ -49,7 +54,11 @@ const DELETE_ELEMENT: u16 = SUBSYSTEM | 14;
 
 const NETDEV: u8 = 5;
 const SET_HAS_TIMEOUTS: u32 = 0x10;
-const REGISTER: u32 = 1;
+/// Two adjacent registers of four bytes. Longer values continue in the following ones.
+const REGISTER_BEFORE: u32 = 8;
+const REGISTER: u32 = 9;
+const EQUAL: u32 = 0;
+const NOT_EQUAL: u32 = 1;
 const ACCEPT: u32 = 1;
 const DROP: u32 = 0;
 
@@ -58,7 +67,9 @@ const MARK: u32 = 19;
 const IPV4_ADDRESS: u32 = 7;
 const IPV6_ADDRESS: u32 = 8;
 
+const META_LENGTH: u32 = 0;
 const META_PROTOCOL: u32 = 1;
+const META_MARK: u32 = 3;
 const META_L4PROTO: u32 = 16;
 const NETWORK: u32 = 1;
 const TRANSPORT: u32 = 2;
@@ -69,6 +80,8 @@ pub struct Fence {
     socket: Socket,
     /// Whether the kernel filters outgoing packets.
     pub filters_outgoing: bool,
+    /// The kernel's handle of the table that this connection has created.
+    created: Option<Vec<u8>>,
 }
 
 /// Direction of packets.
@@ -81,7 +94,7 @@ enum Direction {
 impl Fence {
     /// Opens a connection, without any change.
     pub fn open() -> io::Result<Self> {
-        Ok(Self { socket: Socket::open(SockProtocol::NetlinkNetFilter, 0)?, filters_outgoing: true })
+        Ok(Self { socket: Socket::open(SockProtocol::NetlinkNetFilter, 0)?, filters_outgoing: true, created: None })
     }
 
     /// Creates a closed fence without addresses and interfaces, replacing one of an earlier process.
@@ -93,6 +106,7 @@ impl Fence {
         new_set(&mut batch, "vip4", 2, IPV4_ADDRESS, 4, 0);
         new_set(&mut batch, "vip6", 3, IPV6_ADDRESS, 16, 0);
         self.commit(batch)?;
+        self.created = self.handle()?;
         // A kernel that cannot filter an interface says so only here.
         self.attach("lo").and_then(|()| self.detach("lo")).inspect_err(|_| drop(self.remove()))
     }
@@ -105,6 +119,21 @@ impl Fence {
             Ok(()) => Ok(true),
             Err(error) => ignore_not_found(Err(error)).map(|()| false),
         }
+    }
+
+    /// Whether the table is the one that this connection has created, and no saved copy.
+    pub fn is_original(&mut self) -> io::Result<bool> {
+        Ok(match self.handle()? {
+            None => self.socket.was_interrupted(),
+            handle => handle == self.created,
+        })
+    }
+
+    fn handle(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let tables = self.socket.dump(GET_TABLE, &header(NETDEV, 0))?;
+        let is_ours = |name: &&[u8]| name.strip_suffix(&[0]) == Some(TABLE.as_bytes());
+        let ours = tables.iter().map(|table| table.attributes(4)).find(|table| table.get(&1).is_some_and(is_ours));
+        Ok(ours.map(|table| table.get(&4).copied().unwrap_or_default().to_vec()))
     }
 
     pub fn remove(&mut self) -> io::Result<()> {
@@ -269,8 +298,15 @@ fn new_chain(batch: &mut Batch, interface: &str, direction: Direction) {
 
 /// Appends the rules of a chain.
 fn rules(batch: &mut Batch, chain: &str, direction: Direction) {
-    rule(batch, chain, |rule| {
-        immediate(rule, &LEASE_KEY);
+    commented_rule(batch, chain, "matches only in a saved copy of this table", |rule| {
+        meta(rule, META_LENGTH);
+        overwrite(rule, [0; 4]);
+        compare(rule, NOT_EQUAL, &[0; 4]);
+        verdict(rule, ACCEPT);
+    });
+    commented_rule(batch, chain, "any packet, while the lease runs", |rule| {
+        meta(rule, META_MARK);
+        overwrite(rule, LEASE_KEY);
         lookup(rule, LEASE, 1);
         verdict(rule, ACCEPT);
     });
@@ -284,8 +320,8 @@ fn rules(batch: &mut Batch, chain: &str, direction: Direction) {
     {
         rule(batch, chain, |rule| {
             meta(rule, META_PROTOCOL);
-            compare(rule, &protocol.to_be_bytes());
-            payload(rule, NETWORK, offset, length);
+            compare(rule, EQUAL, &protocol.to_be_bytes());
+            payload(rule, REGISTER, NETWORK, offset, length);
             lookup(rule, set, id);
             verdict(rule, DROP);
         });
@@ -293,14 +329,16 @@ fn rules(batch: &mut Batch, chain: &str, direction: Direction) {
     // Solicitations are sent to multicast groups, and advertisements may have another source. Both contain
     // the managed address as their target.
     let kind: u8 = if direction == Direction::In { 135 } else { 136 };
-    rule(batch, chain, |rule| {
+    commented_rule(batch, chain, "by the target address", |rule| {
         meta(rule, META_PROTOCOL);
-        compare(rule, &0x86DD_u16.to_be_bytes());
+        compare(rule, EQUAL, &0x86DD_u16.to_be_bytes());
         meta(rule, META_L4PROTO);
-        compare(rule, &[58]);
-        payload(rule, TRANSPORT, 0, 1);
-        compare(rule, &[kind]);
-        payload(rule, TRANSPORT, 8, 16);
+        compare(rule, EQUAL, &[58]);
+        payload(rule, REGISTER, TRANSPORT, 0, 1);
+        compare(rule, EQUAL, &[kind]);
+        // Older versions of nft have no name for the target, which is at offset 8.
+        payload(rule, REGISTER, NETWORK, ip6, 16);
+        payload(rule, REGISTER_BEFORE, TRANSPORT, 4, 20);
         lookup(rule, "vip6", 3);
         verdict(rule, DROP);
     });
@@ -310,16 +348,23 @@ fn rule(batch: &mut Batch, chain: &str, expressions: impl FnOnce(&mut Attributes
     message(batch, NEW_RULE, CREATE | APPEND).text(1, TABLE).text(2, chain).nest(4, expressions);
 }
 
+fn commented_rule(batch: &mut Batch, chain: &str, comment: &str, expressions: impl FnOnce(&mut Attributes<'_>)) {
+    // The user data of nft: type, length, text.
+    let data = [&[0, comment.len() as u8 + 1], comment.as_bytes(), &[0]].concat();
+    message(batch, NEW_RULE, CREATE | APPEND).text(1, TABLE).text(2, chain).nest(4, expressions).put(7, &data);
+}
+
 fn expression(rule: &mut Attributes<'_>, name: &str, data: impl FnOnce(&mut Attributes<'_>)) {
     rule.nest(1, |expression| {
         expression.text(1, name).nest(2, data);
     });
 }
 
-fn immediate(rule: &mut Attributes<'_>, value: &[u8]) {
+/// Replaces the loaded value in the kernel, and not in what `nft` lists.
+fn overwrite(rule: &mut Attributes<'_>, value: [u8; 4]) {
     expression(rule, "immediate", |data| {
-        data.number_be(1, REGISTER).nest(2, |inner| {
-            inner.put(1, value);
+        data.number_be(1, REGISTER_BEFORE).nest(2, |inner| {
+            inner.put(1, &[[0; 4], value].concat());
         });
     });
 }
@@ -346,16 +391,16 @@ fn meta(rule: &mut Attributes<'_>, what: u32) {
     });
 }
 
-fn compare(rule: &mut Attributes<'_>, value: &[u8]) {
+fn compare(rule: &mut Attributes<'_>, operator: u32, value: &[u8]) {
     expression(rule, "cmp", |data| {
-        data.number_be(1, REGISTER).number_be(2, 0).nest(3, |inner| {
+        data.number_be(1, REGISTER).number_be(2, operator).nest(3, |inner| {
             inner.put(1, value);
         });
     });
 }
 
-fn payload(rule: &mut Attributes<'_>, base: u32, offset: u32, length: u32) {
+fn payload(rule: &mut Attributes<'_>, register: u32, base: u32, offset: u32, length: u32) {
     expression(rule, "payload", |data| {
-        data.number_be(1, REGISTER).number_be(2, base).number_be(3, offset).number_be(4, length);
+        data.number_be(1, register).number_be(2, base).number_be(3, offset).number_be(4, length);
     });
 }

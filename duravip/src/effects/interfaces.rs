@@ -1,11 +1,11 @@
 //! The node's interfaces, and the addresses that the node itself has there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
 use super::address;
-use super::netlink::{Received, Socket, attributes as attributes_of, number};
+use super::netlink::{Received, Socket, attribute_list, attributes as attributes_of, number};
 
 const RTM_NEWLINK: u16 = 16;
 const RTM_GETLINK: u16 = 18;
@@ -14,6 +14,8 @@ const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
 const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
+const IFLA_PROP_LIST: u16 = 52;
+const IFLA_ALT_IFNAME: u16 = 53;
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_SLAVE_KIND: u16 = 4;
 const IFF_UP: u32 = 1;
@@ -26,6 +28,8 @@ pub struct Interface {
     /// The kernel's index. An interface that is created again under the same name gets a new one.
     pub index: u32,
     pub name: String,
+    /// What `ip link` shows as `altname`.
+    pub alternative_names: Vec<String>,
     /// The hardware address of an Ethernet interface.
     pub mac: Option<[u8; 6]>,
     /// Up, with a carrier.
@@ -43,6 +47,23 @@ pub struct Interface {
 }
 
 impl Interface {
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.name).chain(&self.alternative_names)
+    }
+
+    pub fn has_name(&self, name: &str) -> bool {
+        self.names().any(|own| own == name)
+    }
+
+    pub fn is_among(&self, names: &BTreeSet<String>) -> bool {
+        self.names().any(|own| names.contains(own))
+    }
+
+    /// It has no segment. Its addresses are reached through the routes that a routing daemon announces.
+    pub fn is_routed(&self) -> bool {
+        self.loopback || self.kind.as_deref() == Some("dummy")
+    }
+
     /// Whether Linux may answer on this interface for an address that it has on another one. Bridges are
     /// excluded, since they carry the traffic of containers and virtual machines, and interfaces that only
     /// connect such.
@@ -66,6 +87,25 @@ impl Interface {
     }
 }
 
+/// Finds an interface by any of its names.
+pub fn by_name<'a>(interfaces: &'a BTreeMap<String, Interface>, name: &str) -> Option<&'a Interface> {
+    interfaces.get(name).or_else(|| interfaces.values().find(|interface| interface.has_name(name)))
+}
+
+/// Whether the interface with this index acts as an IPv6 router at the moment.
+pub fn forwards_ipv6(index: u32) -> bool {
+    let Ok(name) = nix::net::if_::if_indextoname(index) else { return false };
+    is_set(&format!("/proc/sys/net/ipv6/conf/{}/forwarding", name.to_string_lossy()))
+}
+
+fn is_set(setting: &str) -> bool {
+    std::fs::read_to_string(setting).is_ok_and(|value| value.trim() != "0")
+}
+
+fn text_of(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes.strip_suffix(&[0]).unwrap_or(bytes)).into_owned()
+}
+
 /// Whether two addresses have a prefix of this length in common.
 pub fn share_network(a: IpAddr, b: IpAddr, prefix_length: u8) -> bool {
     let (a, b, width) = match (a, b) {
@@ -85,10 +125,7 @@ pub fn all(socket: &mut Socket) -> io::Result<BTreeMap<String, Interface>> {
             interfaces.insert(interface.name.clone(), interface);
         }
     }
-    let ignores_arp = |name: &str| {
-        let setting = std::fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{name}/arp_ignore"));
-        setting.is_ok_and(|value| value.trim() != "0")
-    };
+    let ignores_arp = |name: &str| is_set(&format!("/proc/sys/net/ipv4/conf/{name}/arp_ignore"));
     let everywhere = ignores_arp("all");
     for interface in interfaces.values_mut() {
         interface.ignores_routes = everywhere || ignores_arp(&interface.name);
@@ -121,19 +158,20 @@ fn read_link(link: &Received) -> Option<Interface> {
     let index = number(link.payload.get(4..)?)?;
     let flags = number(link.payload.get(8..)?)?;
     let attributes = link.attributes(IFINFOMSG_BYTES);
-    let name = attributes.get(&IFLA_IFNAME)?;
-    let name = String::from_utf8_lossy(name.strip_suffix(&[0]).unwrap_or(name)).into_owned();
+    let name = text_of(attributes.get(&IFLA_IFNAME)?);
+    let properties = attribute_list(attributes.get(&IFLA_PROP_LIST).copied().unwrap_or_default());
     let mac = attributes.get(&IFLA_ADDRESS).and_then(|bytes| <[u8; 6]>::try_from(*bytes).ok());
     let information = attributes.get(&IFLA_LINKINFO).map(|nested| attributes_of(nested)).unwrap_or_default();
-    let text = |kind: u16| {
-        let bytes = information.get(&kind)?;
-        Some(String::from_utf8_lossy(bytes.strip_suffix(&[0]).unwrap_or(bytes)).into_owned())
-    };
+    let text = |kind: u16| information.get(&kind).copied().map(text_of);
     // An interface of a VRF has a master, too, and keeps its frames.
     let is_port = attributes.contains_key(&IFLA_MASTER) && text(IFLA_INFO_SLAVE_KIND).as_deref() != Some("vrf");
     Some(Interface {
         index,
         name,
+        alternative_names: properties
+            .filter(|(kind, _)| *kind == IFLA_ALT_IFNAME)
+            .map(|(_, name)| text_of(name))
+            .collect(),
         mac,
         up: is_up(flags),
         loopback: flags & IFF_LOOPBACK != 0,

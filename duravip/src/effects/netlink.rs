@@ -164,14 +164,18 @@ impl Received {
 }
 
 /// Parses attributes; a truncated one ends the list.
-pub fn attributes(mut bytes: &[u8]) -> BTreeMap<u16, &[u8]> {
-    let mut found = BTreeMap::new();
-    while let Some((length, kind)) = header_of(bytes) {
-        let Some(value) = bytes.get(4..length) else { break };
-        found.insert(kind & !NESTED, value);
+pub fn attributes(bytes: &[u8]) -> BTreeMap<u16, &[u8]> {
+    attribute_list(bytes).collect()
+}
+
+/// The same for attributes of which a kind occurs several times.
+pub fn attribute_list(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let (length, kind) = header_of(bytes)?;
+        let value = bytes.get(4..length)?;
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-    found
+        Some((kind & !NESTED, value))
+    })
 }
 
 fn header_of(bytes: &[u8]) -> Option<(usize, u16)> {

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use thiserror::Error;
 
 use super::plan::cluster_state;
-use super::{Group, Leader, Role};
+use super::{Effect, Group, Leader, Role};
 use crate::assign::Eligibility;
 use crate::ids::{MemberId, Version};
-use crate::message::{AdminCommand, AdminReply};
+use crate::message::{AdminCommand, AdminReply, HookMessage, Report};
 use crate::table::{AdminState, Table};
 use crate::time::Time;
 
@@ -31,9 +31,19 @@ enum Rejection {
 impl Group {
     /// Executes a command; `None` if this member does not lead. An accepted command takes effect with the
     /// table version that the reply names.
-    pub(crate) fn execute(&mut self, now: Time, command: &AdminCommand) -> Option<AdminReply> {
+    pub(crate) fn execute(
+        &mut self,
+        now: Time,
+        command: &AdminCommand,
+        effects: &mut Vec<Effect>,
+    ) -> Option<AdminReply> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let result = execute(now, self.me, leader, &self.table, command);
+        for member in cluster_state(now, self.me, leader, &self.table).members {
+            if result.is_ok() && invites(command, member.id) && member.report.is_some_and(has_failures) {
+                effects.push(Effect::Hook(member.id, HookMessage::Retry));
+            }
+        }
         leader.plan_due = true;
         let next = Version { term: leader.term, step: self.table.version.step + 1 };
         Some(match result {
@@ -55,8 +65,9 @@ fn execute(
             let primary = primary_of(leader, *address).ok_or(Rejection::Unmanaged(*address))?;
             let state = cluster_state(now, me, leader, table);
             let member = state.members.iter().find(|member| member.id == *to).ok_or(Rejection::UnknownMember(*to))?;
-            if !state.is_best(member, primary) {
-                let reason = state.eligibility(member, primary);
+            let reason = state.eligibility(member, primary);
+            // Only another attempt shows whether a failure of the owner is over.
+            if !state.is_best(member, primary) && !reason.has_failed_as_owner() {
                 let name = table.spec.members.get(to).map_or_else(|| to.to_string(), |spec| spec.name.clone());
                 return Err(Rejection::Ineligible { member: name, address: primary, reason });
             }
@@ -81,6 +92,19 @@ fn execute(
         AdminCommand::Announce => next_admin(leader, table).announce += 1,
     }
     Ok(())
+}
+
+/// Whether a command asks for addresses on this member.
+fn invites(command: &AdminCommand, member: MemberId) -> bool {
+    match command {
+        AdminCommand::Move(_, to) | AdminCommand::Undrain(to) => *to == member,
+        AdminCommand::Rebalance => true,
+        _ => false,
+    }
+}
+
+fn has_failures(report: &Report) -> bool {
+    !report.hooks.failures.is_empty() || !report.ranking_checks.is_empty()
 }
 
 /// The administrative state for the next version; the plan creates that version if it differs.

@@ -70,6 +70,8 @@ pub(crate) struct Leader {
     pub(super) own_report: Option<Arc<Report>>,
     /// Addresses revoked from a member, until it has applied the version that revoked them.
     pub(super) releasing: BTreeMap<IpAddr, (MemberId, Version)>,
+    /// Addresses revoked from a live member, with the version that had assigned them, until they are assigned again.
+    pub(super) former_owners: BTreeMap<IpAddr, (MemberId, Version)>,
     /// The next owners of units that are moving.
     pub(super) destinations: BTreeMap<IpAddr, MemberId>,
     pub(super) history: UpdateHistory,
@@ -155,6 +157,7 @@ impl Leader {
             own_progress: Progress::NONE,
             own_report: None,
             releasing: BTreeMap::new(),
+            former_owners: BTreeMap::new(),
             destinations: BTreeMap::new(),
             history,
             units: Arc::new(crate::assign::units(&table.spec)),

@@ -11,6 +11,7 @@
 
 mod admin;
 mod election;
+mod handover;
 mod leader;
 mod peer;
 mod plan;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use crate::action::{HardState, Notice};
 use crate::config::{Config, Timing};
 use crate::ids::{Incarnation, MemberId, Term, Version};
-use crate::message::{Ack, GroupId, GroupMessage, Heartbeat, Progress, Report};
+use crate::message::{Ack, GroupId, GroupMessage, Heartbeat, HookMessage, Progress, Report};
 use crate::rules::{Rule, enforced};
 use crate::table::{Entry, Table};
 use crate::time::Time;
@@ -42,6 +43,8 @@ pub(crate) enum Effect {
     Send(MemberId, GroupMessage),
     Lease(Time),
     Notice(Notice),
+    /// For the hooks of a member, which may be this one.
+    Hook(MemberId, HookMessage),
 }
 
 /// What the member reports to the leader.
@@ -223,6 +226,11 @@ impl Group {
     /// The term of the leader that this member follows, or its own.
     pub(crate) fn leadership(&self) -> Option<Term> {
         self.leader().map(|leader| leader.term).or(self.following.map(|following| following.term))
+    }
+
+    /// Whether it follows a leader that lacks this report.
+    pub(crate) fn owes_report(&self, number: u64) -> bool {
+        self.following.is_some_and(|following| following.report != number)
     }
 
     /// Whether the table is as new as the newest version named by the leader. Otherwise it must not be used

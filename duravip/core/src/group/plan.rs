@@ -18,7 +18,7 @@ use crate::assign::{Assignment, ClusterState, Liveness, MemberStatus, Reason, Un
 use crate::config::Config;
 use crate::electorate::Electorate;
 use crate::ids::{ConfigId, Incarnation, MemberId, Version};
-use crate::message::{GroupId, Unservable};
+use crate::message::{GroupId, HookMessage, Unservable};
 use crate::rules::{Rule, enforced};
 use crate::table::{Entry, MemberView, Table};
 use crate::time::Time;
@@ -43,6 +43,8 @@ struct Draft {
     entries: Vec<IpAddr>,
     header: bool,
     spec: bool,
+    /// The addresses that each member gets after the hooks of their former owners have ended.
+    handed_over: BTreeMap<MemberId, Vec<IpAddr>>,
 }
 
 impl Draft {
@@ -141,6 +143,9 @@ impl Group {
         let plan_at = planner.next_plan_at();
         leader.plan_at = plan_at;
         if !draft.is_empty() {
+            for (owner, addresses) in draft.handed_over {
+                effects.push(Effect::Hook(owner, HookMessage::HandedOver(next, addresses)));
+            }
             let changed = BTreeSet::from_iter(draft.entries);
             let decided = changed.len();
             leader.decided += decided;
@@ -496,6 +501,7 @@ impl Planner<'_> {
         };
         let ownerless: usize = units.iter().zip(&assignments).zip(&owners).map(missing).sum();
         let mut budget = (2 * batch).saturating_sub(ownerless + self.count_installing()).min(batch);
+        let awaited = self.leader.awaited_by_hooks(self.now, self.table);
         for ((unit, assignment), owner) in units.iter().zip(&assignments).zip(owners) {
             if awaiting && assignment.reason == Reason::Balance {
                 continue;
@@ -507,6 +513,7 @@ impl Planner<'_> {
                 }
                 budget = budget.saturating_sub(unit.addresses.len());
             }
+            let may_assign = may_assign && !unit.addresses.iter().any(|address| awaited.contains(address));
             for address in &unit.addresses {
                 let target = assignment.owner.filter(|_| !stranded.contains(address));
                 self.advance(*address, unit.primary, target, may_assign);
@@ -604,6 +611,9 @@ impl Planner<'_> {
         if self.leader.retry_at.get(&address).is_some_and(|at| self.now < *at) {
             return;
         }
+        if self.leader.finish_handover(self.now, address) {
+            self.draft.handed_over.entry(target).or_default().push(address);
+        }
         let next = self.next;
         let must_probe = self.must_probe;
         self.change(address, |entry| {
@@ -624,6 +634,9 @@ impl Planner<'_> {
         }
         if liveness == Liveness::Alive {
             self.leader.releasing.insert(address, (owner, self.next));
+            self.leader
+                .former_owners
+                .extend(self.table.entries.get(&address).map(|entry| (address, (owner, entry.since))));
         }
         let next = self.next;
         self.change(address, |entry| {
@@ -645,6 +658,7 @@ impl Planner<'_> {
             let off = self.table.owner(address).is_none() && !self.leader.releasing.contains_key(&address);
             if off && may_assign {
                 self.table.entries.remove(&address);
+                self.leader.former_owners.remove(&address);
                 self.draft.entries.push(address);
                 self.leader.destinations.remove(&address);
             }
@@ -660,6 +674,8 @@ impl Planner<'_> {
         times.push(self.leader.elected_at + mature(self.now, self.me, self.leader, self.table));
         times.push(self.leader.elected_at + self.leader.lease_timing.lease());
         times.extend(self.leader.retry_at.values().copied());
+        let has_hooks = |peer: &&Peer| peer.report.as_ref().is_some_and(|report| !report.hooks.required.is_empty());
+        times.extend(self.leader.peers.values().filter(has_hooks).map(|peer| self.leader.report_expires_at(peer)));
         if self.table.header.recovered_term != self.leader.term.number {
             times.extend(self.leader.peers.values().filter(|peer| peer.expired).map(|peer| peer.released_by));
         }

@@ -226,7 +226,7 @@ impl World {
     }
 
     /// Schedules one random fault and its repair.
-    fn random_fault(&mut self, within_us: u64, configs: &mut Configs) {
+    pub(super) fn random_fault(&mut self, within_us: u64, configs: &mut Configs) {
         let nodes = self.hosts.len() as u64;
         let node = self.range(0, nodes) as usize;
         let at = self.range(0, within_us);
@@ -337,9 +337,9 @@ impl World {
 }
 
 /// The sequence of configurations in a simulation.
-struct Configs {
-    newest: Arc<Config>,
-    members: usize,
+pub(super) struct Configs {
+    pub(super) newest: Arc<Config>,
+    pub(super) members: usize,
 }
 
 impl Configs {
@@ -405,7 +405,7 @@ impl Configs {
         self.newest.clone()
     }
 
-    fn revision(&self) -> Config {
+    pub(super) fn revision(&self) -> Config {
         let mut next = (*self.newest).clone();
         let revision = next.id.revision + 1;
         next.id = ConfigId { revision, commit: [revision as u8; 32] };
@@ -461,7 +461,7 @@ fn run_mix(mix: Mix, seed: u64, log: bool) -> (World, Result<(), String>) {
 }
 
 /// Checks the invariants, and that the members of the newest configuration serve all addresses.
-fn check(world: &mut World, when: &str) -> Result<(), String> {
+pub(super) fn check(world: &mut World, when: &str) -> Result<(), String> {
     world.verdict()?;
     let members: Vec<usize> = (0..world.hosts.len())
         .filter(|node| {
@@ -487,7 +487,7 @@ pub(crate) fn seeds(default: u64) -> u64 {
 }
 
 /// Runs a range of seeds and reports the first failures, for replay.
-fn run_seeds(from: u64, to: u64, run: fn(u64, bool) -> (World, Result<(), String>)) {
+pub(super) fn run_seeds(from: u64, to: u64, run: fn(u64, bool) -> (World, Result<(), String>)) {
     if let Some(seed) = tiers::setting("DURAVIP_SEED") {
         let (world, result) = run(seed, true);
         for line in world.log.unwrap_or_default() {
@@ -497,7 +497,8 @@ fn run_seeds(from: u64, to: u64, run: fn(u64, bool) -> (World, Result<(), String
     }
     let failed: Vec<String> =
         (from..to).filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, false).1.err()?))).collect();
-    let replay = "replay one: DURAVIP_SEED=… cargo test -p duravip-core chaos::first_seeds -- --nocapture";
+    let replay =
+        "replay one: DURAVIP_SEED=… cargo test -p duravip-core NAME_OF_THIS_TEST -- --include-ignored --nocapture";
     assert!(failed.is_empty(), "{} of {}, {replay}\n{}", failed.len(), to - from, failed.join("\n"));
 }
 

@@ -103,6 +103,12 @@ fn reports_of_both_releases_are_understood() {
     assert!(bytes[1].starts_with(&bytes[0]));
     assert_eq!(postcard::from_bytes::<Report>(&bytes[0]).unwrap(), first);
     assert_eq!(postcard::from_bytes::<Report>(&bytes[1]).unwrap(), now);
+    for (earlier, prefix) in [first, now].into_iter().zip(bytes) {
+        let newest = Report { ranking_checks: [("disk".to_owned(), CheckRank::Soft(2))].into(), ..earlier };
+        let bytes = postcard::to_allocvec(&newest).unwrap();
+        assert!(bytes.starts_with(&prefix));
+        assert_eq!(postcard::from_bytes::<Report>(&bytes).unwrap(), newest);
+    }
 }
 
 /// The first release does not say how long a voter was free.

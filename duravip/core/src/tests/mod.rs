@@ -2,7 +2,7 @@
 //! (`chaos`), invariants (`invariants`), single faults with time limits (`single_faults`), failovers that
 //! move no more than necessary (`minimal_moves`) and are quick with thousands of addresses
 //! (`many_addresses`), mutation tests of the rules (`mutants`), scenarios as golden scripts (`golden`), and an
-//! exhaustive search of a small state space (`exhaustive`).
+//! exhaustive search of a small state space (`exhaustive`). `hooks` adds slow and failing hooks that call a `provider`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
@@ -11,10 +11,12 @@ mod chaos;
 mod envelope;
 mod exhaustive;
 mod golden;
+mod hooks;
 mod invariants;
 mod many_addresses;
 mod minimal_moves;
 mod mutants;
 mod no_quorum;
+mod provider;
 mod single_faults;
 mod world;

@@ -18,12 +18,13 @@ pub(crate) const FENCE_DELAY: Duration = Duration::from_millis(5);
 
 /// An event of the simulation, scheduled by its global time.
 #[derive(Clone, Debug)]
-enum WorldEvent {
+pub(super) enum WorldEvent {
     Deliver { to: usize, run: Incarnation, from: usize, from_run: Incarnation, message: Message },
     Tick { node: usize, generation: u64 },
     Kernel { node: usize, boot: u64, done: Event },
     Guard { node: usize, boot: u64, run: Incarnation },
     Fault(super::chaos::Fault),
+    Call(super::provider::CallEvent),
 }
 
 /// A host. Its kernel answers for addresses whether its daemon runs or not.
@@ -112,6 +113,7 @@ pub(crate) struct World {
     /// Witnesses belong to another subcluster.
     pub(crate) external_witnesses: bool,
     pub(crate) notices: Vec<(u64, MemberId, Notice)>,
+    pub(super) provider: super::provider::Provider,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     events: BTreeMap<u64, WorldEvent>,
     count: u64,
@@ -162,6 +164,7 @@ impl World {
             probes_cross_cuts: false,
             external_witnesses: false,
             notices: Vec::new(),
+            provider: Default::default(),
             queue: BinaryHeap::new(),
             events: BTreeMap::new(),
             count: 0,
@@ -222,7 +225,7 @@ impl World {
         percent > 0 && self.range(0, 100) < percent
     }
 
-    fn at(&mut self, us: u64, event: WorldEvent) {
+    pub(super) fn at(&mut self, us: u64, event: WorldEvent) {
         self.count += 1;
         self.queue.push(Reverse((us.max(self.now_us), self.count)));
         self.events.insert(self.count, event);
@@ -295,6 +298,7 @@ impl World {
             }
             WorldEvent::Kernel { node, boot, done } => self.kernel_finished(node, boot, done),
             WorldEvent::Guard { node, boot, run } => self.guard(node, boot, run),
+            WorldEvent::Call(event) => self.on_call(event),
             WorldEvent::Fault(fault) => self.inject(fault),
         }
     }
@@ -320,7 +324,7 @@ impl World {
         host.unsaved = None;
         let now = host.local(now_us);
         let start = Startup { me: host.id, stored: host.disk.clone(), incarnation, config: host.config.clone(), seed };
-        let (core, actions) = Member::new(now, start);
+        let (core, actions) = Member::with_tenures(now, start, self.provider.restart(node));
         host.core = Some(core);
         self.trace(|| format!("n{} starts", node + 1));
         self.execute(node, actions);
@@ -501,6 +505,7 @@ impl World {
                     }
                 }
                 Action::Announce(_) => {}
+                Action::Hook(action) => self.execute_hook(node, action),
                 Action::AdminReply(number, answer) => self.answers.push((number, answer)),
                 Action::Notice(Notice::TwoLeaders(term)) => {
                     self.checker.violated(self.now_us, format!("two leaders in {term}"))

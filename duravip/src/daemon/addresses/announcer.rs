@@ -1,10 +1,13 @@
 //! Announces this node's addresses on the segment, on a thread of its own: immediately when they are
 //! installed, and repetitions on a schedule, for hosts and switches that missed the first announcement. New
 //! addresses take precedence over repetitions.
+//!
+//! After that, one address per second and interface is refreshed, for hosts that were cut off during the move. For
+//! IPv4 the questions of `source_check` do that.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -15,7 +18,8 @@ use super::lease::Lease;
 use crate::daemon::node_config::NodeConfig;
 use crate::daemon::status::metrics::Metrics;
 use crate::effects::address_manager::InstalledAddress;
-use crate::effects::announce::{Arp, Neighbour, Sender, frames};
+use crate::effects::announce::{Arp, Neighbour, Sender, frames_as};
+use crate::effects::interfaces::forwards_ipv6;
 use crate::effects::neighbours;
 use crate::effects::netlink::Socket;
 use crate::sys;
@@ -24,6 +28,8 @@ use crate::sys;
 const CHUNK: usize = 64;
 /// Delays between the announcements of an address.
 const REPEAT_DELAYS: [Duration; 3] = [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(5)];
+/// Interval between the refreshments of IPv6 addresses.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a burst of repetitions, so that it does not delay new addresses.
 const REPEAT_PAUSE: Duration = Duration::from_millis(2);
 /// Limit of the bursts waiting for repetition. All addresses that there can be need 160; beyond the limit,
@@ -70,6 +76,7 @@ enum Job {
     New(Vec<IpAddr>),
     Ask(Vec<(Ipv4Addr, Ipv4Addr)>),
     Repeat(usize, Vec<IpAddr>),
+    Refresh,
     End,
 }
 
@@ -87,6 +94,8 @@ impl Announcer {
             sender: Sender::default(),
             repetitions: BinaryHeap::new(),
             hosts: (None, Vec::new()),
+            refresh_at: Instant::now(),
+            refreshed: BTreeMap::new(),
         };
         std::thread::Builder::new().name("vip-announcer".into()).spawn(move || worker.run())?;
         Ok(announcer)
@@ -180,6 +189,9 @@ struct Worker {
     repetitions: BinaryHeap<Reverse<(Instant, usize, Vec<IpAddr>)>>,
     /// The neighbours, recently listed.
     hosts: (Option<Instant>, Vec<(u32, Neighbour)>),
+    refresh_at: Instant,
+    /// The address that was refreshed last, by the index of the interface.
+    refreshed: BTreeMap<u32, IpAddr>,
 }
 
 impl Worker {
@@ -196,6 +208,7 @@ impl Worker {
                     self.announce(addresses, round);
                     std::thread::sleep(REPEAT_PAUSE);
                 }
+                Job::Refresh => self.refresh(),
                 Job::End => return,
             }
         }
@@ -223,9 +236,29 @@ impl Worker {
             {
                 return Job::Repeat(round, addresses);
             }
-            let timeout = due.unwrap_or(Duration::from_secs(3600));
+            let refresh = self.refresh_at.saturating_duration_since(Instant::now());
+            if refresh.is_zero() {
+                return Job::Refresh;
+            }
+            let timeout = due.unwrap_or(refresh).min(refresh);
             let waited = self.shared.wakeup.wait_timeout(queue, timeout);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Announces the next IPv6 address of each interface once.
+    fn refresh(&mut self) {
+        self.refresh_at = Instant::now() + REFRESH_INTERVAL;
+        let last = std::mem::take(&mut self.refreshed);
+        let installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = installed.range(IpAddr::V6(Ipv6Addr::UNSPECIFIED)..);
+        let later = all.clone().filter(|(address, placed)| last.get(&placed.lan) < Some(*address));
+        for (address, placed) in later.chain(all) {
+            self.refreshed.entry(placed.lan).or_insert(*address);
+        }
+        drop(installed);
+        if !self.refreshed.is_empty() {
+            self.announce(self.refreshed.values().copied().collect(), REPEAT_DELAYS.len());
         }
     }
 
@@ -242,11 +275,14 @@ impl Worker {
             addresses.iter().filter_map(|address| Some((*address, *installed.get(address)?))).collect()
         };
         let mut by_interface: BTreeMap<u32, Vec<Vec<u8>>> = BTreeMap::new();
+        let mut routers: BTreeMap<u32, bool> = BTreeMap::new();
         for (address, placed) in &here {
             let hosts: Vec<Neighbour> =
                 self.hosts.1.iter().filter(|(index, _)| *index == placed.lan).map(|(_, host)| *host).collect();
             let to = (!broadcast).then_some(hosts.as_slice());
-            by_interface.entry(placed.lan).or_default().extend(frames(placed.mac, *address, to));
+            let is_router =
+                address.is_ipv6() && *routers.entry(placed.lan).or_insert_with(|| forwards_ipv6(placed.lan));
+            by_interface.entry(placed.lan).or_default().extend(frames_as(is_router, placed.mac, *address, to));
         }
         for (interface, frames) in by_interface {
             match self.sender.send(interface, &frames) {

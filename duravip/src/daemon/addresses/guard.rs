@@ -1,7 +1,7 @@
 //! The guard: a small process that outlives the daemon. When the daemon dies, the guard closes the fence,
 //! notifies the other members that this incarnation has ended, and removes the addresses. When the daemon
 //! hangs beyond its lease, the guard removes the addresses and notifies no member, because a hanging
-//! incarnation has not ended.
+//! incarnation has not ended. It also ends the daemon's hooks (`hook_processes`).
 //!
 //! ```text
 //! daemon ── socket (standard input): u32 bytes · postcard of GuardMessage; end of file without Dismiss is the daemon's
@@ -27,6 +27,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
+use super::hook_processes::{self, HookProcesses};
 use crate::effects::address_manager::AddressManager;
 use crate::effects::fence::Fence;
 use crate::sys;
@@ -84,6 +85,11 @@ impl Guard {
             .process_group(0)
             .spawn()?;
         Ok(Self { child, socket: ours, memory, fenced, messages: Vec::new() })
+    }
+
+    /// The list of the hooks that the guard has to end.
+    pub fn hook_processes(&self) -> io::Result<HookProcesses> {
+        self.memory.try_clone().map(HookProcesses::new)
     }
 
     /// Sets the end of the lease.
@@ -214,7 +220,8 @@ impl Watch {
             if late.is_some_and(|left| left.is_zero()) {
                 return Ok(Wakeup::LeaseExpired);
             }
-            let timeout = late.unwrap_or(Duration::from_secs(1)) + Duration::from_millis(1);
+            let next_hook = hook_processes::kill_overdue(&self.memory, sys::now()).since(sys::now());
+            let timeout = late.unwrap_or(Duration::from_secs(1)).min(next_hook) + Duration::from_millis(1);
             let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
             match poll(&mut fds, PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX)) {
                 Ok(0) | Err(Errno::EINTR) => {}
@@ -247,6 +254,7 @@ impl Watch {
     /// The daemon has died. Closing the fence takes one request and silences all addresses, so the other
     /// members are notified right after it; without a fence, only after the removal.
     fn on_daemon_death(mut self) -> io::Result<()> {
+        hook_processes::kill_overdue(&self.memory, Time::NEVER);
         let closed = |fence: &mut Fence| fence.exists().is_ok_and(|there| there) && fence.close().is_ok();
         let fenced_off = self.fenced && self.fence.as_mut().is_some_and(closed);
         if fenced_off {

@@ -11,7 +11,7 @@ use duravip_core::{Event, Time};
 use nix::errno::Errno;
 
 use super::announcer::Announcer;
-use super::hooks::Hooks;
+use crate::daemon::health::owner_checks::Holdings;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::node_config::NodeConfig;
 use crate::daemon::status::history::History;
@@ -69,7 +69,7 @@ pub struct InstallerContext {
     /// There is no fence, so addresses need a lifetime after which the kernel removes them.
     pub unfenced: bool,
     pub announcer: Announcer,
-    pub hooks: Hooks,
+    pub holdings: Holdings,
     pub metrics: Metrics,
     pub history: History,
 }
@@ -280,7 +280,7 @@ impl Worker {
             // Announce first: clients are waiting for it.
             self.context.announcer.announce(added.iter().copied());
             self.context.metrics.acquired.inc_by(added.len() as u64);
-            self.context.hooks.acquired(&added);
+            self.context.holdings.acquired(&added);
             self.context.inbox.event(Event::Installed(added));
         }
     }
@@ -298,6 +298,7 @@ impl Worker {
         self.remove_everywhere(addresses);
         // One that was lost and cannot be added again is still listed.
         self.installed().retain(|address, _| !addresses.contains(address));
+        self.context.holdings.released(addresses);
         self.context.inbox.event(Event::InstallFailed(addresses.to_vec()));
     }
 
@@ -402,6 +403,6 @@ impl Worker {
         }
         self.context.inbox.event(Event::Removed(addresses.to_vec()));
         self.context.metrics.released.inc_by(addresses.len() as u64);
-        self.context.hooks.released(addresses);
+        self.context.holdings.released(addresses);
     }
 }

@@ -68,6 +68,7 @@ impl Lease {
     pub fn reapply(&self) {
         let mut state = self.state();
         state.pending = state.pending.or(state.newest);
+        state.open_until = None;
         drop(state);
         self.shared.changed.notify_all();
     }
@@ -85,6 +86,10 @@ impl Lease {
     /// Whether the fence did not exist at the last attempt to open it.
     pub fn is_fence_missing(&self) -> bool {
         self.state().missing
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.state().ended
     }
 
     pub fn end(&self) {

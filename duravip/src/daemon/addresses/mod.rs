@@ -3,6 +3,7 @@
 
 pub mod announcer;
 pub mod guard;
+pub mod hook_processes;
 pub mod hooks;
 pub mod installer;
 pub mod lease;

@@ -16,7 +16,7 @@ use crate::daemon::inbox::Inbox;
 use crate::daemon::node_config::NodeConfig;
 use crate::daemon::status::history::History;
 use crate::effects::address_manager::AddressManager;
-use crate::effects::interfaces::Interface;
+use crate::effects::interfaces::{Interface, by_name};
 use crate::effects::neighbours;
 use crate::effects::probe::{any_host_answers, find_host, probe};
 
@@ -90,7 +90,7 @@ impl Worker {
 
     fn interface_of(&mut self, address: IpAddr) -> Option<Interface> {
         let name = &self.config.as_ref()?.attachments.get(&address)?.interface;
-        self.address_manager.interfaces().get(name).cloned()
+        by_name(self.address_manager.interfaces(), name).cloned()
     }
 
     fn probe(&mut self, addresses: &[IpAddr]) {
@@ -180,7 +180,7 @@ impl NetworkMonitor {
             .address_manager
             .refresh_interfaces()?
             .values()
-            .filter(|interface| config.interfaces.contains(&interface.name) && interface.up)
+            .filter(|interface| interface.is_among(&config.interfaces) && interface.up)
             .cloned()
             .collect();
         for interface in interfaces {

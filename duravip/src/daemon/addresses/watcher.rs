@@ -23,7 +23,7 @@ use crate::daemon::status::metrics::Metrics;
 use crate::effects::address_manager::{AddressManager, InstalledAddress};
 use crate::effects::events::Events;
 use crate::effects::fence::Fence;
-use crate::effects::interfaces::Interface;
+use crate::effects::interfaces::{Interface, by_name};
 use crate::effects::probe::ClaimListener;
 
 /// Interval of the full comparison.
@@ -138,6 +138,7 @@ impl WatcherThread {
     }
 
     fn run_once(&mut self) -> io::Result<()> {
+        self.rebuild_fence()?;
         if let Some(config) = self.pending.take() {
             if let Err(error) = self.configure(config.clone()) {
                 // The core must not get a configuration whose addresses the fence does not protect yet. Try
@@ -166,9 +167,6 @@ impl WatcherThread {
             self.check_interfaces(&changes.down)?;
             self.reconcile()?;
             self.own_address_removed = false;
-        }
-        if self.context.lease.is_fence_missing() {
-            self.rebuild_fence()?;
         }
         self.answer_claims();
         let mut fds = vec![PollFd::new(self.events.as_fd(), PollFlags::POLLIN)];
@@ -208,16 +206,19 @@ impl WatcherThread {
         Ok(())
     }
 
-    /// Rebuilds the fence after another program removed it, most likely by flushing the kernel's ruleset.
+    /// Rebuilds the fence after another program removed it, most likely by flushing the kernel's ruleset, or replaced it
+    /// with a saved copy.
     fn rebuild_fence(&mut self) -> io::Result<()> {
         let Some(fence) = self.context.fence.as_mut().filter(|_| Instant::now() >= self.rebuild_at) else {
             return Ok(());
         };
-        self.rebuild_at = Instant::now() + RETRY_DELAY;
-        if fence.exists()? {
+        self.rebuild_at = Instant::now() + POLL_INTERVAL / 2;
+        // Not after the last lease: the daemon then removes the fence itself.
+        if fence.is_original()? || self.context.lease.has_ended() {
             return Ok(());
         }
         if let Err(error) = fence.create().and_then(|()| fence.protect(&self.protected)) {
+            self.rebuild_at = Instant::now() + RETRY_DELAY;
             // Leave no partial fence; the next attempt starts over.
             fence.remove()?;
             return Err(error);
@@ -343,7 +344,7 @@ impl WatcherThread {
         // Linux answers on every interface for the addresses of all, so each way in needs the fence.
         // It stays on an interface that loses its addresses for a moment.
         let is_covered = |interface: &&Interface| {
-            self.config.interfaces.contains(&interface.name)
+            interface.is_among(&self.config.interfaces)
                 || interface.is_way_in()
                 || self.attached.contains_key(&interface.name) && !interface.carries_others()
         };
@@ -430,7 +431,7 @@ impl WatcherThread {
         let configured: BTreeMap<u32, Interface> = self
             .previous
             .values()
-            .filter(|interface| interface.up && self.config.interfaces.contains(&interface.name))
+            .filter(|interface| interface.up && interface.is_among(&self.config.interfaces))
             .map(|interface| (interface.index, interface.clone()))
             .collect();
         self.listeners.retain(|index, listener| {
@@ -502,7 +503,8 @@ fn unservable(config: &NodeConfig, interfaces: &BTreeMap<String, Interface>) -> 
         if own.contains(address) {
             return Some(Unservable::OwnAddress);
         }
-        let interface = interfaces.get(&config.attachments.get(address)?.interface).filter(|interface| interface.up);
+        let interface =
+            by_name(interfaces, &config.attachments.get(address)?.interface).filter(|interface| interface.up);
         match interface {
             None => Some(Unservable::NoInterface),
             // An interface without an IPv6 address has IPv6 disabled.

@@ -30,11 +30,13 @@ use crate::daemon::addresses::installer::Installer;
 use crate::daemon::addresses::lease::Lease;
 use crate::daemon::addresses::prober::Prober;
 use crate::daemon::addresses::watcher::list;
+use crate::daemon::health::owner_checks::Holdings;
 use crate::daemon::inbox::{Input, Inputs, Snapshot};
 use crate::daemon::peers::transport::{Incoming, LongMessage, Transport};
 use crate::daemon::status::history::History;
 use crate::daemon::status::metrics::Metrics;
 use crate::daemon::status::reasons::{self, Moves};
+use crate::daemon::status::troubles::{self, Troubles};
 use crate::daemon::store::Store;
 use crate::sys;
 
@@ -74,6 +76,8 @@ pub struct Engine {
     pub inputs: Inputs,
     pub workers: Option<Workers>,
     pub hooks: Hooks,
+    pub holdings: Holdings,
+    pub troubles: Troubles,
     pub lease: Lease,
     pub history: History,
     pub metrics: Metrics,
@@ -119,8 +123,10 @@ pub struct Pending {
 impl Engine {
     /// Runs until the shutdown is complete, or until `Input::Stop`.
     pub fn run(mut self, first: Vec<Action>) {
-        if let Err(error) = sys::set_realtime_priority() {
-            tracing::warn!(%error, "no real-time priority: a busy machine may delay heartbeats");
+        if sys::set_realtime_priority().is_err() {
+            let warning =
+                "duravip has no real-time priority (CAP_SYS_NICE): addresses may move when the machine is busy";
+            self.troubles.set(troubles::PRIORITY, Some(warning.into()));
         }
         self.execute(first);
         let mut ticked_at = Time::ZERO;
@@ -277,6 +283,7 @@ impl Engine {
                     }
                 }
                 Action::Notice(notice) => self.record_notice(&notice),
+                Action::Hook(action) => self.hooks.execute(action),
                 Action::Left => self.pending.left = true,
                 Action::Install(addresses) => {
                     self.pending.acquiring_since = Some(sys::now());
@@ -351,6 +358,7 @@ impl Engine {
             }
             Notice::SteppedDown(term) => {
                 self.metrics.leading.set(0);
+                self.hooks.forget_state_failure();
                 self.history
                     .record("leader", format!("{} leads no more (term {})", self.name(term.leader), term.number));
             }
@@ -370,6 +378,7 @@ impl Engine {
                 self.history
                     .record("apart", format!("without a majority, with {}: two owners are possible", names.join(", ")));
             }
+            Notice::Retrying => self.holdings.retry(),
             Notice::Rejoined => self.history.record("rejoined", "back with the majority"),
             Notice::TwoLeaders(term) => {
                 tracing::error!(term = term.number, "two leaders of one term: a majority has lost its disks");

@@ -1,13 +1,18 @@
 //! Health checks of the services on this node. A check changes its state after `rise` successes or `fall`
 //! failures in a row; the first result counts at once. Until then it fails: a node that has just started must
 //! not get addresses for a service that may not run.
+//!
+//! A check that only ranks this node starts as passing where a failure would move addresses for nothing: after a reload,
+//! and if it runs on the owner alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
+use cluster::control::{self, ControlError};
 use cluster::documents::schema::duravip::{Check, Probe};
 use cluster::error::Chain;
 use cluster::os::process_group;
@@ -21,7 +26,10 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 use super::check_tls::{self, TrustError};
+use super::owner_checks::{Holdings, Schedule, Turn};
 use crate::daemon::inbox::Inbox;
+use crate::daemon::node_config::NodeConfig;
+use crate::daemon::status::troubles::{Troubles, Warning};
 
 /// Why a check fails.
 #[derive(Debug, thiserror::Error)]
@@ -46,34 +54,58 @@ enum CheckError {
     NotHttp,
     #[error("{url} answered {status}")]
     Status { url: String, status: u16 },
+    #[error("the agent does not answer")]
+    Agent(#[source] Box<ControlError>),
+    #[error("the agent does not know the health of the service {0}")]
+    UnknownHealth(String),
+    #[error("the agent finds the service {0} failing")]
+    Unhealthy(String),
 }
 
 /// The running checks.
 #[derive(Debug, Default)]
 pub struct Checks {
-    wanted: BTreeMap<String, Check>,
+    /// `None` before the first configuration.
+    wanted: Option<BTreeMap<String, Check>>,
     tasks: JoinSet<()>,
     states: Arc<Mutex<BTreeMap<String, bool>>>,
+    troubles: Troubles,
+    holdings: Holdings,
 }
 
 impl Checks {
-    /// Replaces the checks. Unchanged ones keep their state, others start as failing.
-    pub fn configure(&mut self, checks: &BTreeMap<String, Check>, inbox: &Inbox) {
-        if self.wanted == *checks && !checks.is_empty() {
+    pub fn new(holdings: Holdings) -> Self {
+        Self { holdings, ..Self::default() }
+    }
+
+    /// Replaces the checks. Unchanged ones keep their state.
+    pub fn configure(&mut self, config: &NodeConfig, inbox: &Inbox) {
+        self.holdings.configure(config.core.clone());
+        if self.wanted.as_ref() == Some(&config.checks) {
             return;
         }
-        self.tasks.abort_all();
-        self.tasks = JoinSet::new();
-        let same = |name: &String| self.wanted.get(name) == checks.get(name);
-        let before = std::mem::take(&mut *lock(&self.states));
-        let kept = checks.keys().map(|name| (name.clone(), same(name) && before.get(name) == Some(&true)));
-        self.states = Arc::new(Mutex::new(kept.collect()));
-        self.wanted.clone_from(checks);
+        // Dropping the tasks aborts them.
+        (self.tasks, self.troubles) = (JoinSet::new(), Troubles::default());
+        let mut kept = self.states();
+        kept.retain(|name, _| self.wanted.as_ref().is_some_and(|wanted| wanted.get(name) == config.checks.get(name)));
+        let is_reload = self.wanted.replace(config.checks.clone()).is_some();
+        let initial = |(name, check): (&String, &Check)| {
+            let is_presumed = check.owner_grace.is_some() || check.soft_weight.is_some() && is_reload;
+            (name.clone(), kept.get(name).copied().unwrap_or(is_presumed))
+        };
+        self.states = Arc::new(Mutex::new(config.checks.iter().map(initial).collect()));
         report(&self.states, inbox);
-        for (name, check) in checks.clone() {
-            let first = !lock(&self.states)[&name];
-            self.tasks.spawn(watch(name, check, first, self.states.clone(), inbox.clone()));
+        for (name, check) in config.checks.clone() {
+            let schedule = check.owner_grace.map(|grace| Schedule::new(self.holdings.clone(), grace.get()));
+            let (states, troubles) = (self.states.clone(), self.troubles.clone());
+            self.tasks
+                .spawn(Watch { name, check, schedule, states, troubles, inbox: inbox.clone(), trust: None }.run());
         }
+    }
+
+    /// The checks that get no result.
+    pub fn troubles(&self) -> Vec<Warning> {
+        self.troubles.all()
     }
 
     /// Whether each check passes.
@@ -86,37 +118,100 @@ fn lock(states: &Mutex<BTreeMap<String, bool>>) -> std::sync::MutexGuard<'_, BTr
     states.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Sends under the lock, so that the reports of several checks stay in order.
 fn report(states: &Mutex<BTreeMap<String, bool>>, inbox: &Inbox) {
+    let states = lock(states);
     let failing: BTreeSet<String> =
-        lock(states).iter().filter(|(_, passing)| !**passing).map(|(name, _)| name.clone()).collect();
+        states.iter().filter(|(_, passing)| !**passing).map(|(name, _)| name.clone()).collect();
     inbox.event(Event::FailingChecks(failing));
 }
 
-async fn watch(name: String, check: Check, mut first: bool, states: Arc<Mutex<BTreeMap<String, bool>>>, inbox: Inbox) {
-    let mut ticks = tokio::time::interval(check.interval.get());
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut in_a_row = 0;
-    let mut trust = None;
-    loop {
-        ticks.tick().await;
-        let outcome = tokio::time::timeout(check.timeout.get(), run_probe(&check.probe, &mut trust)).await;
-        let result = outcome.unwrap_or(Err(CheckError::Timeout(check.timeout)));
-        if result.is_err() {
-            trust = None;
-        }
-        let passing = lock(&states)[&name];
-        in_a_row = if result.is_ok() == passing { 0 } else { in_a_row + 1 };
-        let needed = if passing { check.fall } else { check.rise };
-        if in_a_row >= needed || (first && result.is_ok()) {
-            in_a_row = 0;
-            lock(&states).insert(name.clone(), !passing);
-            match &result {
-                Ok(()) => tracing::info!(check = name, "the check passes"),
-                Err(error) => tracing::warn!(check = name, error = %Chain(error), "the check fails"),
+/// The task of one check.
+struct Watch {
+    name: String,
+    check: Check,
+    schedule: Option<Schedule>,
+    states: Arc<Mutex<BTreeMap<String, bool>>>,
+    troubles: Troubles,
+    inbox: Inbox,
+    trust: Trust,
+}
+
+impl Watch {
+    async fn run(mut self) {
+        let mut ticks = tokio::time::interval(self.check.interval.get());
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut in_a_row, mut is_first) = (0, true);
+        loop {
+            ticks.tick().await;
+            let passing = lock(&self.states)[&self.name];
+            let Some(result) = self.next_result(passing).await else {
+                in_a_row = 0;
+                continue;
+            };
+            in_a_row = if result.is_ok() == passing { 0 } else { in_a_row + 1 };
+            let needed = match passing {
+                true => self.check.fall,
+                false if is_first => 1,
+                false => self.check.rise,
+            };
+            if in_a_row >= needed {
+                in_a_row = 0;
+                self.set(&result);
             }
-            report(&states, &inbox);
+            is_first = false;
         }
-        first = false;
+    }
+
+    /// `None` if nothing counts in this interval.
+    async fn next_result(&mut self, passing: bool) -> Option<Result<(), CheckError>> {
+        match self.turn(passing) {
+            Turn::Run | Turn::RunInGrace => {}
+            Turn::Skip => {
+                self.warn(None);
+                return None;
+            }
+            Turn::Forgive => {
+                self.set(&Ok(()));
+                return None;
+            }
+        }
+        let result = self.probe().await?;
+        if let Some(schedule) = self.schedule.as_mut().filter(|_| result.is_ok()) {
+            schedule.passed(Instant::now());
+        }
+        // The address may have left during the run, and its service with it.
+        (result.is_ok() || !passing || self.turn(passing) == Turn::Run).then_some(result)
+    }
+
+    fn turn(&mut self, passing: bool) -> Turn {
+        self.schedule.as_mut().map_or(Turn::Run, |schedule| schedule.turn(&self.name, passing, Instant::now()))
+    }
+
+    /// `None` if the agent has no verdict: the last result then stands.
+    async fn probe(&mut self) -> Option<Result<(), CheckError>> {
+        let outcome =
+            tokio::time::timeout(self.check.timeout.get(), run_probe(&self.check.probe, &mut self.trust)).await;
+        let result = outcome.unwrap_or(Err(CheckError::Timeout(self.check.timeout)));
+        self.trust.take_if(|_| result.is_err());
+        let asks_agent = matches!(self.check.probe, Probe::Service(_));
+        let silence = result.as_ref().err().filter(|error| asks_agent && !matches!(error, CheckError::Unhealthy(_)));
+        self.warn(silence);
+        silence.is_none().then_some(result)
+    }
+
+    fn warn(&self, silence: Option<&CheckError>) {
+        let warning = silence.map(|error| format!("the check {} gets no result: {error}", self.name));
+        self.troubles.set(&format!("check-{}", self.name), warning);
+    }
+
+    fn set(&self, result: &Result<(), CheckError>) {
+        lock(&self.states).insert(self.name.clone(), result.is_ok());
+        match result {
+            Ok(()) => tracing::info!(check = self.name, "the check passes"),
+            Err(error) => tracing::warn!(check = self.name, error = %Chain(error), "the check fails"),
+        }
+        report(&self.states, &self.inbox);
     }
 }
 
@@ -125,6 +220,16 @@ async fn run_probe(probe: &Probe, trust: &mut Trust) -> Result<(), CheckError> {
         Probe::Tcp(endpoint) => connect(&endpoint.to_string()).await.map(drop),
         Probe::Exec(argv) => run(argv).await,
         Probe::Http(url, ca) => get(url, ca.as_deref(), trust).await,
+        Probe::Service(service) => ask_agent(service).await,
+    }
+}
+
+async fn ask_agent(service: &str) -> Result<(), CheckError> {
+    let status = control::call("agent", "status", ()).await.map_err(|error| CheckError::Agent(error.into()))?;
+    match status["health"][service]["state"].as_str() {
+        Some("healthy") => Ok(()),
+        Some("failing") => Err(CheckError::Unhealthy(service.into())),
+        _ => Err(CheckError::UnknownHealth(service.into())),
     }
 }
 

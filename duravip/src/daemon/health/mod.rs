@@ -4,5 +4,6 @@
 pub mod check_tls;
 pub mod checks;
 pub mod fault;
+pub mod owner_checks;
 pub mod reach;
 pub mod source_check;

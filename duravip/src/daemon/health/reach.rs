@@ -26,7 +26,7 @@ use crate::daemon::addresses::installer::InstalledAddresses;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::node_config::{NodeConfig, Segment};
 use crate::daemon::status::history::History;
-use crate::effects::interfaces::{Interface, share_network};
+use crate::effects::interfaces::{Interface, by_name, share_network};
 use crate::effects::netlink::Socket;
 use crate::effects::probe::{any_host_answers, find_host, introduce};
 use crate::effects::route::{self, NetworkRoute};
@@ -126,7 +126,8 @@ impl Reach {
                 && !flapped.contains(name)
         };
         let returned = |(name, interface): &(&String, &Interface)| interface.up && !stayed(name, interface);
-        for (name, _) in interfaces.iter().filter(returned).filter(|(name, _)| config.interfaces.contains(*name)) {
+        let names = interfaces.iter().filter(returned).flat_map(|(_, interface)| interface.names());
+        for name in names.filter(|name| config.interfaces.contains(*name)) {
             let recent = state.returns.get(name).filter(|(at, _)| now.duration_since(*at) < FLAP_WINDOW);
             let count = recent.map_or(1, |(_, count)| count.saturating_add(1));
             state.returns.insert(name.clone(), (now, count));
@@ -211,7 +212,7 @@ impl State {
     /// The most severe impairment on a segment, for the addresses that this member holds or for the others.
     /// An interface that is missing or down is worse, and reported by the watcher.
     fn impairment(&self, segment: &Segment, now: Instant, held: bool) -> Option<Impairment> {
-        self.interfaces.get(&segment.interface).filter(|interface| interface.up)?;
+        by_name(&self.interfaces, &segment.interface).filter(|interface| interface.up)?;
         let counts = |fault: Fault| fault.counts(now, held);
         let way = self.ways.get(&(segment.interface.clone(), segment.reach.clone()));
         let silent = way.copied().flatten().is_some_and(counts);
@@ -233,7 +234,7 @@ impl State {
     fn check_routes(&mut self, now: Instant, first_round: bool) {
         let before = std::mem::take(&mut self.routeless);
         for segment in &self.config.segments {
-            let Some(interface) = self.interfaces.get(&segment.interface) else { continue };
+            let Some(interface) = by_name(&self.interfaces, &segment.interface) else { continue };
             let first = segment.network.address();
             let works = is_in_network(segment, interface) || self.routes.iter().any(|route| route.contains(first));
             let fault = Fault::after(before.get(&segment.network).copied(), now, works, first_round);
@@ -250,7 +251,7 @@ impl State {
     /// which there may be thousands.
     fn depends_on_routes(&self) -> bool {
         let outside = |segment: &Segment| {
-            self.interfaces.get(&segment.interface).is_some_and(|interface| !is_in_network(segment, interface))
+            by_name(&self.interfaces, &segment.interface).is_some_and(|interface| !is_in_network(segment, interface))
         };
         self.config.segments.iter().any(outside)
     }
@@ -304,8 +305,8 @@ impl Prober {
         let mut answers = BTreeMap::new();
         for way in ways {
             let has_neighbours =
-                |interface: &&Interface| interface.up && interface.mac.is_some() && !interface.loopback;
-            let Some(interface) = interfaces.get(&way.0).filter(has_neighbours) else { continue };
+                |interface: &&Interface| interface.up && interface.mac.is_some() && !interface.is_routed();
+            let Some(interface) = by_name(&interfaces, &way.0).filter(has_neighbours) else { continue };
             if may_probe {
                 match self
                     .answers(&way, interface, &config)
@@ -437,6 +438,7 @@ mod tests {
         Interface {
             index: 2,
             name: "eth1".into(),
+            alternative_names: Vec::new(),
             mac: Some([2, 0, 0, 0, 0, 1]),
             up: true,
             loopback: false,

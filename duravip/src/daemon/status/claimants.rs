@@ -52,10 +52,9 @@ fn find(
     let mut socket = Socket::open(SockProtocol::NetlinkRoute, 0)?;
     let interfaces = interfaces::all(&mut socket)?;
     let mut answering = BTreeMap::new();
-    for interface in interfaces.values().filter(|interface| config.interfaces.contains(&interface.name) && interface.up)
-    {
+    for interface in interfaces.values().filter(|interface| interface.is_among(&config.interfaces) && interface.up) {
         let is_there = |address: &&IpAddr| {
-            config.attachments.get(address).is_some_and(|attachment| attachment.interface == interface.name)
+            config.attachments.get(address).is_some_and(|attachment| interface.has_name(&attachment.interface))
         };
         answering.extend(probe(interface, &addresses.keys().filter(is_there).copied().collect())?);
     }

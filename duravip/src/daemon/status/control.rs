@@ -27,6 +27,8 @@ use super::history::History;
 use super::local;
 use super::metrics::Metrics;
 use super::readiness::Readiness;
+use super::symptoms::{self, Onsets};
+use super::troubles::{Troubles, Warning};
 use crate::daemon::addresses::lease::Lease;
 use crate::daemon::addresses::watcher::mac_text;
 use crate::daemon::engine::{self, StableSince};
@@ -63,7 +65,8 @@ pub struct ControlService {
     /// The data directory.
     pub data: PathBuf,
     /// Conditions that weaken this member's guarantees.
-    pub warnings: Arc<Vec<String>>,
+    pub troubles: Troubles,
+    pub onsets: Arc<Mutex<Onsets>>,
 }
 
 fn stopping() -> Failure {
@@ -100,6 +103,10 @@ pub fn router(readiness: &Readiness) -> Router {
     let router = command!(router, METRICS, metrics);
     let router = command!(router, "order", "Send a command to the leader", order);
     let router = command!(router, "debug", "Logs every event, or no more", debug);
+    let router = router.command(cluster::api::symptoms::COMMAND, cluster::api::symptoms::HELP, {
+        let readiness = readiness.clone();
+        move |_: Value, _| answer_symptoms(readiness.clone())
+    });
     // What other nodes may send has names of its own.
     declared::ORDERS.iter().fold(router, |router, declaration| {
         let readiness = readiness.clone();
@@ -110,6 +117,14 @@ pub fn router(readiness: &Readiness) -> Router {
             async move { readiness.service().await?.order(order.into()).await }
         })
     })
+}
+
+/// A daemon that cannot start has that as its symptom.
+async fn answer_symptoms(readiness: Readiness) -> Result<Value, Failure> {
+    match readiness.service().await {
+        Ok(service) => service.symptoms().await,
+        Err(failure) => Ok(json!([symptoms::of_warning(("start".into(), failure.to_string()))])),
+    }
 }
 
 impl ControlService {
@@ -228,14 +243,10 @@ impl ControlService {
         let lease = member.lease().map(|until| until.since(now).as_millis() as u64);
         let unfenced = !self.lease.is_fenced() && !self.config.borrow().attachments.is_empty();
         let lifetime = self.config.borrow().lifetime().filter(|_| unfenced);
-        let mut warnings = (*self.warnings).clone();
+        let mut warnings: Vec<String> = self.troubles(snapshot).into_iter().map(|(_, warning)| warning).collect();
         warnings.extend(unfenced.then(|| self.fallback_warning()));
+        warnings.extend(local::warnings(snapshot, &self.config.borrow(), now));
         let fenced = self.lease.is_fenced() && !self.lease.is_fence_missing();
-        if self.lease.is_fenced() && !fenced {
-            warnings.push("the kernel's fence was taken away, and cannot be built again".into());
-        }
-        warnings.extend(self.refusal());
-        warnings.extend(local::warnings(snapshot, &self.config.borrow(), &self.data, now));
         let stable = |at: duravip_core::Time| now.since(at).as_secs();
         Status {
             node: self.node.clone(),
@@ -263,6 +274,24 @@ impl ControlService {
         }
     }
 
+    /// The warnings that need a person. Blocks.
+    fn troubles(&self, snapshot: &Snapshot) -> Vec<Warning> {
+        let mut warnings = self.troubles.all();
+        if self.lease.is_fenced() && self.lease.is_fence_missing() {
+            warnings.push(("fence".into(), "the kernel's fence was taken away, and cannot be built again".into()));
+        }
+        warnings.extend(self.refusal().map(|refusal| (symptoms::REFUSED.into(), refusal)));
+        warnings.extend(self.checks.lock().unwrap_or_else(PoisonError::into_inner).troubles());
+        warnings.extend(local::troubles(snapshot, &self.config.borrow(), &self.data));
+        warnings
+    }
+
+    async fn symptoms(&self) -> Result<Value, Failure> {
+        let snapshot = self.snapshot().await?;
+        let current = blocking(|| symptoms::current(&snapshot.member, self.troubles(&snapshot), sys::now()));
+        Ok(json!(self.onsets.lock().unwrap_or_else(PoisonError::into_inner).lasting(current, sys::now())))
+    }
+
     /// Why the newest configuration is not in use.
     fn refusal(&self) -> Option<String> {
         Some(format!("the newest configuration is refused: {}", self.subscription.problem()?))
@@ -273,7 +302,10 @@ impl ControlService {
         let config = self.config.borrow();
         match config.lifetime() {
             Some(lifetime) => {
-                let routes = config.attachments.values().any(|attachment| attachment.mode == Mode::Route);
+                let routes = config
+                    .attachments
+                    .values()
+                    .any(|attachment| matches!(attachment.mode, Mode::Route | Mode::RouteOnSegment));
                 let but = if routes { " (routes stay)" } else { "" };
                 format!(
                     "without a fence addresses leave by themselves {} s after their last renewal{but}",
@@ -434,7 +466,7 @@ impl ControlService {
             .filter_map(|(id, endpoint)| Some((endpoint.host.to_string(), config.names.get(id)?)))
             .collect();
         let mut hosts = Vec::new();
-        for interface in own.values().filter(|interface| config.interfaces.contains(&interface.name)) {
+        for interface in own.values().filter(|interface| interface.is_among(&config.interfaces)) {
             hosts.push(Host {
                 node: Some(self.node.clone()),
                 interface: Some(interface.name.clone()),

@@ -15,6 +15,8 @@ use crate::daemon::inbox::Snapshot;
 use crate::daemon::node_config::NodeConfig;
 use crate::daemon::peers::transport::Contact;
 use crate::daemon::status;
+use crate::daemon::status::troubles::Warning;
+use crate::effects::address_manager::Mode;
 
 /// A member that should send something and has not for so long is missing. Candidates ask each other for
 /// votes several times per second.
@@ -44,8 +46,8 @@ pub fn missing(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> Vec<Strin
     names
 }
 
-/// What is wrong with the other members, and with this machine's disk.
-pub fn warnings(snapshot: &Snapshot, config: &NodeConfig, data: &Path, now: Time) -> Vec<String> {
+/// What is wrong with the other members and their configurations.
+pub fn warnings(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> Vec<String> {
     let mut warnings = Vec::new();
     for (member, contact) in &snapshot.contacts {
         let (Some(name), Some(endpoint)) = (config.names.get(member), config.peers.get(member)) else { continue };
@@ -58,21 +60,33 @@ pub fn warnings(snapshot: &Snapshot, config: &NodeConfig, data: &Path, now: Time
             warnings.push(format!("nothing heard from {name} on UDP {port}{since}"));
         }
     }
-    for member in snapshot.member.deaf_members() {
-        let name = status::name(&snapshot.member, member);
-        warnings.push(format!("{name} gets short messages and no long ones: check the MTU on the way to it"));
-    }
-    if snapshot.unsaved {
-        warnings.push(format!("silent, since the state cannot be written to {}", data.display()));
-    }
-    let free = statvfs(data).map(|disk| disk.blocks_available() * disk.fragment_size());
-    if free.is_ok_and(|free| free < LEAST_BYTES) {
-        warnings.push(format!("the disk with {} is full", data.display()));
-    }
     let (own, common) = (config.core.id, snapshot.member.table().config);
     if own != common && common != ConfigId::NONE && !config.core.external_witness {
         let (own, common) = (status::configuration_text(&own), status::configuration_text(&common));
         warnings.push(format!("this node has the configuration {own}, and the cluster follows {common}"));
+    }
+    warnings
+}
+
+/// What is wrong with this machine's disk and network, and does not end by itself.
+pub fn troubles(snapshot: &Snapshot, config: &NodeConfig, data: &Path) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    for member in snapshot.member.deaf_members() {
+        let name = status::name(&snapshot.member, member);
+        let warning = format!("{name} gets short messages and no long ones: check the MTU on the way to it");
+        warnings.push((format!("mtu-{name}"), warning));
+    }
+    if snapshot.unsaved {
+        warnings.push(("state".into(), format!("silent, since the state cannot be written to {}", data.display())));
+    }
+    let free = statvfs(data).map(|disk| disk.blocks_available() * disk.fragment_size());
+    if free.is_ok_and(|free| free < LEAST_BYTES) {
+        warnings.push(("disk".into(), format!("the disk with {} is full", data.display())));
+    }
+    let mut on_loopback = config.attachments.iter().filter(|(address, to)| address.is_ipv4() && to.interface == "lo");
+    if on_loopback.any(|(_, to)| matches!(to.mode, Mode::Route | Mode::Spread)) {
+        let warning = "with this plumb, a routing daemon does not find the addresses on lo";
+        warnings.push(("plumb".into(), warning.into()));
     }
     warnings
 }

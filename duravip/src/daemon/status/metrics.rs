@@ -19,6 +19,8 @@ pub struct Metrics {
     pub claims: Counter,
     /// Addresses removed by other programs.
     pub lost: Counter,
+    pub hook_failures: Counter,
+    pub hooks_running: Gauge,
     pub held: Gauge,
     pub leading: Gauge,
     /// Remaining time of a lease at its renewal, in seconds.
@@ -44,6 +46,8 @@ impl Metrics {
             lapses: Counter::default(),
             claims: Counter::default(),
             lost: Counter::default(),
+            hook_failures: Counter::default(),
+            hooks_running: Gauge::default(),
             held: Gauge::default(),
             leading: Gauge::default(),
             margin: Histogram::new(steps()),
@@ -64,6 +68,8 @@ impl Metrics {
                 metrics.claims.clone(),
             );
             registry.register("duravip_lost", "Addresses taken off behind our back", metrics.lost.clone());
+            registry.register("duravip_hook_failures", "Hooks that failed or timed out", metrics.hook_failures.clone());
+            registry.register("duravip_hooks_running", "Hooks of an owner that run now", metrics.hooks_running.clone());
             registry.register("duravip_held", "Addresses on this node", metrics.held.clone());
             registry.register("duravip_leading", "1 while this node leads", metrics.leading.clone());
             registry.register("duravip_lease_margin_seconds", "Left of a lease when renewed", metrics.margin.clone());

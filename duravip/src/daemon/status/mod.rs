@@ -9,5 +9,7 @@ pub mod metrics;
 mod queries;
 pub mod readiness;
 pub mod reasons;
+pub mod symptoms;
+pub mod troubles;
 
 pub use queries::*;

@@ -10,6 +10,8 @@ use duravip_core::{ConfigId, Difference, Explanation, Member, MemberId, Placemen
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::daemon::addresses::watcher::list;
+
 /// A query that only the leader can answer completely.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum StatusQuery {
@@ -53,7 +55,22 @@ pub(super) fn show(member: &Member, now: Time) -> Ownership {
     let explained: BTreeMap<IpAddr, &Explanation> =
         explanations.iter().flatten().map(|explanation| (explanation.address, explanation)).collect();
     let vips = table.spec.vips.keys().map(|address| vip(member, *address, explained.get(address).copied())).collect();
-    Ownership { complete: explanations.is_some(), at_rest: member.is_converged(now), members: members(member), vips }
+    Ownership {
+        complete: explanations.is_some(),
+        at_rest: member.is_converged(now),
+        members: members(member),
+        vips,
+        failed_hooks: failed_hooks(member, now, |_| true),
+    }
+}
+
+/// Describes the failed hooks of some addresses. Those with the same failure share a line.
+fn failed_hooks(member: &Member, now: Time, is_wanted: impl Fn(IpAddr) -> bool) -> Vec<String> {
+    let mut groups: BTreeMap<(String, &str), Vec<IpAddr>> = BTreeMap::new();
+    for (id, address, why) in member.failed_hooks(now).into_iter().filter(|(_, address, _)| is_wanted(*address)) {
+        groups.entry((name(member, id), why)).or_default().push(address);
+    }
+    groups.iter().map(|((node, why), addresses)| format!("{} on {node}: {why}", list(addresses))).collect()
 }
 
 /// The members in the table.
@@ -125,6 +142,10 @@ fn explain(member: &Member, now: Time, address: IpAddr) -> Option<answers::Expla
     let explanation = member.explain(now, address)?;
     let verdicts = explanation.eligibility.iter().map(|(id, eligibility)| (name(member, *id), eligibility.to_string()));
     let eligible = explanation.eligibility.iter().filter(|(_, eligibility)| eligibility.rank().is_some());
+    let lead_of = |address| match member.table().spec.vips.get(&address).map(|vip| vip.placement) {
+        Some(Placement::Follows(primary)) => primary,
+        _ => address,
+    };
     Some(answers::Explanation {
         address: address.to_string(),
         lead: explanation.primary.to_string(),
@@ -135,6 +156,7 @@ fn explain(member: &Member, now: Time, address: IpAddr) -> Option<answers::Expla
         members: verdicts.collect(),
         difference: explanation.difference.map(|difference| difference_text(difference).into()),
         eligible: Some(eligible.map(|(id, _)| name(member, *id)).collect()),
+        failed_hooks: failed_hooks(member, now, |other| lead_of(other) == explanation.primary),
         ..answers::Explanation::default()
     })
 }
@@ -181,6 +203,8 @@ fn state(problem: Option<Problem>) -> &'static AddressState {
         Some(Problem::Conflict) => &AddressState::Conflict,
         Some(Problem::Unowned) => &AddressState::Unowned,
         Some(Problem::Unreachable) => &AddressState::Unreachable,
+        Some(Problem::Pending) => &AddressState::Pending,
+        Some(Problem::Failing) => &AddressState::Failing,
     }
 }
 

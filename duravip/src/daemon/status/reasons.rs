@@ -37,7 +37,10 @@ fn own_obstacle(member: &Member, address: IpAddr) -> Option<String> {
     let unservable = report.unservable.get(&address).map(ToString::to_string);
     let failed = || {
         let vip = table.spec.vips.get(&address)?;
-        let check = vip.checks.iter().find(|check| report.failed_checks.contains(*check))?;
+        let check = vip
+            .checks
+            .iter()
+            .find(|check| report.failed_checks.contains(*check) || report.ranking_checks.contains_key(*check))?;
         Some(format!("the check {check} fails"))
     };
     let gives_way = |why: &&Impairment| Eligibility::Impaired(**why).rank() != Some(0);
@@ -47,7 +50,8 @@ fn own_obstacle(member: &Member, address: IpAddr) -> Option<String> {
         Some(format!("moved to {} by an operator", name(member, to)))
     };
     let drained = || table.header.admin.drained.contains(&member.id()).then(|| "this node is drained".to_owned());
-    unservable.or_else(failed).or_else(impaired).or_else(drained).or_else(pinned)
+    let hook = || report.hooks.required.get(&address)?.gave_up.then(|| "a required hook has failed".to_owned());
+    unservable.or_else(hook).or_else(failed).or_else(impaired).or_else(drained).or_else(pinned)
 }
 
 /// The moves between other members, in words for the history.
@@ -151,19 +155,23 @@ pub fn states(member: &Member, now: Time, changed: &[(IpAddr, &str)]) -> Vec<Str
 }
 
 /// Why no member serves an address, or not well.
-fn obstacles(member: &Member, now: Time, address: IpAddr, state: &str) -> Option<String> {
-    let unreachable = state == state_text(Some(Problem::Unreachable));
-    if !unreachable && state != state_text(Some(Problem::Unowned)) {
+pub(super) fn obstacles(member: &Member, now: Time, address: IpAddr, state: &str) -> Option<String> {
+    let is_failing = state == state_text(Some(Problem::Failing));
+    let of_owner = is_failing || state == state_text(Some(Problem::Unreachable));
+    if !of_owner && state != state_text(Some(Problem::Unowned)) {
         return None;
     }
     let table = member.table();
-    let owner = table.owner(address).filter(|_| unreachable);
+    let owner = table.owner(address).filter(|_| of_owner);
+    let failed = member.failed_hooks(now).into_iter().find(|(id, of, _)| Some(*id) == owner && *of == address);
+    if let Some((id, _, why)) = failed.filter(|_| is_failing) {
+        return Some(format!("{}: {why}", name(member, id)));
+    }
     let nodes = table.spec.members.iter().filter(|(_, spec)| !spec.witness).map(|(id, _)| *id);
     let asked = nodes.filter(|id| owner.is_none_or(|owner| owner == *id));
     let obstacle = |id: MemberId| match member.eligibility(now, id, address)? {
-        Eligibility::Impaired(why) => Some(format!("{}: {why}", name(member, id))),
         Eligibility::Eligible => None,
-        obstacle => Some(format!("{}: {obstacle}", name(member, id))),
+        obstacle => Some(format!("{}: {}", name(member, id), obstacle.reason())),
     };
     let obstacles: Vec<String> = asked.filter_map(obstacle).take(MAX_OBSTACLES).collect();
     (!obstacles.is_empty()).then(|| obstacles.join("; "))
@@ -185,7 +193,7 @@ fn reason(member: &Member, now: Time, address: IpAddr, from: MemberId, to: Membe
     }
     match member.eligibility(now, from, address) {
         Some(eligibility) if eligibility.rank() == Some(0) => {}
-        Some(obstacle) => return Some(format!("{name_from}: {obstacle}")),
+        Some(obstacle) => return Some(format!("{name_from}: {}", obstacle.reason())),
         None => return None,
     }
     match table.spec.vips.get(&address)?.placement {

@@ -2,10 +2,13 @@
 //! hold.
 //!
 //! Three invariants stand between a group and the network, whatever the group does:
-//! * An address that the newest table does not assign to this member is removed immediately.
+//! * An address that the newest table does not assign to this member is removed immediately. Only while the leader
+//!   waits for that, a hook may run first.
 //! * An address is acquired only under a running lease, and only from a committed version.
 //! * When the lease expires, all addresses are removed, and their removal is finished before another lease
 //!   begins.
+
+mod hooks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,9 +21,11 @@ use crate::config::Config;
 use crate::explain::{self, Change, Explanation, Problem};
 use crate::group::{Effect, Group, LocalState};
 use crate::held::{HeldAddresses, HoldState};
+use crate::hook_spec::Tenure;
+use crate::hooks::Hooks;
 use crate::ids::{ConfigId, Incarnation, MemberId, Term, Version};
 use crate::message::{
-    AdminCommand, AdminReply, Difference, GroupId, Impairment, Message, Progress, Report, Unservable,
+    AdminCommand, AdminReply, Difference, GroupId, HookReport, Impairment, Message, Progress, Report, Unservable,
 };
 use crate::partition::PartitionState;
 use crate::rules::{Rule, enforced};
@@ -106,12 +111,26 @@ pub struct Member {
     report_stale: bool,
     scan_due: bool,
     scanned: Scanned,
+    hooks: Hooks,
+    hook_report: Arc<HookReport>,
+    /// Revoked addresses that stay installed while `before_release` runs.
+    revoked: BTreeSet<IpAddr>,
+    /// Its partition has dissolved, and its tenures still have the numbers of that time.
+    pub(crate) has_rejoined: bool,
+    started_at: Time,
+    /// When a shutdown stops waiting for hooks.
+    leave_at: Option<Time>,
 }
 
 impl Member {
     /// Starts a new incarnation. The caller must have removed the addresses of earlier ones from the
     /// interfaces before it sends anything.
     pub fn new(now: Time, startup: Startup) -> (Self, Vec<Action>) {
+        Self::with_tenures(now, startup, Vec::new())
+    }
+
+    /// The same, with the tenures that earlier incarnations have recorded and not finished.
+    pub fn with_tenures(now: Time, startup: Startup, tenures: Vec<Tenure>) -> (Self, Vec<Action>) {
         let Startup { me, stored, incarnation, config, seed } = startup;
         let new = HardState {
             incarnation,
@@ -172,7 +191,14 @@ impl Member {
             report_stale: true,
             scan_due: true,
             scanned: Scanned::NEVER,
+            hooks: Hooks::recover(tenures),
+            hook_report: Arc::default(),
+            revoked: BTreeSet::new(),
+            has_rejoined: false,
+            started_at: now,
+            leave_at: None,
         };
+        member.hooks.configure(&member.config.hooks, &member.held);
         let mut out = vec![Action::Persist(stored)];
         member.converge(now, &mut out);
         (member, out)
@@ -201,11 +227,11 @@ impl Member {
             }
             Event::Message(from, incarnation, message) => self.receive(now, from, incarnation, message, &mut out),
             Event::Config(config) => self.configure(now, config),
-            Event::Installed(addresses) => {
-                self.set_states(&addresses, HoldState::Installing, Some(HoldState::Installed))
-            }
+            Event::Installed(addresses) => self.on_installed(now, &addresses),
             Event::Removed(addresses) => self.set_states(&addresses, HoldState::Removing, None),
             Event::InstallFailed(addresses) => {
+                // One that was lost and cannot be added again has had its hooks.
+                addresses.iter().for_each(|address| self.hooks.removing(now, *address, false, &mut out));
                 self.set_states(&addresses, HoldState::Installing, None);
                 self.rejected_by_kernel.extend(addresses);
                 self.retry_at = now + KERNEL_RETRY;
@@ -234,6 +260,10 @@ impl Member {
             }
             Event::NetworkAlive => self.partition.record_network_alive(now),
             Event::AdminCommand(number, command) => self.on_command(now, number, command, None, &mut out),
+            Event::HookEnded(id, result) => {
+                let (hooks, situation) = self.hooks_at(now);
+                hooks.ended(id, &result, &situation);
+            }
             Event::Leave => self.leaving = true,
         }
         self.converge(now, &mut out);
@@ -246,7 +276,7 @@ impl Member {
             return Time::NEVER;
         }
         let lease = if self.held.is_empty() || self.lease_expired { Time::NEVER } else { self.lease };
-        let retries = self.retry_at.min(self.reprobe_at);
+        let retries = self.retry_at.min(self.reprobe_at).min(self.hooks.wake_at());
         self.cluster.wake_at().min(lease).min(retries).min(self.wake_partition_at())
     }
 
@@ -305,6 +335,7 @@ impl Member {
             Message::Hello(neighbours) => self.partition.hello(now, from, self.me, &neighbours),
             Message::AdminCommand(number, command) => self.on_command(now, number, command, Some(from), out),
             Message::AdminReply(number, reply) => out.push(Action::AdminReply(number, reply)),
+            Message::Hook(message) => self.on_hook_message(now, from, message, out),
             Message::Departed(_) => {}
         }
     }
@@ -324,6 +355,9 @@ impl Member {
     fn configure(&mut self, now: Time, config: Arc<Config>) {
         self.cluster.set_timing(config.timing);
         self.partition.configure(now, config.spec.no_quorum);
+        if self.config.hooks != config.hooks {
+            self.hooks.configure(&config.hooks, &self.held);
+        }
         self.config = config;
         self.rejected_by_kernel.clear();
         self.report_stale = true;
@@ -346,6 +380,8 @@ impl Member {
                 // A leader emits its lease with every event; a lease that extends nothing is ignored.
                 Effect::Lease(until) if id != self.active().id || !self.extend_lease(now, until, out) => continue,
                 Effect::Lease(_) => {}
+                Effect::Hook(to, message) if to == self.me => self.on_hook_message(now, to, message, out),
+                Effect::Hook(to, message) => out.push(Action::Send(to, Message::Hook(message))),
             }
             self.scan_due = true;
         }
@@ -375,7 +411,7 @@ impl Member {
         out.push(Action::Notice(Notice::LeaseExpired));
         if enforced(Rule::ReleaseOnExpiry) {
             let all: Vec<IpAddr> = self.held.addresses().collect();
-            self.release(all, out);
+            self.release(now, all, false, out);
         }
     }
 
@@ -395,9 +431,11 @@ impl Member {
         !self.lease_expired && now < self.lease
     }
 
-    fn release(&mut self, addresses: Vec<IpAddr>, out: &mut Vec<Action>) {
+    fn release(&mut self, now: Time, addresses: Vec<IpAddr>, planned: bool, out: &mut Vec<Action>) {
         let mut off = Vec::new();
         for address in addresses {
+            self.revoked.remove(&address);
+            self.hooks.removing(now, address, planned, out);
             match self.held.get(address) {
                 Some(HoldState::Probing) => self.forget(address),
                 Some(HoldState::Installing | HoldState::Installed) => {
@@ -414,6 +452,7 @@ impl Member {
 
     fn forget(&mut self, address: IpAddr) {
         self.held.remove(address);
+        self.hooks.touch(address);
         self.report_stale |= self.shared.remove(&address);
         (self.scanned.due, self.scanned.installed) = (false, false);
     }
@@ -503,12 +542,12 @@ impl Member {
     /// Takes a number above that of the later incarnation. To the others, the previous incarnation then ends,
     /// so it must not hold an address any more. It usually has none unless it serves without a quorum, since
     /// no member that rejects its messages grants it a lease.
-    fn raise_incarnation(&mut self, out: &mut Vec<Action>) {
+    fn raise_incarnation(&mut self, now: Time, out: &mut Vec<Action>) {
         let Some(known) = self.known_as else { return };
         if !self.held.is_empty() {
             if self.partition.group().is_some() {
                 let all: Vec<IpAddr> = self.held.addresses().collect();
-                self.release(all, out);
+                self.release(now, all, false, out);
             }
             return;
         }
@@ -531,7 +570,9 @@ impl Member {
         from: Option<MemberId>,
         out: &mut Vec<Action>,
     ) {
-        let reply = self.active_mut().execute(now, &command);
+        let mut effects = Vec::new();
+        let reply = self.active_mut().execute(now, &command, &mut effects);
+        self.execute(now, self.active().id, effects, out);
         let leader = self.active().leadership().map(|term| term.leader);
         match (reply, from, leader) {
             (Some(reply), None, _) => out.push(Action::AdminReply(number, reply)),
@@ -551,9 +592,11 @@ impl Member {
         // Each iteration reacts to changes of the previous one, and a plan is stable under its own result, so
         // this terminates after a few iterations. The limit guards against a defect; the next event would
         // continue from there.
-        self.raise_incarnation(out);
+        self.raise_incarnation(now, out);
+        self.scan_due |= !self.revoked.is_empty();
         for _ in 0..16 {
             self.apply_table(now, out);
+            self.advance_hooks(now, out);
             self.update_report();
             let before = (self.active().table.version, self.active().commit);
             let id = self.active().id;
@@ -567,7 +610,7 @@ impl Member {
                 break;
             }
         }
-        self.finish_shutdown(out);
+        self.finish_shutdown(now, out);
     }
 
     fn progress(&self) -> Progress {
@@ -594,14 +637,15 @@ impl Member {
         }
         if !self.scanned.unowned {
             self.scanned.unowned = true;
-            self.release_unowned(out);
+            self.release_unowned(now, out);
         }
+        self.release_prepared(now, out);
         let raising = self.known_as.is_some() && self.partition.group().is_some();
         if !self.scanned.due && self.may_hold(now) && current && !raising {
             self.scanned.due = true;
             self.acquire(out);
         }
-        if self.held.none_removing() || !enforced(Rule::ReleaseBeforeAck) {
+        if self.held.none_removing() && self.revoked.is_empty() || !enforced(Rule::ReleaseBeforeAck) {
             self.applied = version;
         }
         if !self.scanned.installed && self.held.all_installed() {
@@ -624,16 +668,6 @@ impl Member {
                 out.push(Action::Announce(installed));
             }
         }
-    }
-
-    fn release_unowned(&mut self, out: &mut Vec<Action>) {
-        let table = &self.active().table;
-        let unowned = self
-            .held
-            .iter()
-            .filter(|(address, state)| *state != HoldState::Removing && table.owner(*address) != Some(self.me));
-        let unowned: Vec<IpAddr> = unowned.map(|(address, _)| address).collect();
-        self.release(unowned, out);
     }
 
     fn acquire(&mut self, out: &mut Vec<Action>) {
@@ -711,14 +745,23 @@ impl Member {
         for address in &self.shared {
             impaired.entry(*address).or_insert(Impairment::Shared);
         }
+        let mut ranking_checks = self.config.ranking_checks.clone();
+        ranking_checks.retain(|name, _| self.failing_checks.contains(name));
         let number = self.report.number;
         let mut report = Report {
             number,
             config: self.config.id,
             unservable,
-            failed_checks: self.failing_checks.clone(),
+            failed_checks: self
+                .failing_checks
+                .iter()
+                .filter(|name| !ranking_checks.contains_key(*name))
+                .cloned()
+                .collect(),
             differences,
             impaired,
+            ranking_checks,
+            hooks: self.hook_report.clone(),
         };
         if number == 0 || report != *self.report {
             report.number += 1;
@@ -729,14 +772,14 @@ impl Member {
     }
 
     /// Finishes the shutdown once this member holds nothing and does not lead work in progress.
-    fn finish_shutdown(&mut self, out: &mut Vec<Action>) {
+    fn finish_shutdown(&mut self, now: Time, out: &mut Vec<Action>) {
         if !self.leaving || self.left || !self.held.is_empty() {
             return;
         }
         let group = self.active();
         let mine = group.table.owned_by(self.me).next().is_some();
         let busy = group.leader().is_some_and(|leader| leader.has_pending_work(group.commit, &group.table));
-        if mine || busy {
+        if mine || busy || self.hooks_delay_shutdown(now) {
             return;
         }
         self.left = true;
@@ -842,7 +885,7 @@ impl Member {
 
     /// Whether this member has installed the address, or is acquiring it.
     pub fn holds(&self, address: IpAddr) -> bool {
-        self.held.get(address).is_some_and(|state| state != HoldState::Removing)
+        self.held.is_kept(address)
     }
 
     /// The current report, sent or not.
