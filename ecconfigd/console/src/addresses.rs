@@ -62,7 +62,7 @@ impl Vip {
     pub(crate) fn tone(&self) -> Tone {
         match self.state {
             answers::AddressState::Safe => Tone::Good,
-            answers::AddressState::Unknown => Tone::Plain,
+            answers::AddressState::Unknown | answers::AddressState::Pending => Tone::Plain,
             answers::AddressState::Unsafe => Tone::Warn,
             _ => Tone::Bad,
         }
