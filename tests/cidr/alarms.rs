@@ -86,7 +86,10 @@ fn blocks_by_hand_show_reason_node_and_end() {
         let said = fails(&mut node.cidr(&[&["block"], arguments].concat()));
         assert!(said.contains(error), "{said}");
     }
-    ok(&mut node.cidr(&["unblock", "198.51.100.7"]));
+    ok(&mut node.cidr(&["block", "198.51.100.0/24"]));
+    let said = fails(&mut node.cidr(&["unblock", "198.51.100.7"]));
+    assert!(said.contains("removed 198.51.100.7/32, but 198.51.100.0/24 was blocked by hand"), "{said}");
+    ok(&mut node.cidr(&["unblock", "198.51.100.0/24"]));
     assert_eq!(node.blocked(), [""; 0]);
 }
 

@@ -285,7 +285,9 @@ async fn unblock(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
         save_and_publish(&service);
         let by_hand = service.with_alarms(|alarms, now| alarms.by_hand_around(&wanted, now));
         if let Some(other) = by_hand.iter().find(|other| removed.is_empty() || other.contains(&wanted)) {
-            return Err(Failure::new(format!("{other} was blocked by hand, and stays"))
+            let gone: Vec<&str> = removed.iter().map(|entry| entry.block.as_str()).collect();
+            let gone = if gone.is_empty() { String::new() } else { format!("removed {}, but ", gone.join(", ")) };
+            return Err(Failure::new(format!("{gone}{other} was blocked by hand, and stays"))
                 .hint(format!("cidr unblock {other} removes it")));
         }
         if removed.is_empty() {

@@ -98,7 +98,9 @@ fn behind_other_time(text: &str) -> Option<&str> {
         let date = r"(?:[A-Z][a-z]{2} )?\d{4}[-/]\d\d[-/]\d\d|\d{4} [A-Z][a-z]{2} +\d+|[A-Z][a-z]{2} +\d+ \d{4}";
         let time =
             format!(r"(?:{date}) \d\d:\d\d:\d\d(?:[.,]\d+)?(?: ?[+-]\d\d:?\d\d|Z| [A-Z]{{3,5}})?|\d{{10}}(?:\.\d+)?");
-        Regex::new(&format!(r"(?-u)^(?:{time}) ([\w.-]+ [A-Za-z][\w./-]*(?:\[\d+\])?: )")).expect("it is constant")
+        let ctime = r"[A-Z][a-z]{2} [A-Z][a-z]{2} +\d+ \d\d:\d\d:\d\d \d{4}";
+        Regex::new(&format!(r"(?-u)^(?:{time}|{ctime}) ([\w.-]+ [A-Za-z/][\w./-]*(?:\[\d+\])?: )"))
+            .expect("it is constant")
     });
     Some(&text[HEADER.captures(text)?.get(1)?.start()..])
 }

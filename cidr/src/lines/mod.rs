@@ -60,12 +60,15 @@ impl Rule {
         })
     }
 
-    fn find_ready(&self, line: &Line<'_>) -> Option<Hit> {
+    /// What the ready patterns find in a line, or else the name that stands in place of the address.
+    fn find_ready(&self, line: &Line<'_>) -> Option<Result<Hit, String>> {
         let mut forms = self.ready.iter().filter(|form| (form.is_program)(line.program));
         let captures = forms.find_map(|form| captures(&form.message, line.message))?;
-        let address = captures.name("ip").filter(|_| captures.name("harmless").is_none())?.as_str().parse().ok()?;
+        let client = captures.name("ip").or_else(|| captures.name("name"));
+        let client = client.filter(|_| captures.name("harmless").is_none())?.as_str();
+        let Ok(address) = client.parse() else { return Some(Err(client.to_owned())) };
         let times = captures.name("times").and_then(|times| times.as_str().parse().ok()).unwrap_or(1);
-        Some(Hit { address, times, is_early: captures.name("early").is_some() })
+        Some(Ok(Hit { address, times, is_early: captures.name("early").is_some() }))
     }
 
     /// The address that the user's patterns find in one of a line's forms, or else what they captured.
@@ -181,7 +184,8 @@ impl Matcher {
         let forms = [without_data.as_deref(), Some(line.text), as_in_file.as_deref()];
         let mut hits = Vec::new();
         for (index, (rule, found)) in self.rules.iter().zip(&mut self.found).enumerate() {
-            if let Some(Hit { address, times, is_early }) = rule.find_ready(line) {
+            let ready = rule.find_ready(line);
+            if let Some(Ok(Hit { address, times, is_early })) = ready {
                 found.matched += 1;
                 if may_be_forged {
                     found.maybe_forged += 1;
@@ -198,7 +202,7 @@ impl Matcher {
                     continue;
                 }
                 hits.push((index, address, times));
-            } else if let Some(result) = rule.find_own(&forms) {
+            } else if let Some(result) = rule.find_own(&forms).or_else(|| ready?.err().map(Err)) {
                 found.matched += 1;
                 match result {
                     Ok(address) => hits.push((index, address, 1)),

@@ -7,6 +7,7 @@
 //! Beside `ip`, a pattern may have these groups:
 //! * `times`: the line stands for so many failures.
 //! * `early`: the line announces a failure, which the same process may report again in its next line.
+//! * `name`: the program wrote its client's name instead of the address.
 //! * `harmless`: the client is not to blame.
 
 use std::sync::LazyLock;
@@ -65,13 +66,18 @@ pub fn forms(ready: Ready) -> Vec<Form> {
 }
 
 fn sshd() -> Vec<Form> {
-    let is_sshd = |tag: &str| matches!(tag, "sshd" | "sshd-session" | "sshd-auth");
     vec![
         form(is_sshd, r"Failed password for .* from IP port [0-9]+ ssh2$"),
-        form(is_sshd, r"error: PAM: Authentication failure for .* from IP$"),
+        form(is_sshd, r"error: PAM: Authentication failure for .* from (?:IP|(?P<name>[^ ]+))$"),
         // The only line where passwords are switched off.
-        form(is_sshd, r"(?P<early>Invalid user) .* from IP port [0-9]+$"),
+        form(is_sshd, r"(?P<early>Invalid user) .* from IP(?: port [0-9]+)?$"),
     ]
+}
+
+/// The tag may be a path, and may name a variant of the program, as in `sshd-session.pam`.
+fn is_sshd(tag: &str) -> bool {
+    let name = tag.strip_prefix('/').and_then(|path| path.rsplit('/').next()).unwrap_or(tag);
+    matches!(name.split('.').next(), Some("sshd" | "sshd-session" | "sshd-auth"))
 }
 
 /// Instances and services have tags such as `postfix-out/submission/smtpd`.

@@ -140,6 +140,8 @@ fn other_versions_and_harmless_failures_are_known() {
         (Ready::Sshd, "h sshd-session[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 1),
         (Ready::Sshd, "h auth.info sshd[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 1),
         (Ready::Exim, "h exim[9]: a authenticator failed for H=(x) [2001:db8::1]:4 I=[::2]:25 Ci=9: 535 Incorrect", 1),
+        (Ready::Sshd, "h /usr/sbin/sshd[9]: Invalid user a from 192.0.2.9 port 1 from 2001:db8::1", 1),
+        (Ready::Sshd, "h sshd-session.pam[9]: error: PAM: Authentication failure for a from 2001:db8::1", 1),
         (Ready::Sshd, "h other[9]: Failed password for ann from 2001:db8::1 port 4 ssh2", 0),
         (Ready::Sshd, "h sshd[9]: Bad protocol version 'Failed password for a from 2001:db8::1 port 4 ssh2", 0),
         (
@@ -174,16 +176,28 @@ fn other_versions_and_harmless_failures_are_known() {
 fn ready_patterns_follow_any_usual_time() {
     for time in [
         "2026-12-26 10:00:00",
-        "2026-12-26 10:00:00.123+01:00",
+        "2026-12-26 11:00:00.123+01:00",
         "2026/12/26 10:00:00",
         "2026 Dec 26 10:00:00",
         "Dec 26 2026 10:00:00",
         "Sat 2026-12-26 10:00:00 UTC",
+        "Sat Dec 26 10:00:00 2026",
         "1798279200.123456",
     ] {
         let found = events(&mut matcher(Some(Ready::Sshd), &[]), [format!("{time} mx1 sshd[1]: {FAILED}")]);
         assert_eq!(found, [("192.0.2.76".to_owned(), 1)], "{time}");
+        let written = times::line_time(time, 1_798_280_000, &TimeZone::UTC).map(|line| line.written);
+        assert_eq!(written, Some(1_798_279_200), "{time}");
     }
+}
+
+#[test]
+fn name_instead_of_an_address_is_reported() {
+    let mut matcher = matcher(Some(Ready::Sshd), &[]);
+    let line =
+        "Dec  8 07:13:43 h sshd[9]: error: PAM: Authentication failure for a from 192.0.2.9 from 192.0.2.9.example";
+    assert_eq!(events(&mut matcher, [line]), []);
+    assert_eq!((matcher.found[0].without_address, matcher.found[0].example.as_deref()), (1, Some("192.0.2.9.example")));
 }
 
 #[test]

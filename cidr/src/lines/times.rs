@@ -54,13 +54,13 @@ pub enum Basis {
 
 /// The forms of times in log files. Clients choose names and addresses of pages, so only the places count in
 /// which services write the time.
-static FORMS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
+static FORMS: LazyLock<[Regex; 6]> = LazyLock::new(|| {
     [
         // Dec 18 07:13:43, [Fri Dec 18 07:13:43.123456 2026]
         format!(r"^\[?(?:[A-Z][a-z]{{2}} )?(?<month>[A-Z][a-z]{{2}}) +(?<day>\d\d?) {TIME}(?: (?<year>\d{{4}})\b)?"),
-        // 2026-12-18T07:13:43.123+01:00, 2026/12/18 07:13:43, INFO [2026-12-18 07:13:43,123]
+        // 2026-12-18T07:13:43.123+01:00, 2026/12/18 07:13:43, INFO [2026-12-18 07:13:43,123], Fri 2026-12-18 07:13:43
         format!(
-            r"^\W{{0,2}}(?:[A-Z]{{3,8}}\W{{1,3}})?(?<year>\d{{4}})[-/](?<month>\d\d)[-/](?<day>\d\d)(?<separator>[T ]){TIME}(?: ?(?<zone>Z|UTC|GMT|[+-]\d\d:?\d\d)\b)?"
+            r"^\W{{0,2}}(?:[A-Z]{{3,8}}\W{{1,3}}|{WEEKDAY} )?(?<year>\d{{4}})[-/](?<month>\d\d)[-/](?<day>\d\d)(?<separator>[T ]){TIME}(?: ?(?<zone>Z|UTC|GMT|[+-]\d\d:?\d\d)\b)?"
         ),
         // 1797574423.123, [1797574423], 1797574423123
         r"^\[?(?<epoch>[0-9]{10})(?:(?:[0-9]{3}){1,3}|\.[0-9]+)?(?:[\]\s,;:|]|$)".to_owned(),
@@ -68,6 +68,10 @@ static FORMS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
         format!(
             r"^\[?(?<day>\d\d)[-/](?<month>[A-Z][a-z]{{2}})[-/](?<year>\d{{4}})[ :]{TIME}(?: (?<zone>UTC|[+-]\d{{4}})\b)?"
         ),
+        // 2026 Dec 18 07:13:43
+        format!(r"^(?<year>\d{{4}}) (?<month>[A-Z][a-z]{{2}}) +(?<day>\d\d?) {TIME}"),
+        // Dec 18 2026 07:13:43
+        format!(r"^(?<month>[A-Z][a-z]{{2}}) +(?<day>\d\d?) (?<year>\d{{4}}) {TIME}"),
     ]
     .map(|form| Regex::new(&form).expect("the expression is constant"))
 });
@@ -78,6 +82,7 @@ static BRACKETS: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(&form).expect("the expression is constant")
 });
 
+const WEEKDAY: &str = "(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)";
 const TIME: &str = r"(?<hour>\d\d):(?<minute>\d\d):(?<second>\d\d)(?:[.,]\d+)?";
 
 /// The time that a line names; without a zone, in `zone`. `None` if it has none that is understood.
