@@ -52,7 +52,7 @@ fn node_with(commands: &[(&str, &str)]) -> Node {
 
 #[test]
 fn failing_service_degrades_its_node_quietly() {
-    let health = "echo >> probes; echo probe $$; test ! -e dead";
+    let health = "echo >> probes; echo DOWN; echo probe $$; test ! -e dead";
     let node = node_with(&[("health", health), ("reload", "echo >> steps"), ("verify", "echo >> steps")]);
     assert!(!wait_for_service(&node, "app", ServiceHealth::Healthy).degraded);
     fs::write(node.dir.join("dead"), "").unwrap();
@@ -60,7 +60,10 @@ fn failing_service_degrades_its_node_quietly() {
     assert_eq!((info.health, info.degraded), (Some(NodeHealth::Healthy), true));
     assert_eq!(node.control("status")["health"]["app"]["state"], "failing");
     let list = ok(eccfg(&node).args(["node", "list"]));
-    assert!(list.contains("agent degraded") && list.contains("n1: app is failing: health failed: probe"), "{list}");
+    assert!(
+        list.contains("agent degraded") && list.contains("n1  services: app is failing: health failed: DOWN … probe"),
+        "{list}"
+    );
     assert!(said(eccfg(&node).arg("wait")).contains("warning: n1: app is failing"));
 
     let (reports, probes) = (node.server.node("n1").reports, lines(&node.dir.join("probes")));
@@ -219,4 +222,20 @@ fn refused_settings_are_a_symptom() {
     service.configure("health = ['true']");
     wait_for_service(&service.node, "app", ServiceHealth::Healthy);
     eventually("its end", || service.node.control("symptoms").get(0).is_none().then_some(()));
+}
+
+#[test]
+fn stream_of_commits_hides_no_hanging_service() {
+    let mut node = node_with(&[("health", "test ! -e hung || sleep 600"), ("reload", "true")]);
+    let file = node.agent.config.join("agent.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("'1h'", "'6s'\nhealth_fall = 1")).unwrap();
+    node.agent.kill();
+    node.start();
+    wait_for_service(&node, "app", ServiceHealth::Healthy);
+    fs::write(node.dir.join("hung"), "").unwrap();
+    let is_degraded_after = |number: u32| {
+        node.wait_healthy(node.commit(&[("app", &number.to_string())]));
+        node.server.node("n1").degraded
+    };
+    assert!((0..60).any(is_degraded_after));
 }

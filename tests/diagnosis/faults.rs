@@ -34,8 +34,7 @@ macro_rules! sh {
 #[rustfmt::skip]
 pub const OF_SERVERS: &[Fault] = &[
     fault("server-down", |f| f.kill("n3", "ecconfigd"), NOTHING, "systemctl start"),
-    fault("no-leader", |f| ["n2", "n3"].iter().for_each(|node| f.kill(node, "ecconfigd")),
-        |f| ["n2", "n3"].iter().for_each(|node| f.restart(node, "ecconfigd")), "Start the voting servers"),
+    fault("no-leader", |f| ["n2", "n3"].iter().for_each(|node| f.kill(node, "ecconfigd")), start_majority, "Start the voting servers"),
     fault("server-read-only", |f| f.configure("n2", FULL_DISK), |f| f.configure("n2", ""), "Free disk space on n2"),
     fault("clock-wrong", set_clock_ahead, |f| f.restart("n3", "ecconfigd"), "the clock is not synchronized"),
 ];
@@ -75,7 +74,7 @@ pub const OF_SERVICES: &[Fault] = &[
 
 #[rustfmt::skip]
 pub const OF_AGENTS: &[Fault] = &[
-    fault("node-silent", |f| f.kill("web", "eccfg-agent"), NOTHING, "systemctl restart"),
+    fault("node-silent", |f| f.kill("web", "eccfg-agent"), stays_silent_after_restart, "systemctl restart"),
     fault("node-cloned", clone_node, |f| f.kill("copy", "eccfg-agent"), "systemctl restart"),
 ];
 
@@ -118,6 +117,17 @@ fn set_clock_ahead(fleet: &mut Fleet) {
     let library = lab::faketime().display().to_string();
     let environment = [("LD_PRELOAD", &*library), ("FAKETIME", "+120s"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
     fleet.restart_with("n3", "ecconfigd", &environment);
+}
+
+fn stays_silent_after_restart(fleet: &mut Fleet) {
+    fleet.restart("n1", "ecconfigd");
+    wait("the server", || fleet.get("/readyz").contains(r#""ok""#).then_some(()));
+    assert!(fleet.doctor().iter().any(|finding| finding["code"] == "node-silent"));
+}
+
+fn start_majority(fleet: &mut Fleet) {
+    assert!(!fleet.sh("eccfg doctor || true").contains("app is healthy"), "no report can arrive");
+    ["n2", "n3"].iter().for_each(|node| fleet.restart(node, "ecconfigd"));
 }
 
 fn refuse_alerts(fleet: &mut Fleet) {

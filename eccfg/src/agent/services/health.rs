@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cluster::api::{ServiceHealth, ServiceState};
+use cluster::api::{ServiceHealth, ServiceState, StepReport};
 use cluster::documents::schema::agent::Watch;
 use cluster::sync::blocking;
 use tokio::task::JoinSet;
@@ -113,13 +113,28 @@ impl Probe {
     async fn repeat(self, service: String, environment: Environment) {
         let Environment { reporter, turns, stop, .. } = &environment;
         let (turn, mut streak) = (turns.of(&service), Streak::default());
+        let mut unanswered = Duration::ZERO;
         while !stop.is_requested() {
-            let stop = stop.child();
-            let guard = turn.for_probe(&stop).await;
-            let found = self.run(&service, &environment, &stop).await;
+            let by_update = stop.child();
+            let guard = turn.for_probe(&by_update).await;
+            let begun = Instant::now();
+            let mut found = self.run(&service, &environment, &by_update).await;
+            // Probes that updates end share one timeout, or a stream of commits would hide a service that hangs.
+            unanswered += begun.elapsed();
+            let is_result = !by_update.is_requested() || unanswered >= self.watch.timeout.get();
+            if is_result {
+                unanswered = Duration::ZERO;
+            }
+            if by_update.is_requested() && found.state == ServiceHealth::Failing && !found.unit_down {
+                found.reason = Some(format!("health gave no answer within {}", self.watch.timeout));
+            }
             let known = reporter.states().services.remove(&service).unwrap_or_default();
-            // Neither a probe that was ended nor a shutdown says anything about the service.
-            if !stop.is_requested() && streak.decides(&known, &found, &self.watch) && !systemd::is_stopping().await {
+            // A shutdown says nothing about the service.
+            if is_result
+                && !stop.is_requested()
+                && streak.decides(&known, &found, &self.watch)
+                && !systemd::is_stopping().await
+            {
                 match found.state {
                     ServiceHealth::Failing => tracing::warn!(service, "the service is {found}"),
                     _ => tracing::info!(service, "the service is {found}"),
@@ -158,10 +173,20 @@ impl Probe {
         let report = step.run(stop).await;
         ServiceState {
             state: if report.ok { ServiceHealth::Healthy } else { ServiceHealth::Failing },
-            reason: why_failed(&report).map(|why| format!("health failed: {why}").chars().take(REASON_CHARS).collect()),
+            reason: reason(&report),
             ..of_units.unwrap_or_default()
         }
     }
+}
+
+/// Monitoring plugins give their verdict in the first line, and most other programs in the last.
+fn reason(report: &StepReport) -> Option<String> {
+    let why = why_failed(report)?;
+    let reason = match report.output.trim().lines().next().filter(|first| !why.contains(first.trim())) {
+        Some(first) => format!("health failed: {first:.150} … {why}"),
+        None => format!("health failed: {why}"),
+    };
+    Some(reason.chars().take(REASON_CHARS).collect())
 }
 
 fn with_jitter(pause: Duration) -> Duration {

@@ -157,7 +157,8 @@ mod tests {
         for (number, answer) in answers.iter().enumerate() {
             let groups = [("default".to_owned(), answer.clone().and_then(parse))].into();
             let now_ms = number as u64;
-            let changes = changes(&known, conditions(&known, &groups, now_ms), now_ms);
+            let changes =
+                changes(&known, conditions(&known, &groups, now_ms), &Default::default(), &BTreeSet::new(), now_ms);
             known.retain(|alert| !changes.ended.contains(&alert.key));
             let new = changes.raised.iter().filter(|alert| !alert.is_delivered);
             all.push(new.map(|alert| alert.message.clone()).collect());

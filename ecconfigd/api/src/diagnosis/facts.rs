@@ -9,7 +9,7 @@ use cluster::version::Reached;
 use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
 use ecconfigd_replica::core::{Core, Group};
 use ecconfigd_replica::entry::{
-    BackupRecord, ConfirmationRecord, NodeRecord, RepoName, RepoRecord, RevertRecord, Rollout,
+    BackupRecord, ConfirmationRecord, FindingRecord, NodeRecord, RepoName, RepoRecord, RevertRecord, Rollout,
 };
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
@@ -36,6 +36,8 @@ pub(super) struct Facts {
     pub owed_reverts: Vec<RevertRecord>,
     pub confirmations: Vec<ConfirmationRecord>,
     pub nodes: Vec<NodeFacts>,
+    /// The findings that have not ended.
+    pub recorded: Vec<FindingRecord>,
 }
 
 pub(super) struct RepoFacts {
@@ -73,6 +75,7 @@ impl Facts {
             scheduled_backup: app.backups.status(core),
             backup_taken_ms: core.diagnosis().backup_taken_ms()?,
             repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
+            recorded: core.diagnosis().findings()?,
             rollouts: core.rollouts().newest(),
             owed_reverts: core.rollouts().owed_reverts(),
             confirmations: core.rollouts().confirmations(),

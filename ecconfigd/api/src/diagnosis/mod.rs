@@ -68,8 +68,7 @@ async fn diagnose(app: &Arc<App>) -> Arc<Diagnosis> {
     let shared = app.clone();
     let judge = move || -> Result<_> {
         let facts = Facts::read(&shared, &contacts, &needs)?;
-        let records = shared.core.diagnosis();
-        Ok((rules::judge(&facts), records.findings()?, records.silences(now_ms())?))
+        Ok((rules::judge(&facts), facts.recorded, shared.core.diagnosis().silences(now_ms())?))
     };
     let judged = blocking(judge).await.map_err(Error::internal).and_then(|judged| judged);
     let (verdicts, records, silences) = judged.unwrap_or_else(|error| {

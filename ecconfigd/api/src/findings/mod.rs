@@ -145,7 +145,7 @@ impl Found {
     /// A node's silence also covers what others report about that node.
     fn matches(&self, Selector { code, node, subject }: &Selector) -> bool {
         let is_about =
-            |node: &str| self.node.as_deref() == Some(node) || (self.kind.names_node && self.subject == node);
+            |node: &str| self.node.as_deref() == Some(node) || (self.kind.peer.is_some() && self.subject == node);
         code.as_ref().is_none_or(|code| code == self.kind.code)
             && node.as_ref().is_none_or(|node| is_about(node.as_str()))
             && subject.as_ref().is_none_or(|subject| *subject == self.subject)
@@ -157,6 +157,8 @@ impl Found {
         let repo = self.revision.as_ref().and_then(|(repo, _)| repo.parse::<RepoName>().ok());
         match (self.kind.topic.audience, node, repo) {
             (Audience::All, ..) => true,
+            // Root of a server, whose `eccfg` reads as the node.
+            _ if may(Action::ResetPassword) => true,
             (Audience::Administrators, ..) => may(Action::ManageNodes),
             (Audience::Readers, Some(node), _) => may(Action::ReadReports(&node)),
             (Audience::Readers, None, Some(repo)) => may(Action::Read(&repo)),

@@ -1,6 +1,6 @@
 //! Whether the daemons that have work run, and the symptoms that programs report.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::api::diagnosis::DaemonState;
 use cluster::api::symptoms::Symptom;
@@ -19,7 +19,7 @@ type Running<'a> = BTreeSet<(&'a RepoName, &'a String)>;
 /// Runs after the rules of nodes, which find out whose agents are not heard. Only a condition whose observer is
 /// heard counts.
 pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
-    let mut observed = Vec::new();
+    let mut observed = BTreeMap::new();
     let mut running = Running::new();
     for node in &facts.nodes {
         let is_heard = !verdicts.unobserved.contains(node.name());
@@ -32,11 +32,17 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
         let stored = of_agent.or(of_server);
         let runs = |daemon: &&String| state(stored, daemon) == DaemonState::Running;
         running.extend(node.needs.iter().filter(runs).map(|daemon| (&node.record.subcluster, daemon)));
-        observed.extend(is_heard.then_some((node, stored)));
+        observed.extend(is_heard.then_some((node.name(), (node, stored))));
     }
-    for (node, stored) in observed {
-        daemons(node, stored, &running, verdicts);
+    for (node, stored) in observed.values() {
+        daemons(node, *stored, &running, verdicts);
     }
+    // A silent node or a stopped daemon has a finding of its own, which hundreds of its peers would only repeat.
+    let is_known = |node: &str, daemon: &str| match observed.get(node) {
+        Some((_, stored)) => matches!(state(*stored, daemon), DaemonState::Stopped | DaemonState::Hanging),
+        None => verdicts.unobserved.contains(node),
+    };
+    verdicts.found.retain(|found| !found.kind.peer.is_some_and(|daemon| is_known(&found.subject, daemon)));
 }
 
 fn state(stored: Option<&Stored>, daemon: &str) -> DaemonState {

@@ -14,8 +14,12 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 pub(super) fn judge(facts: &Facts) -> Verdicts {
     let mut verdicts = Verdicts::default();
     servers::judge(facts, &mut verdicts);
+    let of_servers = verdicts.passed.len();
     changes::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);
+    if !servers::is_current(facts) {
+        verdicts.passed.truncate(of_servers);
+    }
     verdicts
 }

@@ -19,7 +19,7 @@ pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
         verdicts.add(Found::new(&codes::NODE_CLONED, message).on(node.name()));
     }
     if node.agent.exists() {
-        agent(node, verdicts);
+        agent(facts, node, verdicts);
     } else if node.reports.is_empty() && node.record.kind == NodeKind::Client {
         // A server may do without an agent.
         let message = "no program of this node has ever reported";
@@ -46,23 +46,15 @@ fn certificate(node: &NodeFacts, now_ms: u64, verdicts: &mut Verdicts) {
     verdicts.add(found.sent_as(AlertEvent::CertificateEnds, name, format!("/{until_ms}"), &message));
 }
 
-fn agent(node: &NodeFacts, verdicts: &mut Verdicts) {
+fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
     let name = node.name();
     let report = node.reports.iter().find(|report| report.program == AGENT);
     let (health, why) = node.agent.health(node.target.as_ref());
     let why = because(why.as_deref().unwrap_or_default());
     match health {
-        NodeHealth::Silent => {
-            let heard = node.agent.heard().map_or_else(|| "at least 30s".to_owned(), |ago| ago.to_string());
-            let found = Found::new(&codes::NODE_SILENT, format!("agent is silent for {heard}{why}")).on(name);
-            let message = format!("the agent of {name} is not heard");
+        NodeHealth::Silent | NodeHealth::Unknown => {
             verdicts.unobserved.insert(name.to_owned());
-            return verdicts.add(found.sent_as(AlertEvent::NodeSilent, name, String::new(), &message));
-        }
-        NodeHealth::Unknown => {
-            let message = format!("it is not known how the agent is doing{why}");
-            verdicts.unobserved.insert(name.to_owned());
-            return verdicts.add(Found::new(&codes::NODE_UNKNOWN, message).on(name));
+            return verdicts.add(unheard(facts, node, health, &why));
         }
         NodeHealth::Healthy => verdicts.pass(name, "target", "agent is at its target"),
         NodeHealth::Manual => verdicts.pass(name, "target", format!("agent is not at its target{why}")),
@@ -74,6 +66,18 @@ fn agent(node: &NodeFacts, verdicts: &mut Verdicts) {
     if !edited.is_empty() {
         verdicts.add(Found::new(&codes::FILES_EDITED, format!("edited by hand: {}", edited.join(", "))).on(name));
     }
+}
+
+/// A server that has just started takes no node for silent. But one that was silent before stays so until it is heard.
+fn unheard(facts: &Facts, node: &NodeFacts, health: NodeHealth, why: &str) -> Found {
+    let name = node.name();
+    let heard = node.agent.heard().map_or_else(|| "at least 30s".to_owned(), |ago| ago.to_string());
+    let silent = Found::new(&codes::NODE_SILENT, format!("agent is silent for {heard}{why}")).on(name);
+    let id = silent.id();
+    if health == NodeHealth::Unknown && !facts.recorded.iter().any(|record| record.id == id) {
+        return Found::new(&codes::NODE_UNKNOWN, format!("it is not known how the agent is doing{why}")).on(name);
+    }
+    silent.sent_as(AlertEvent::NodeSilent, name, String::new(), &format!("the agent of {name} is not heard"))
 }
 
 /// One finding for as long as the same revision is to blame, whatever is committed behind it.

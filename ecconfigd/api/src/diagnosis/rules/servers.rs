@@ -21,7 +21,9 @@ const BACKUP_VALID_MS: u64 = 7 * DAY_MS + DAY_MS / 4;
 pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     let leader = leader(facts);
     if let Err(why) = &leader {
-        verdicts.add(Found::new(&codes::NO_LEADER, why).on(&facts.own));
+        verdicts.add(
+            Found::new(&codes::NO_LEADER, format!("{why}, so the states of all nodes may be outdated")).on(&facts.own),
+        );
     }
     for member in &facts.survey.members {
         server(facts, member, leader.as_deref().ok(), verdicts);
@@ -40,6 +42,12 @@ fn trouble(member: &MemberState) -> Option<ServerTrouble> {
 /// Whether this node has a server that answers.
 pub(super) fn answers(facts: &Facts, node: &str) -> bool {
     facts.survey.members.iter().any(|member| member.node == node && trouble(member) != Some(ServerTrouble::Silent))
+}
+
+/// Whether what nodes report arrives in this server's state.
+pub(super) fn is_current(facts: &Facts) -> bool {
+    leader(facts).is_ok()
+        && facts.survey.members.iter().all(|member| member.node != facts.own || member.trouble.is_none())
 }
 
 fn voter_names(facts: &Facts) -> Vec<&str> {

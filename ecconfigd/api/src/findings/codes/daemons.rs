@@ -63,7 +63,7 @@ kinds! {
     DURAVIP_MEMBER_MISSING = warn("duravip-member-missing", topic::ADDRESSES,
         "A member of duravip is not heard",
         "Run `systemctl start duravip` on {SUBJECT}, or mend its network.")
-        .reported_by(Reporter::Group).naming_a_node().sent_after(5);
+        .reported_by(Reporter::Group).missing_peer("duravip").sent_after(5);
     DURAVIP_NO_PRIORITY = warn("duravip-no-priority", topic::ADDRESSES,
         "duravip has no real-time priority, so load can move addresses",
         "Give duravip on {NODE} the capability CAP_SYS_NICE, and restart it.")
@@ -105,7 +105,7 @@ kinds! {
     LOGD_UNREACHABLE = bad("logd-unreachable", topic::LOGS,
         "A manager cannot read the logs of a node",
         "Start logd on {SUBJECT}, and let {NODE} reach its port, 4802 by default.")
-        .reported().naming_a_node().sent_after(5);
+        .reported().missing_peer("logd").sent_after(5);
     LOGD_WARNING = warn("logd-warning", topic::LOGS,
         "logd has another warning",
         "Mend what the message names. `logd logs` on {NODE} has all warnings.")
@@ -141,5 +141,5 @@ kinds! {
     CIDR_NODE_SILENT = warn("cidr-node-silent", topic::BLOCKS,
         "The events of a node are missing from the sums",
         "Start cidr on {SUBJECT}, and let {NODE} reach it.")
-        .reported().naming_a_node();
+        .reported().missing_peer("cidr");
 }

@@ -30,8 +30,8 @@ pub struct Kind {
     pub(crate) onset: Onset,
     /// `None` if no symptom may have this code.
     pub(crate) reporter: Option<Reporter>,
-    /// Its subject is a node.
-    pub(crate) names_node: bool,
+    /// Its subject is another node, on which this daemon is missed.
+    pub(crate) peer: Option<&'static str>,
 }
 
 /// How long a finding has to last.
@@ -116,7 +116,7 @@ use kinds;
 
 const fn bad(code: &'static str, topic: Topic, title: &'static str, remedy: &'static str) -> Kind {
     let onset = Onset::SentAfter(Duration::ZERO);
-    Kind { code, level: Level::Bad, topic, title, remedy, onset, reporter: None, names_node: false }
+    Kind { code, level: Level::Bad, topic, title, remedy, onset, reporter: None, peer: None }
 }
 
 const fn warn(code: &'static str, topic: Topic, title: &'static str, remedy: &'static str) -> Kind {
@@ -145,8 +145,8 @@ impl Kind {
         Self { reporter: Some(reporter), ..self }
     }
 
-    const fn naming_a_node(self) -> Self {
-        Self { names_node: true, ..self }
+    const fn missing_peer(self, daemon: &'static str) -> Self {
+        Self { peer: Some(daemon), ..self }
     }
 }
 
