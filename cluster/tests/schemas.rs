@@ -216,6 +216,34 @@ address = "10.0.0.13:2027"
 }
 
 #[test]
+fn findings_about_hooks_and_ranking_checks() {
+    insta::assert_snapshot!(findings(
+        DocumentKind::Duravip,
+        r#"
+retry_after = "0s"
+[topology."10.1.1.0/24"]
+interface = "eth1"
+[vip."10.1.1.1"]
+hooks = ["clod"]
+[check.web]
+service = "a/b"
+weight = 2
+grace = "1s"
+[hook]
+batch = true
+group = true
+attempts = 2
+[hooks.cloud]
+state = ["/bin/true"]
+before_release = []
+required = true
+attempts = 0
+timeout = "0s"
+"#
+    ));
+}
+
+#[test]
 fn findings_about_duravip_toml() {
     let kind = DocumentKind::Duravip;
     insta::assert_snapshot!(findings(

@@ -10,7 +10,10 @@ mod external_changes;
 mod external_witness;
 mod flapping;
 mod former_member;
+mod guides;
+mod hooks;
 mod identities;
+mod interfaces;
 mod layers;
 mod many_addresses;
 mod minimal_changes;
@@ -18,6 +21,8 @@ mod network_faults;
 mod network_restarts;
 mod own_addresses;
 mod prober;
+mod ranking_checks;
+mod saved_ruleset;
 mod services;
 mod states_and_hooks;
 mod surroundings;
@@ -27,7 +32,13 @@ mod without_fence;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::IpAddr;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+
+use lab::addresses::Lab;
+use lab::eventually;
 
 /// A lease that a busy test machine can keep, and short waits.
 pub const SETTINGS: &str = "dead_after = \"1500ms\"\nmature = \"500ms\"\n";
@@ -71,3 +82,46 @@ pub fn unnecessary_moves(
 }
 
 pub const NONE: [IpAddr; 0] = [];
+
+/// A shell command in a namespace.
+pub fn shell(namespace: &str, line: &str) -> Command {
+    let mut command = Command::new("ip");
+    command.args(["netns", "exec", namespace, "sh", "-c", line]);
+    command
+}
+
+/// Whether an address answers the host outside the cluster.
+pub fn is_pinged(lab: &Lab, address: &str) -> bool {
+    lab::needs(&[lab::Need::Tool("ping")]);
+    shell(&lab.outside(), &format!("ping -c1 -W1 {address}")).output().unwrap().status.success()
+}
+
+/// Waits until the first address has this owner and this state.
+#[track_caller]
+pub fn wait_for_state(lab: &Lab, owner: &str, state: &str) {
+    eventually(&format!("{state} on {owner}"), || {
+        let vip = &lab.json(owner, "show")?["vips"][0];
+        (vip["owner"] == owner && vip["state"] == state && vip["here"] == true).then_some(())
+    });
+}
+
+/// Waits until a command on a node prints a text.
+#[track_caller]
+pub fn wait_for_text(lab: &Lab, name: &str, command: &str, text: &str) {
+    eventually(&format!("{text:?} in {command}"), || {
+        String::from_utf8_lossy(&lab.duravip(name, command).stdout).contains(text).then_some(())
+    });
+}
+
+/// Waits until any node reports a symptom to the diagnosis, and returns its message.
+#[track_caller]
+pub fn wait_for_symptom(lab: &Lab, code: &str) -> String {
+    let ask = |name: &String| -> Option<String> {
+        let mut socket = UnixStream::connect(lab.file(name, "run/duravip.sock")).ok()?;
+        socket.write_all(b"{\"command\":\"symptoms\"}\n").ok()?;
+        let reply: serde_json::Value = serde_json::from_str(&BufReader::new(socket).lines().next()?.ok()?).ok()?;
+        let symptom = reply["ok"].as_array()?.iter().find(|symptom| symptom["code"] == code)?;
+        Some(symptom["message"].as_str()?.to_owned())
+    };
+    eventually(code, || lab.names().iter().find_map(ask))
+}

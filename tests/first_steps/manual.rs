@@ -57,6 +57,8 @@ const NOT_PLAYED: &[(&str, &str)] = &[
     ("sample cidr-protocol.md \"ECB1\"", "a format, whose example is played"),
     ("sample cidr.md select", "needs DuckDB: cidr/src/export/tests.rs"),
     ("sample daemons.md", "of cluster/examples/follow.rs"),
+    ("sample duravip.md # default/duravip.toml: resets", "tests/duravip/guides.rs, which also plays docs/guides/"),
+    ("nft list ruleset", "tests/duravip/saved_ruleset.rs"),
     ("sample eccfg.md default/", "a list of directories"),
     ("sample logs.md GET", "requests; two of them are played"),
 ];

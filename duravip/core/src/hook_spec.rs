@@ -74,7 +74,7 @@ pub struct HookConfig {
 }
 
 impl HookConfig {
-    /// The same time, doubled for each earlier time in a row: every attempt interrupts the service.
+    /// `retry_after`, doubled for each earlier time in a row: every attempt interrupts the service.
     pub fn avoidance(retry_after: Duration, earlier: u32) -> Duration {
         retry_after.saturating_mul(1 << earlier.min(6))
     }

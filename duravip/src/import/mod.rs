@@ -161,7 +161,8 @@ impl Translation<'_> {
             }
         }
         if instance.addresses.is_empty() {
-            return self.notes.about(statement, "has no addresses, and is left out with its checks and scripts");
+            let text = "has no addresses, and is left out; if its scripts move one, list that in virtual_ipaddress";
+            return self.notes.about(statement, text);
         }
         instance.hooks = hooks::translate(statement, &self.dir, &mut self.hooks, &mut self.notes);
         self.instances.push(instance);

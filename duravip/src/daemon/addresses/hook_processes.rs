@@ -73,7 +73,9 @@ pub fn kill_overdue(memory: &File, time: Time) -> Time {
     while memory.read_exact_at(&mut bytes, offset).is_ok() {
         offset += SLOT_BYTES as u64;
         match read_slot(&bytes) {
-            Some((group, deadline)) if deadline <= time => drop(killpg(group, Signal::SIGKILL)),
+            Some((group, deadline)) if deadline <= time => {
+                let _ = killpg(group, Signal::SIGKILL);
+            }
             Some((_, deadline)) => next = next.min(deadline),
             None => {}
         }

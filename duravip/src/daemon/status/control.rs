@@ -209,6 +209,10 @@ impl ControlService {
         for vip in &mut ownership.vips {
             vip.here = vip.address.parse().is_ok_and(|address| member.holds(address));
         }
+        // A leader of an earlier release knows of none.
+        if ownership.failed_hooks.is_empty() {
+            ownership.failed_hooks = status::failed_hooks(member, sys::now(), |_| true);
+        }
         self.name_claimants(&snapshot.contacts, &mut ownership.vips);
         let mut status = self.status(snapshot);
         status.warnings.extend(local::gone_members(status.leader.as_deref(), &self.node, &ownership.members));

@@ -65,7 +65,7 @@ pub(super) fn show(member: &Member, now: Time) -> Ownership {
 }
 
 /// Describes the failed hooks of some addresses. Those with the same failure share a line.
-fn failed_hooks(member: &Member, now: Time, is_wanted: impl Fn(IpAddr) -> bool) -> Vec<String> {
+pub(super) fn failed_hooks(member: &Member, now: Time, is_wanted: impl Fn(IpAddr) -> bool) -> Vec<String> {
     let mut groups: BTreeMap<(String, &str), Vec<IpAddr>> = BTreeMap::new();
     for (id, address, why) in member.failed_hooks(now).into_iter().filter(|(_, address, _)| is_wanted(*address)) {
         groups.entry((name(member, id), why)).or_default().push(address);
