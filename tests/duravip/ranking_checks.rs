@@ -8,7 +8,7 @@ use lab::addresses::Lab;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::duravip::{PATIENT, wait_for_state, wait_for_symptom, wait_for_text};
+use crate::duravip::{PATIENT, SETTINGS, wait_for_state, wait_for_symptom, wait_for_text};
 
 const CHECKED: &str =
     "[vip.'10.77.1.1']\npreference = 'n1'\nchecks = ['c']\n[check.c]\ninterval = '50ms'\ntimeout = '20s'\n";
@@ -43,13 +43,22 @@ fn a_service_may_start_with_its_address() {
     lab.start_all();
     for name in ["n1", "n2"] {
         wait_for_state(&lab, name, "safe");
-        lab::eventually("a passed check", || lab.file(name, "run/passed").exists().then_some(()));
+        assert!(lab.file(name, "run/passed").exists(), "safe before the check has passed");
         break_service(&lab, name);
     }
     assert!(wait_for_symptom(&lab, "address-check-failing").contains("n2: failed the check c as the owner"));
     fs::remove_file(lab.file("n1", "run/broken")).unwrap();
     lab.run_command("n2", "rebalance");
     wait_for_state(&lab, "n1", "safe");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn a_check_that_cannot_run_says_why() {
+    let mut lab = Lab::new(1, &format!("{SETTINGS}{CHECKED}exec = ['/nonexistent']\n"));
+    lab.start("n1");
+    wait_for_text(&lab, "n1", "show", "/nonexistent cannot be run: No such file");
+    lab::eventually("a line in the log", || lab.log("n1").contains("the check fails").then_some(()));
 }
 
 /// The test answers at the agent's socket, to give each verdict at a chosen moment.

@@ -42,6 +42,8 @@ pub enum Event {
     Impaired(BTreeMap<IpAddr, Impairment>),
     /// The complete set of checks that fail here.
     FailingChecks(BTreeSet<String>),
+    /// Whether a check of the owner has passed since this node got its address.
+    CheckProven(String, bool),
     /// Another member addresses a later incarnation of this one. The clock was ahead then, and the disk with
     /// the number is lost. All members reject this incarnation until it has a higher number.
     KnownAs(Incarnation),

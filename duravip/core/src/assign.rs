@@ -122,20 +122,30 @@ struct Rank {
 }
 
 impl Rank {
-    /// `None` if the member may not own the address.
-    fn of(member: &MemberSpec, report: &Report, vip: &VipSpec, address: IpAddr) -> Option<Self> {
-        let eligibility = fit(member, report, vip, address);
-        let class = eligibility.rank()?;
-        if class == 0 {
-            return Some(Self::default());
+    /// For addresses that move together; `None` if the member may not own all of them.
+    fn of<'a>(
+        member: &MemberSpec,
+        report: &Report,
+        vips: impl Iterator<Item = (IpAddr, &'a VipSpec)> + Clone,
+    ) -> Option<Self> {
+        let mut worst = Self::default();
+        for (address, vip) in vips.clone() {
+            let eligibility = fit(member, report, vip, address);
+            if eligibility != Eligibility::Eligible {
+                let hooks = report.hooks.required.get(&address).filter(|_| eligibility == Eligibility::FailedHook);
+                let succeeded = Reverse(hooks.map(|hooks| hooks.succeeded).unwrap_or_default());
+                worst = worst.max(Self { class: eligibility.rank()?, succeeded, soft_weight: 0 });
+            }
         }
-        let hooks = report.hooks.required.get(&address).filter(|_| eligibility == Eligibility::FailedHook);
-        let weight = |(_, rank)| if let CheckRank::Soft(weight) = rank { u64::from(weight) } else { 0 };
-        Some(Self {
-            class,
-            succeeded: Reverse(hooks.map(|hooks| hooks.succeeded).unwrap_or_default()),
-            soft_weight: ranking_checks(report, vip).map(weight).sum(),
-        })
+        if worst.class > 0 {
+            let named = report
+                .ranking_checks
+                .iter()
+                .filter(|(name, _)| vips.clone().any(|(_, vip)| vip.checks.contains(*name)));
+            worst.soft_weight =
+                named.map(|(_, rank)| if let CheckRank::Soft(weight) = rank { u64::from(*weight) } else { 0 }).sum();
+        }
+        Some(worst)
     }
 }
 
@@ -221,13 +231,33 @@ impl ClusterState<'_> {
         self.member_obstacle(member).unwrap_or_else(|| self.address_eligibility(member, address))
     }
 
-    /// Whether the member may own the address, and no other member can serve it better.
-    pub fn is_best(&self, member: &MemberStatus<'_>, address: IpAddr) -> bool {
-        let rank = |member: &MemberStatus<'_>| {
-            let spec = self.spec.members.get(&member.id).filter(|_| self.member_obstacle(member).is_none())?;
-            Rank::of(spec, member.report?, self.spec.vips.get(&address)?, address)
-        };
+    /// Whether the member may own the unit, and no other member can serve it better.
+    pub fn is_best(&self, member: &MemberStatus<'_>, unit: &Unit) -> bool {
+        let addresses = self.deciding(unit);
+        let rank = |member: &MemberStatus<'_>| self.rank(member, addresses);
         rank(member).is_some() && rank(member) == self.members.iter().filter_map(rank).min()
+    }
+
+    /// The address of a unit that the member serves worst, and how. The first of equal ones.
+    pub fn weakest(&self, member: &MemberStatus<'_>, unit: &Unit) -> (IpAddr, Eligibility) {
+        let mut address = unit.primary;
+        if unit.addresses.len() > 1 {
+            let goodness = |address: &&IpAddr| self.rank(member, &[**address]).map(Reverse);
+            address = *self.deciding(unit).iter().min_by_key(goodness).unwrap_or(&address);
+        }
+        (address, self.eligibility(member, address))
+    }
+
+    /// The addresses that decide about a unit's owner: all, or the primary one if no member may own all.
+    fn deciding<'u>(&self, unit: &'u Unit) -> &'u [IpAddr] {
+        let has_owner = self.members.iter().any(|member| self.rank(member, &unit.addresses).is_some());
+        if has_owner { &unit.addresses } else { std::slice::from_ref(&unit.primary) }
+    }
+
+    fn rank(&self, member: &MemberStatus<'_>, addresses: &[IpAddr]) -> Option<Rank> {
+        let spec = self.spec.members.get(&member.id).filter(|_| self.member_obstacle(member).is_none())?;
+        let vips = addresses.iter().filter_map(|address| Some((*address, self.spec.vips.get(address)?)));
+        Rank::of(spec, member.report?, vips)
     }
 
     /// Whether a member must keep its addresses for now: it is silent, or a new leader lacks its report.
@@ -457,10 +487,7 @@ impl<'a> Balancer<'a> {
     fn best_members<'b>(&self, vips: impl Iterator<Item = (IpAddr, &'b VipSpec)> + Clone) -> (u64, Option<Rank>) {
         let (mut lowest, mut members) = (None, 0);
         for (index, spec, report) in &self.able_members {
-            let rank = |(address, vip)| Rank::of(spec, report, vip, address);
-            let Some(worst) = vips.clone().try_fold(Rank::default(), |worst, vip| Some(rank(vip)?.max(worst))) else {
-                continue;
-            };
+            let Some(worst) = Rank::of(spec, report, vips.clone()) else { continue };
             if lowest.is_none_or(|lowest| worst < lowest) {
                 (lowest, members) = (Some(worst), 0);
             }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::assign::{self, ClusterState, Eligibility, Liveness, Reason, Unit};
 use crate::ids::MemberId;
-use crate::message::{Difference, HookStage, Impairment};
+use crate::message::{Difference, HookStage, Impairment, Report};
 use crate::table::Entry;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,6 +20,8 @@ pub struct Explanation {
     pub assignment: Option<MemberId>,
     pub reason: Reason,
     pub eligibility: Vec<(MemberId, Eligibility)>,
+    /// Where that is the eligibility for another address of the unit: which one.
+    pub decided_by: BTreeMap<MemberId, IpAddr>,
     pub difference: Option<Difference>,
     pub problem: Option<Problem>,
 }
@@ -46,14 +48,14 @@ pub enum Problem {
     Unsafe,
     /// Members' configurations differ in its name: not assigned.
     Broken,
-    /// The required hooks of its owner have not finished yet.
+    /// The required hooks of its owner have not finished yet, or a check of the owner has not passed yet.
     Pending,
     /// A required hook or a check of the owner fails.
     Failing,
 }
 
 /// Derives the problem of an address from its table entry and the members' reports. An address that is in
-/// transit, or whose owner has just fallen silent, has none unless it has required hooks.
+/// transit, or whose owner has just fallen silent, has none unless its owner has to prove itself.
 fn problem(state: &ClusterState<'_>, address: IpAddr) -> Option<Problem> {
     let entry = state.entries.get(&address)?;
     let difference = state.difference(address);
@@ -76,8 +78,12 @@ fn problem(state: &ClusterState<'_>, address: IpAddr) -> Option<Problem> {
                 !matches!(eligibility(member), Eligibility::Unreported) && eligibility(member).rank().is_none()
             };
             let mut reports = state.members.iter().filter_map(|member| member.report);
-            let has_hooks = reports.any(|report| report.hooks.required.contains_key(&address));
-            state.members.iter().all(cannot).then_some(Problem::Unowned).or(has_hooks.then_some(Problem::Pending))
+            let checks = state.spec.vips.get(&address).map(|vip| &vip.checks);
+            let has_steps = reports.any(|report| {
+                report.hooks.required.contains_key(&address)
+                    || checks.is_some_and(|checks| !checks.is_disjoint(&report.unproven_checks))
+            });
+            state.members.iter().all(cannot).then_some(Problem::Unowned).or(has_steps.then_some(Problem::Pending))
         }
     };
     unanswered.or(match difference {
@@ -98,8 +104,9 @@ fn problem_of_owner(state: &ClusterState<'_>, owner: &assign::MemberStatus<'_>, 
         Some(Impairment::Returned) | None => {}
         Some(_) => return Some(Problem::Unreachable),
     }
-    match report.hooks.required.get(&address)?.stage {
-        HookStage::Ready => None,
+    let is_proven = state.spec.vips.get(&address)?.checks.is_disjoint(&report.unproven_checks);
+    match report.hooks.required.get(&address).map_or(HookStage::Ready, |hooks| hooks.stage) {
+        HookStage::Ready if is_proven => None,
         HookStage::Failing => Some(Problem::Failing),
         _ => Some(Problem::Pending),
     }
@@ -114,8 +121,7 @@ fn awaits_hooks(state: &ClusterState<'_>, member: &assign::MemberStatus<'_>) -> 
 
 pub fn problems(state: &ClusterState<'_>) -> BTreeMap<IpAddr, Problem> {
     let reports = state.members.iter().filter_map(|member| member.report);
-    let has_conditions =
-        reports.clone().any(|report| !report.hooks.required.is_empty() || !report.ranking_checks.is_empty());
+    let has_conditions = reports.clone().any(Report::has_conditions);
     let reported: BTreeSet<&IpAddr> =
         reports.flat_map(|report| report.differences.keys().chain(report.impaired.keys())).collect();
     let troubled = |(address, entry): &(&IpAddr, &Entry)| {
@@ -129,28 +135,43 @@ pub fn problems(state: &ClusterState<'_>) -> BTreeMap<IpAddr, Problem> {
 pub fn explain(state: &ClusterState<'_>, units: &[Unit], address: IpAddr) -> Option<Explanation> {
     let unit = units.iter().position(|unit| unit.addresses.contains(&address))?;
     let assignment = *state.assign(units).get(unit)?;
-    Some(explanation(state, &units[unit], assignment, address))
+    explanations(state, &units[unit], assignment, &[address]).pop()
 }
 
 pub fn explain_all(state: &ClusterState<'_>, units: &[Unit]) -> Vec<Explanation> {
     let assigned = units.iter().zip(state.assign(units));
-    let addresses =
-        assigned.flat_map(|(unit, assignment)| unit.addresses.iter().map(move |address| (unit, assignment, *address)));
-    addresses.map(|(unit, assignment, address)| explanation(state, unit, assignment, address)).collect()
+    assigned.flat_map(|(unit, assignment)| explanations(state, unit, assignment, &unit.addresses)).collect()
 }
 
-fn explanation(state: &ClusterState<'_>, unit: &Unit, assignment: assign::Assignment, address: IpAddr) -> Explanation {
-    let member_of = |member: &assign::MemberStatus<'_>| (member.id, state.eligibility(member, address));
-    Explanation {
-        address,
-        primary: unit.primary,
-        owner: state.entries.get(&address).and_then(|entry| entry.owner),
-        assignment: assignment.owner,
-        reason: assignment.reason,
-        eligibility: state.members.iter().map(member_of).collect(),
-        difference: state.difference(address),
-        problem: problem(state, address),
-    }
+/// Explains addresses of one unit. A member is judged by the whole unit, as in the assignment.
+fn explanations(
+    state: &ClusterState<'_>,
+    unit: &Unit,
+    assignment: assign::Assignment,
+    addresses: &[IpAddr],
+) -> Vec<Explanation> {
+    let weakest: Vec<(IpAddr, Eligibility)> = state.members.iter().map(|member| state.weakest(member, unit)).collect();
+    let explain_one = |address: IpAddr| {
+        let (mut eligibility, mut decided_by) = (Vec::new(), BTreeMap::new());
+        for (member, (other, of_other)) in state.members.iter().zip(&weakest) {
+            let own = state.eligibility(member, address);
+            let is_overruled = own.rank().is_some() && of_other.rank() != Some(0) && own != *of_other;
+            decided_by.extend(is_overruled.then_some((member.id, *other)));
+            eligibility.push((member.id, if is_overruled { of_other.clone() } else { own }));
+        }
+        Explanation {
+            address,
+            primary: unit.primary,
+            owner: state.entries.get(&address).and_then(|entry| entry.owner),
+            assignment: assignment.owner,
+            reason: assignment.reason,
+            eligibility,
+            decided_by,
+            difference: state.difference(address),
+            problem: problem(state, address),
+        }
+    };
+    addresses.iter().copied().map(explain_one).collect()
 }
 
 /// Whether the assignment is stable: every address has the owner that the assignment chooses, and time alone

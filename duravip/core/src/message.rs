@@ -203,14 +203,24 @@ pub struct Report {
     pub ranking_checks: BTreeMap<String, CheckRank>,
     #[serde(deserialize_with = "or_default")]
     pub hooks: Arc<HookReport>,
+    /// Checks of the owner that have not passed since the member got their address, or that do not run there.
+    #[serde(deserialize_with = "or_default")]
+    pub unproven_checks: BTreeSet<String>,
+}
+
+impl Report {
+    /// Whether it says anything about hooks, or about checks that do not exclude.
+    pub(crate) fn has_conditions(&self) -> bool {
+        !self.ranking_checks.is_empty() || !self.unproven_checks.is_empty() || *self.hooks != HookReport::default()
+    }
 }
 
 /// Not derived: the fields of a later release are left out only if all that follow are empty, too.
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let first = (self.number, self.config, &self.unservable, &self.failed_checks, &self.differences);
-        if !self.ranking_checks.is_empty() || *self.hooks != HookReport::default() {
-            (first, &self.impaired, &self.ranking_checks, &self.hooks).serialize(serializer)
+        if self.has_conditions() {
+            (first, &self.impaired, &self.ranking_checks, &self.hooks, &self.unproven_checks).serialize(serializer)
         } else if !self.impaired.is_empty() {
             (first, &self.impaired).serialize(serializer)
         } else {

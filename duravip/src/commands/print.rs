@@ -63,7 +63,7 @@ pub fn explain(answer: &Explanation) -> String {
         let _ = writeln!(lines, "it follows {}", answer.lead);
     }
     if answer.state == Some(AddressState::Pending) {
-        lines.push_str("pending: required hooks have not finished yet\n");
+        lines.push_str("pending: a required hook or a check of the owner has yet to succeed\n");
     }
     if let Some(difference) = &answer.difference {
         let _ = writeln!(lines, "{difference}");

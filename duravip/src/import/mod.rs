@@ -25,6 +25,9 @@ use notes::Notes;
 use syntax::Statement;
 pub use syntax::SyntaxError;
 
+/// Without one of these, weights do not count in a group.
+const GROUP_WEIGHTS: [&str; 2] = ["global_tracking", "sync_group_tracking_weight"];
+
 /// The result of a translation.
 #[derive(Debug)]
 pub struct Imported {
@@ -187,7 +190,15 @@ impl Translation<'_> {
     /// A line of `virtual_ipaddress`: an address with or without its prefix length, then `dev`, `label` and others.
     fn address(&mut self, line: &Statement, interface: &str) -> Option<Address> {
         let Some((address, prefix_length)) = parse_address(line.keyword()) else {
-            self.notes.about(line, "not an address that a node can own");
+            let is_sequence = line.keyword().starts_with('~');
+            self.notes.about(
+                line,
+                if is_sequence {
+                    "left out; list its addresses one by one"
+                } else {
+                    "not an address that a node can own"
+                },
+            );
             return None;
         };
         if self.addresses.len() == MAX_VIPS || !self.addresses.insert(address) {
@@ -217,7 +228,7 @@ impl Translation<'_> {
                 "group" => inner.statements().iter().for_each(|line| members.extend(self.take_instances(line))),
                 "track_script" | "track_process" => checks.extend(self.checks.track(inner, &mut self.notes)),
                 keyword if hooks::is_notification(keyword) => {}
-                "global_tracking" | "sync_group_tracking_weight" => {
+                keyword if GROUP_WEIGHTS.contains(&keyword) => {
                     self.notes.about(inner, "the checks of all instances always count for the group");
                 }
                 name if self.instances.iter().any(|instance| instance.written_name == name) => {
@@ -226,6 +237,7 @@ impl Translation<'_> {
                 _ => self.notes.untranslated(inner),
             }
         }
+        let has_several = members.len() > 1;
         let mut members = members.into_iter();
         let Some(mut first) = members.next() else {
             return self.notes.about(statement, "has no instances, and is left out with its checks and scripts");
@@ -236,6 +248,12 @@ impl Translation<'_> {
             first.absorb(other);
         }
         first.checks.extend(checks);
+        let counts_weights = statement.statements().iter().any(|inner| GROUP_WEIGHTS.contains(&inner.keyword()));
+        let weighted = first.checks.iter().filter(|name| self.checks.translated[*name].weight > 0);
+        for name in weighted.filter(|_| has_several && !counts_weights) {
+            let text = format!("keepalived ignores the weighted check {name} in a group; here it moves the group");
+            self.notes.about(statement, &text);
+        }
         first.hooks.extend(hooks::translate(statement, &self.dir, &mut self.hooks, &mut self.notes));
         self.instances.push(first);
     }

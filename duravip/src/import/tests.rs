@@ -129,7 +129,7 @@ fn processes_and_checks_of_groups_become_checks() {
     );
     assert!(document.vips[&"192.0.2.1".parse().unwrap()].checks.contains("web"), "{document:?}");
     assert!(matches!(&document.checks["web"].probe, Probe::Exec(argv) if argv[1] == "nginx"), "{document:?}");
-    for expected in ["highest priority", "@other"] {
+    for expected in ["highest priority", "@other", "ignores the weighted check web"] {
         assert_eq!(notes.iter().filter(|note| note.contains(expected)).count(), 1, "{expected}: {notes:?}");
     }
 }

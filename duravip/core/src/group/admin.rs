@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use super::plan::cluster_state;
 use super::{Effect, Group, Leader, Role};
-use crate::assign::Eligibility;
+use crate::assign::{Eligibility, Unit};
 use crate::ids::{MemberId, Version};
 use crate::message::{AdminCommand, AdminReply, HookMessage, Report};
 use crate::table::{AdminState, Table};
@@ -62,19 +62,20 @@ fn execute(
 ) -> Result<(), Rejection> {
     match command {
         AdminCommand::Move(address, to) => {
-            let primary = primary_of(leader, *address).ok_or(Rejection::Unmanaged(*address))?;
+            let unit = unit_of(leader, *address).ok_or(Rejection::Unmanaged(*address))?;
             let state = cluster_state(now, me, leader, table);
             let member = state.members.iter().find(|member| member.id == *to).ok_or(Rejection::UnknownMember(*to))?;
-            let reason = state.eligibility(member, primary);
+            let (weakest, reason) = state.weakest(member, unit);
             // Only another attempt shows whether a failure of the owner is over.
-            if !state.is_best(member, primary) && !reason.has_failed_as_owner() {
+            if !state.is_best(member, unit) && !reason.has_failed_as_owner() {
                 let name = table.spec.members.get(to).map_or_else(|| to.to_string(), |spec| spec.name.clone());
-                return Err(Rejection::Ineligible { member: name, address: primary, reason });
+                return Err(Rejection::Ineligible { member: name, address: weakest, reason });
             }
+            let primary = unit.primary;
             next_admin(leader, table).pins.insert(primary, *to);
         }
         AdminCommand::Unpin(address) => {
-            let primary = primary_of(leader, *address).unwrap_or(*address);
+            let primary = unit_of(leader, *address).map_or(*address, |unit| unit.primary);
             next_admin(leader, table).pins.remove(&primary).ok_or(Rejection::Unpinned(*address))?;
         }
         AdminCommand::Drain(member) | AdminCommand::Undrain(member) if !table.spec.members.contains_key(member) => {
@@ -112,7 +113,6 @@ fn next_admin<'a>(leader: &'a mut Leader, table: &Table) -> &'a mut AdminState {
     leader.admin.get_or_insert_with(|| table.header.admin.clone())
 }
 
-/// The primary address of the unit that an address belongs to.
-fn primary_of(leader: &Leader, address: IpAddr) -> Option<IpAddr> {
-    leader.units.iter().find(|unit| unit.addresses.contains(&address)).map(|unit| unit.primary)
+fn unit_of(leader: &Leader, address: IpAddr) -> Option<&Unit> {
+    leader.units.iter().find(|unit| unit.addresses.contains(&address))
 }

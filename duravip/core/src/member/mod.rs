@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::action::{Action, Event, HardState, Notice};
 use crate::assign::{ClusterState, Eligibility};
-use crate::config::Config;
+use crate::config::{CheckRank, Config};
 use crate::explain::{self, Change, Explanation, Problem};
 use crate::group::{Effect, Group, LocalState};
 use crate::held::{HeldAddresses, HoldState};
@@ -98,6 +98,7 @@ pub struct Member {
     /// The later incarnation by which others know this member, until its own number is higher.
     known_as: Option<Incarnation>,
     failing_checks: BTreeSet<String>,
+    proven_checks: BTreeSet<String>,
     report: Arc<Report>,
     /// The table that the report refers to, and that table's configuration.
     report_basis: (Version, GroupId, ConfigId),
@@ -179,6 +180,7 @@ impl Member {
             reprobe_at: Time::NEVER,
             known_as: None,
             failing_checks: BTreeSet::new(),
+            proven_checks: BTreeSet::new(),
             report: Arc::new(Report::default()),
             report_basis: (Version::ZERO, GroupId::Cluster, ConfigId::NONE),
             applied: Version::ZERO,
@@ -258,6 +260,8 @@ impl Member {
                 self.report_stale |= self.failing_checks != failing_checks;
                 self.failing_checks = failing_checks;
             }
+            Event::CheckProven(name, true) => self.report_stale |= self.proven_checks.insert(name),
+            Event::CheckProven(name, false) => self.report_stale |= self.proven_checks.remove(&name),
             Event::NetworkAlive => self.partition.record_network_alive(now),
             Event::AdminCommand(number, command) => self.on_command(now, number, command, None, &mut out),
             Event::HookEnded(id, result) => {
@@ -762,6 +766,7 @@ impl Member {
             impaired,
             ranking_checks,
             hooks: self.hook_report.clone(),
+            unproven_checks: self.unproven_checks(),
         };
         if number == 0 || report != *self.report {
             report.number += 1;
@@ -769,6 +774,11 @@ impl Member {
             self.scan_due = true;
             (self.scanned.due, self.scanned.installed) = (false, false);
         }
+    }
+
+    fn unproven_checks(&self) -> BTreeSet<String> {
+        let of_owner = self.config.ranking_checks.iter().filter(|(_, rank)| **rank == CheckRank::Owner);
+        of_owner.map(|(name, _)| name).filter(|name| !self.proven_checks.contains(*name)).cloned().collect()
     }
 
     /// Finishes the shutdown once this member holds nothing and does not lead work in progress.
@@ -876,11 +886,14 @@ impl Member {
         Some(!busy && explain::is_converged(&state, &units, leader.is_rebalancing(&group.table)))
     }
 
-    /// How well a member can serve an address.
+    /// How well a member can serve an address; if it can serve that well, the unit that the address leads.
     pub fn eligibility(&self, now: Time, member: MemberId, address: IpAddr) -> Option<Eligibility> {
-        let (state, _) = self.cluster_state(now)?;
+        let (state, units) = self.cluster_state(now)?;
         let status = state.members.iter().find(|status| status.id == member)?;
-        Some(state.eligibility(status, address))
+        Some(match (state.eligibility(status, address), units.binary_search_by_key(&address, |unit| unit.primary)) {
+            (Eligibility::Eligible, Ok(unit)) => state.weakest(status, &units[unit]).1,
+            (own, _) => own,
+        })
     }
 
     /// Whether this member has installed the address, or is acquiring it.

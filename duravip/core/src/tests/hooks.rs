@@ -115,8 +115,12 @@ impl World {
     }
 
     fn first_problem(&self) -> Option<Problem> {
+        self.explain_first().problem
+    }
+
+    fn explain_first(&self) -> Explanation {
         let mut cores = self.hosts.iter().filter_map(|host| host.core.as_ref());
-        cores.find_map(|core| core.explain(self.local_of(core.id()), address(1))).unwrap().problem
+        cores.find_map(|core| core.explain(self.local_of(core.id()), address(1))).unwrap()
     }
 
     fn cut_off_first(&mut self) {
@@ -247,4 +251,41 @@ fn soft_checks_rank_by_weight_and_never_exclude() {
         world.run_ms(3_000);
         assert_eq!((world.owners(address(1)), world.first_problem()), (vec![owner], None), "{failing:?}");
     }
+}
+
+#[test]
+fn commands_judge_a_group_as_the_assignment_does() {
+    let mut world = settled(3, |config| {
+        for (last, name, weight) in [(1, "light", 5), (2, "heavy", 10)] {
+            config.ranking_checks.insert(name.into(), CheckRank::Soft(weight));
+            config.spec.vips.get_mut(&address(last)).unwrap().checks.insert(name.into());
+        }
+    });
+    for (node, names) in ["heavy light", "heavy", "heavy light"].iter().enumerate() {
+        world.event(node, Event::FailingChecks(names.split(' ').map(str::to_owned).collect()));
+    }
+    world.run_ms(3_000);
+    assert_eq!(world.owners(address(1)), [1], "the weights of all addresses add up");
+    world.event(2, Event::FailingChecks(["light".to_owned()].into()));
+    for node in [1, 2] {
+        world.run_ms(3_000);
+        world.move_to(node);
+    }
+    world.run_ms(100);
+    assert!(
+        matches!(&world.answers[..], [(_, AdminReply::Refused(why)), (_, AdminReply::Done(_))] if why.contains("heavy"))
+    );
+    assert_eq!(world.explain_first().decided_by.get(&MemberId(2)), Some(&address(2)));
+}
+
+#[test]
+fn an_address_is_pending_until_its_check_passes() {
+    let mut world = settled(3, |config| {
+        config.ranking_checks.insert("db".into(), CheckRank::Owner);
+        config.spec.vips.get_mut(&address(1)).unwrap().checks.insert("db".into());
+    });
+    assert_eq!(world.first_problem(), Some(Problem::Pending));
+    world.event(0, Event::CheckProven("db".into(), true));
+    world.run_ms(100);
+    assert_eq!(world.first_problem(), None);
 }

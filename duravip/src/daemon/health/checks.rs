@@ -155,7 +155,8 @@ impl Watch {
                 false if is_first => 1,
                 false => self.check.rise,
             };
-            if in_a_row >= needed {
+            // A check that fails from its start has its reason logged, too.
+            if in_a_row >= needed || is_first && !passing {
                 in_a_row = 0;
                 self.set(&result);
             }
@@ -165,21 +166,27 @@ impl Watch {
 
     /// `None` if nothing counts in this interval.
     async fn next_result(&mut self, passing: bool) -> Option<Result<(), CheckError>> {
-        match self.turn(passing) {
-            Turn::Run | Turn::RunInGrace => {}
-            Turn::Skip => {
-                self.warn(None);
-                return None;
+        let turn = self.turn(passing);
+        if turn == Turn::Forgive {
+            tracing::info!(check = self.name, "the last failure of the check no longer counts");
+            self.store(true);
+        }
+        let result = if matches!(turn, Turn::Run | Turn::RunInGrace) {
+            self.probe().await
+        } else {
+            self.warn(None);
+            None
+        };
+        if let Some(schedule) = &mut self.schedule {
+            let passes = matches!(result, Some(Ok(())));
+            if passes {
+                schedule.passed(Instant::now());
             }
-            Turn::Forgive => {
-                self.set(&Ok(()));
-                return None;
+            if passes || turn != Turn::Run {
+                self.inbox.event(Event::CheckProven(self.name.clone(), passes));
             }
         }
-        let result = self.probe().await?;
-        if let Some(schedule) = self.schedule.as_mut().filter(|_| result.is_ok()) {
-            schedule.passed(Instant::now());
-        }
+        let result = result?;
         // The address may have left during the run, and its service with it.
         (result.is_ok() || !passing || self.turn(passing) == Turn::Run).then_some(result)
     }
@@ -196,21 +203,26 @@ impl Watch {
         self.trust.take_if(|_| result.is_err());
         let asks_agent = matches!(self.check.probe, Probe::Service(_));
         let silence = result.as_ref().err().filter(|error| asks_agent && !matches!(error, CheckError::Unhealthy(_)));
-        self.warn(silence);
+        let is_misconfigured = |error: &&CheckError| matches!(error, CheckError::Run { .. } | CheckError::Trust(_));
+        self.warn(silence.or(result.as_ref().err().filter(is_misconfigured)));
         silence.is_none().then_some(result)
     }
 
-    fn warn(&self, silence: Option<&CheckError>) {
-        let warning = silence.map(|error| format!("the check {} gets no result: {error}", self.name));
+    fn warn(&self, error: Option<&CheckError>) {
+        let warning = error.map(|error| format!("the check {} gets no result: {}", self.name, Chain(error)));
         self.troubles.set(&format!("check-{}", self.name), warning);
     }
 
     fn set(&self, result: &Result<(), CheckError>) {
-        lock(&self.states).insert(self.name.clone(), result.is_ok());
         match result {
             Ok(()) => tracing::info!(check = self.name, "the check passes"),
             Err(error) => tracing::warn!(check = self.name, error = %Chain(error), "the check fails"),
         }
+        self.store(result.is_ok());
+    }
+
+    fn store(&self, passes: bool) {
+        lock(&self.states).insert(self.name.clone(), passes);
         report(&self.states, &self.inbox);
     }
 }

@@ -140,7 +140,10 @@ fn vip(member: &Member, address: IpAddr, explained: Option<&Explanation>) -> Vip
 
 fn explain(member: &Member, now: Time, address: IpAddr) -> Option<answers::Explanation> {
     let explanation = member.explain(now, address)?;
-    let verdicts = explanation.eligibility.iter().map(|(id, eligibility)| (name(member, *id), eligibility.to_string()));
+    let verdicts = explanation.eligibility.iter().map(|(id, eligibility)| {
+        let other = explanation.decided_by.get(id).map(|other| format!(" (for {other}, which moves with it)"));
+        (name(member, *id), format!("{eligibility}{}", other.unwrap_or_default()))
+    });
     let eligible = explanation.eligibility.iter().filter(|(_, eligibility)| eligibility.rank().is_some());
     let lead_of = |address| match member.table().spec.vips.get(&address).map(|vip| vip.placement) {
         Some(Placement::Follows(primary)) => primary,
