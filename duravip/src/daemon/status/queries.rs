@@ -65,7 +65,7 @@ pub(super) fn show(member: &Member, now: Time) -> Ownership {
 }
 
 /// Describes the failed hooks of some addresses. Those with the same failure share a line.
-fn failed_hooks(member: &Member, now: Time, is_wanted: impl Fn(IpAddr) -> bool) -> Vec<String> {
+pub(super) fn failed_hooks(member: &Member, now: Time, is_wanted: impl Fn(IpAddr) -> bool) -> Vec<String> {
     let mut groups: BTreeMap<(String, &str), Vec<IpAddr>> = BTreeMap::new();
     for (id, address, why) in member.failed_hooks(now).into_iter().filter(|(_, address, _)| is_wanted(*address)) {
         groups.entry((name(member, id), why)).or_default().push(address);
@@ -140,7 +140,10 @@ fn vip(member: &Member, address: IpAddr, explained: Option<&Explanation>) -> Vip
 
 fn explain(member: &Member, now: Time, address: IpAddr) -> Option<answers::Explanation> {
     let explanation = member.explain(now, address)?;
-    let verdicts = explanation.eligibility.iter().map(|(id, eligibility)| (name(member, *id), eligibility.to_string()));
+    let verdicts = explanation.eligibility.iter().map(|(id, eligibility)| {
+        let other = explanation.decided_by.get(id).map(|other| format!(" (for {other}, which moves with it)"));
+        (name(member, *id), format!("{eligibility}{}", other.unwrap_or_default()))
+    });
     let eligible = explanation.eligibility.iter().filter(|(_, eligibility)| eligibility.rank().is_some());
     let lead_of = |address| match member.table().spec.vips.get(&address).map(|vip| vip.placement) {
         Some(Placement::Follows(primary)) => primary,
