@@ -92,19 +92,19 @@ pub const OF_DAEMONS: &[Fault] = &[
     fault("address-unowned", sh!("touch smtp-down"), sh!("rm smtp-down"), "duravip explain 192.0.2.100"),
     fault("daemon-down", |f| f.kill("web", "duravip"), NOTHING, "systemctl restart duravip"),
     fault("daemon-down", |f| f.signal("web", "logd", Signal::SIGSTOP), NOTHING, "systemctl restart logd"),
-    fault("daemon-down", |f| f.kill("web", "cidr"), NOTHING, "systemctl restart cidr"),
+    fault("log-loses-lines", overflow_backlog, NOTHING, "systemctl restart logd"),
 ];
 
 /// With the daemons, too.
 #[rustfmt::skip]
-pub const OF_LOGS: &[Fault] = &[
+pub const OF_BLOCKS: &[Fault] = &[
     fault("blocks-not-in-firewall", |f| f.commit("web/cidr.toml", &format!("{SERIES}[blocked]\nnftables = 'mistyped'")),
         |f| f.commit("web/cidr.toml", SERIES), "Mend what the message names"),
     fault("series-log-unreadable", |f| f.commit("web/cidr.toml", &SERIES.replace("'mail'", "'auth'")),
         |f| f.commit("web/logd.toml", &(f.logs() + "[log.auth]\nsubscribers = ['cidr']")), "declare the log"),
     fault("configuration-refused", sh!("cp web/conf/web/cidr.toml .; echo '[[' >> web/conf/web/cidr.toml"),
         sh!("cp cidr.toml web/conf/web"), "systemctl reload cidr"),
-    fault("log-loses-lines", overflow_backlog, NOTHING, "systemctl restart logd"),
+    fault("daemon-down", |f| f.kill("web", "cidr"), NOTHING, "systemctl restart cidr"),
 ];
 
 const FULL_DISK: &str = "[limits]\nmin_free_bytes = '1000TiB'\n";
@@ -160,7 +160,7 @@ fn clone_node(fleet: &mut Fleet) {
 }
 
 fn overflow_backlog(fleet: &mut Fleet) {
-    let logs = "[log.auth]\nsubscribers = ['cidr']\n[log.flood]\nsubscribers = ['absent']\nmax_backlog = '1MiB'";
+    let logs = "[log.flood]\nsubscribers = ['absent']\nmax_backlog = '1MiB'";
     fleet.commit("web/logd.toml", &(fleet.logs() + logs));
     wait("the new log", || fleet.sh("$E logd logs || true").contains("flood").then_some(()));
     fleet.sh("head -c 6000000 /dev/urandom | base64 -w 2000 | $E logd send flood");

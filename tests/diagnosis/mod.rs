@@ -34,7 +34,7 @@ fn faults_are_named_everywhere_and_remedies_work() {
         (1, false, faults::OF_AGENTS),
         (1, false, faults::OF_NODES),
         (1, true, faults::OF_DAEMONS),
-        (1, true, faults::OF_LOGS),
+        (1, true, faults::OF_BLOCKS),
     ];
     std::thread::scope(|scope| {
         for (servers, has_daemons, faults) in groups {

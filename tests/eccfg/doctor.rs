@@ -16,7 +16,7 @@ fn doctor_finds_no_error_in_healthy_cluster() {
         "leader: n1 leads",
         "iB are free",
         "objects match their ids",
-        "no-backup since 20",
+        "no-backup since [TIME]",
         "errors: 0, warnings: 1",
         r#"{"kind":"end","bad":0,"warned":1}"#,
     ] {

@@ -327,14 +327,15 @@ fn scheduled_backup_is_made_and_restored() {
 
     // A file is in the place of the directory.
     schedule("wrong/backups");
-    let findings = eventually("the failure is reported", || Some(doctor()).filter(|text| text.contains("backup")));
+    let findings =
+        eventually("the failure is reported", || Some(doctor()).filter(|text| text.contains("backup-failed")));
     assert!(findings.contains("BAD   n1  backup: the last backup failed: "), "{findings}");
     schedule("backups");
     let made = eventually("the server makes a backup", || scheduled_backups(&session).pop());
     eventually("the success is reported", || doctor().contains("ok    n1  backup: the newest is of ").then_some(()));
     std::fs::write(&file, &settings).unwrap();
     lab::signal(server.0.id(), nix::sys::signal::Signal::SIGHUP);
-    eventually("no backup is expected without a schedule", || (!doctor().contains("backup")).then_some(()));
+    eventually("no backup is expected without a schedule", || (doctor().contains("no-backup")).then_some(()));
     drop(server);
 
     std::fs::rename(made, session.path("cluster.age")).unwrap();

@@ -75,8 +75,13 @@ pub async fn watch(control: Control, stop: CancellationToken) {
 }
 
 impl Conditions {
+    /// Several messages of one kind are joined, so that a harmless one hides no other.
     fn add(&mut self, code: Code, subject: &str, message: String) {
-        self.0.entry((code, subject.to_owned())).or_insert(message);
+        const JOINED_BYTES: usize = 500;
+        let joined = self.0.entry((code, subject.to_owned())).or_insert_with(|| message.clone());
+        if joined.len() < JOINED_BYTES && !joined.contains(&message) {
+            *joined = format!("{joined}; {message}");
+        }
     }
 
     /// Reads the disk.

@@ -55,6 +55,8 @@ pub(crate) struct Verdicts {
     pub passed: Vec<Passed>,
     /// Nodes about which nothing is known now. Their findings do not end.
     pub unobserved: BTreeSet<String>,
+    /// Nodes and codes whose last verdict stands, as while a node tries an update again, or its daemon is down.
+    pub undecided: BTreeSet<(String, &'static str)>,
 }
 
 #[derive(Debug, Clone)]
@@ -67,6 +69,10 @@ pub(crate) struct Passed {
 impl Verdicts {
     pub fn add(&mut self, found: Found) {
         self.found.push(found);
+    }
+
+    pub fn defer(&mut self, node: &str, kinds: impl IntoIterator<Item = &'static Kind>) {
+        self.undecided.extend(kinds.into_iter().map(|kind| (node.to_owned(), kind.code)));
     }
 
     pub fn pass(&mut self, node: &str, check: &'static str, message: impl Into<String>) {

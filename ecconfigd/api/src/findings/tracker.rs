@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::codes::{DIAGNOSIS_FAILED, Onset};
 use super::{Diagnosis, Found, Tracked, Verdicts};
 
-/// A finding that returns within this time has not ended, as while a node tries a failed update again.
-const END_AFTER: Duration = Duration::from_secs(3);
+/// How long a server looks for a finding that it knows only from its record.
+const RECORD_ENDS_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
@@ -26,6 +26,8 @@ struct Open {
     first_seen: Instant,
     missing_since: Option<Instant>,
     is_recorded: bool,
+    /// As this server last saw it.
+    last: Option<Found>,
 }
 
 impl Tracker {
@@ -37,15 +39,19 @@ impl Tracker {
         silences: &[SilenceRecord],
         (now, now_ms): (Instant, u64),
     ) -> Diagnosis {
-        let Verdicts { found, passed, unobserved } = verdicts;
+        let Verdicts { found, passed, unobserved, undecided } = verdicts;
         let is_blind = found.iter().any(|found| found.kind.code == DIAGNOSIS_FAILED.code);
-        let present: BTreeMap<String, Found> = found.into_iter().map(|found| (found.id(), found)).collect();
+        let stands = |last: &&Found| undecided.contains(&(last.node.clone().unwrap_or_default(), last.kind.code));
+        let last = self.open.values().filter(|open| open.missing_since.is_none()).filter_map(|open| open.last.as_ref());
+        let present: BTreeMap<String, Found> =
+            last.filter(stands).cloned().chain(found).map(|found| (found.id(), found)).collect();
         let new = |node: &Option<String>| Open {
             node: node.clone(),
             since_ms: now_ms,
             first_seen: now,
             missing_since: None,
             is_recorded: false,
+            last: None,
         };
 
         // A record knows of the time before this server started.
@@ -64,7 +70,8 @@ impl Tracker {
                 open.missing_since = None;
                 return true;
             }
-            let has_ended = now >= *open.missing_since.get_or_insert(now) + END_AFTER;
+            let ends_after = open.last.as_ref().map_or(RECORD_ENDS_AFTER, |last| last.kind.ends_after());
+            let has_ended = now >= *open.missing_since.get_or_insert(now) + ends_after;
             self.ended.extend(has_ended.then(|| id.clone()));
             !has_ended
         });
@@ -72,6 +79,7 @@ impl Tracker {
         let mut findings = Vec::new();
         for (id, found) in present {
             let open = self.open.entry(id).or_insert_with(|| new(&found.node));
+            open.last = Some(found.clone());
             let (Onset::SentAfter(wait) | Onset::ShownAfter(wait)) = found.kind.onset;
             let is_established = open.is_recorded || now >= open.first_seen + wait;
             if is_established || matches!(found.kind.onset, Onset::SentAfter(_)) {
@@ -102,7 +110,7 @@ impl Diagnosis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::findings::codes::{DAEMON_DOWN, Kind, NODE_BEHIND, SERVICE_FAILING};
+    use crate::findings::codes::{DAEMON_DOWN, Kind, NODE_BEHIND, SERVICE_FAILING, SINK_FAILING, UPDATE_FAILED};
 
     /// A leader and its replicated state.
     struct Leader {
@@ -110,19 +118,20 @@ mod tests {
         records: Vec<FindingRecord>,
         writes: usize,
         start: Instant,
-        unobserved: BTreeSet<String>,
+        /// What every round has beside its findings.
+        gaps: Verdicts,
     }
 
     impl Leader {
         fn new() -> Self {
-            let (tracker, records, unobserved) = Default::default();
-            Self { tracker, records, writes: 0, start: Instant::now(), unobserved }
+            let (tracker, records, gaps) = Default::default();
+            Self { tracker, records, writes: 0, start: Instant::now(), gaps }
         }
 
         /// Returns the second since which each shown finding holds.
         fn at(&mut self, second: u64, kinds: &[&'static Kind]) -> Vec<u64> {
             let found = kinds.iter().map(|kind| Found::new(kind, second.to_string()).on("web1")).collect();
-            let verdicts = Verdicts { found, passed: Vec::new(), unobserved: self.unobserved.clone() };
+            let verdicts = Verdicts { found, ..self.gaps.clone() };
             let now = (self.start + Duration::from_secs(second), second * 1000);
             let diagnosis = self.tracker.step(verdicts, &self.records, &[], now);
             if let Some(DiagnosisChange::Findings { begun, ended }) = diagnosis.change_of(&self.records) {
@@ -153,10 +162,31 @@ mod tests {
     fn finding_of_unobserved_node_does_not_end() {
         let mut leader = Leader::new();
         leader.at(0, &[&SERVICE_FAILING]);
-        leader.unobserved.insert("web1".into());
+        leader.gaps.unobserved.insert("web1".into());
         leader.at(10, &[]);
         leader.at(900, &[]);
         assert_eq!(leader.records.len(), 1);
+    }
+
+    #[test]
+    fn failure_stands_until_an_attempt_succeeds() {
+        let mut leader = Leader::new();
+        leader.at(0, &[&UPDATE_FAILED]);
+        leader.gaps.defer("web1", [&UPDATE_FAILED]);
+        assert_eq!([leader.at(2, &[]), leader.at(60, &[])], [[0], [0]]);
+        let attempt = std::mem::take(&mut leader.gaps);
+        assert!(leader.at(62, &[]).is_empty());
+        leader.gaps = attempt;
+        assert!(leader.at(66, &[]).is_empty() && leader.records.is_empty(), "the next update does not bring it back");
+    }
+
+    #[test]
+    fn restart_of_logd_ends_no_finding() {
+        let mut leader = Leader::new();
+        leader.at(0, &[&SINK_FAILING]);
+        leader.at(2, &[]);
+        leader.at(16, &[]);
+        assert_eq!((leader.at(18, &[&SINK_FAILING]), leader.writes), (vec![0], 1));
     }
 
     #[test]

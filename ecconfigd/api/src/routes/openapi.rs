@@ -265,7 +265,7 @@ mod tests {
     /// The keywords that bound a text.
     const BOUNDS: [&str; 5] = ["pattern", "format", "maxLength", "enum", "contentEncoding"];
     /// Texts of requests that may be anything, or are checked by their meaning.
-    const FREE: [&str; 8] = [
+    const FREE: [&str; 12] = [
         "BackupRequest.passphrase",
         "ChangeRequest.content",
         "CommandRequest.command",
@@ -273,6 +273,10 @@ mod tests {
         "EnrollRequest.token",
         "JoinRequest.address",
         "JoinRequest.token",
+        "SilenceRequest.code",
+        "SilenceRequest.node",
+        "SilenceRequest.reason",
+        "SilenceRequest.subject",
         "TrialRequest.label",
     ];
 

@@ -63,6 +63,7 @@ fn daemons(node: &NodeFacts, stored: Option<&Stored>, running: &Running<'_>, ver
             DaemonState::Stopped => (&codes::DAEMON_DOWN, "does not run"),
             DaemonState::Unknown => (&codes::DAEMON_UNKNOWN, "cannot be asked"),
         };
+        verdicts.defer(node.name(), codes::of_daemon(daemon));
         let message = format!("{daemon} {what}, and {daemon}.toml gives it work");
         verdicts.add(Found::new(kind, message).on(node.name()).about(daemon));
     }

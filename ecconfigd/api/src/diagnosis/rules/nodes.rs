@@ -12,6 +12,15 @@ use crate::findings::{Found, Verdicts, codes, one_line};
 /// Certificates are renewed after two thirds of their lifetime, so one that ends so soon was not renewed.
 const CERTIFICATE_WARN_MS: u64 = 7 * DAY_MS;
 
+/// The kinds of a failed update.
+const FAILURES: [&codes::Kind; 5] = [
+    &codes::UPDATE_FAILED,
+    &codes::UPDATE_BLOCKED_BY_EDITS,
+    &codes::UPDATE_UNWRITABLE,
+    &codes::PROGRAM_MISSING,
+    &codes::ROLLBACK_FAILED,
+];
+
 pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
     certificate(node, facts.now_ms, verdicts);
     if let Some([one, other]) = node.agents_condition.as_ref().and_then(|stored| stored.twins(facts.clock_ms)) {
@@ -58,7 +67,10 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
         }
         NodeHealth::Healthy => verdicts.pass(name, "target", "agent is at its target"),
         NodeHealth::Manual => verdicts.pass(name, "target", format!("agent is not at its target{why}")),
-        NodeHealth::Pending => behind(name, AGENT, report.map_or(0, |report| report.serial), &why, verdicts),
+        NodeHealth::Pending => {
+            verdicts.defer(name, FAILURES);
+            behind(name, AGENT, report.map_or(0, |report| report.serial), &why, verdicts);
+        }
         NodeHealth::Failed => verdicts.found.extend(report.map(|report| failure(node, report, &why))),
     }
     services(node, verdicts);
@@ -145,7 +157,11 @@ fn behind(node: &str, program: &str, serial: u64, why: &str, verdicts: &mut Verd
 fn refusal(found: Found, node: &str, report: &NodeReport) -> Found {
     let NodeReport { program, serial, repos, .. } = report;
     let revisions: Vec<String> = repos.iter().map(|(repo, head)| format!("r{} of {repo}", head.revision)).collect();
-    let revisions = if revisions.is_empty() { format!("target {serial}") } else { revisions.join(", ") };
+    let revisions = match &found.revision {
+        Some((repo, blamed)) => format!("r{blamed} of {repo}"),
+        None if revisions.is_empty() => format!("target {serial}"),
+        None => revisions.join(", "),
+    };
     let verb = if report.state == ReportState::Refused { "refuses" } else { "could not apply" };
     let message = format!("{program} of {node} {verb} {revisions}{}", because(&report.detail));
     found.on(node).sent_as(AlertEvent::NodeRefused, node, format!("/{program}/{serial}"), &message)

@@ -150,19 +150,22 @@ fn backups(facts: &Facts, verdicts: &mut Verdicts) {
     let newest_ms = scheduled.complete_time_ms.max(facts.backup_taken_ms.unwrap_or(0));
     let newest = match newest_ms {
         0 => "no backup is on record".to_owned(),
-        time_ms => format!("the newest backup is of {}", rfc3339(time_ms)),
+        time_ms => format!("the newest is of {}", rfc3339(time_ms)),
     };
     match &scheduled.node {
         Some(node) if !scheduled.failure.trim().is_empty() => {
-            let message = format!("the last backup failed on {node}: {}; {newest}", one_line(&scheduled.failure));
-            verdicts.add(Found::new(&codes::BACKUP_FAILED, message));
+            let message = format!("the last backup failed: {}; {newest}", one_line(&scheduled.failure));
+            verdicts.add(Found::new(&codes::BACKUP_FAILED, message).on(node.as_str()));
         }
-        Some(_) if scheduled.is_overdue(facts.clock_ms) => {
-            verdicts.add(Found::new(&codes::BACKUP_FAILED, format!("no backup was made in time; {newest}")));
+        Some(node) if scheduled.is_overdue(facts.clock_ms) => {
+            verdicts.add(
+                Found::new(&codes::BACKUP_FAILED, format!("no backup was made in time; {newest}")).on(node.as_str()),
+            );
         }
         Some(node) => verdicts.pass(node.as_str(), "backup", newest),
         None if facts.now_ms < newest_ms + BACKUP_VALID_MS => verdicts.pass(&facts.own, "backup", newest),
-        None => verdicts.add(Found::new(&codes::NO_BACKUP, newest)),
+        None if newest_ms == 0 => verdicts.add(Found::new(&codes::NO_BACKUP, newest)),
+        None => verdicts.add(Found::new(&codes::NO_BACKUP, format!("no backup was taken within a week; {newest}"))),
     }
 }
 

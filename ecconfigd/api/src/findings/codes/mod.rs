@@ -98,8 +98,19 @@ mod topic {
     pub(super) const BLOCKS: Topic = Topic { check: "blocks", audience: Readers };
 }
 
+fn all() -> impl Iterator<Item = &'static Kind> {
+    SECTIONS.iter().flat_map(|(_, kinds)| kinds.iter().copied())
+}
+
 pub(crate) fn by_code(code: &str) -> Option<&'static Kind> {
-    SECTIONS.iter().flat_map(|(_, kinds)| kinds.iter().copied()).find(|kind| kind.code == code)
+    all().find(|kind| kind.code == code)
+}
+
+/// The kinds that only this daemon reports.
+pub(crate) fn of_daemon(daemon: &str) -> impl Iterator<Item = &'static Kind> {
+    let topics = [("duravip", topic::ADDRESSES), ("logd", topic::LOGS), ("cidr", topic::BLOCKS)];
+    let check = topics.iter().find(|(name, _)| *name == daemon).map(|(_, topic)| topic.check);
+    all().filter(move |kind| Some(kind.topic.check) == check)
 }
 
 /// Declares kinds, and the list of them.
@@ -127,6 +138,11 @@ impl Kind {
     /// The level as a word.
     pub(crate) fn severity(&self) -> &'static str {
         if self.level == Level::Bad { "bad" } else { "warn" }
+    }
+
+    /// A finding that returns within this time has not ended. After a restart, logd takes a while to meet a fault again.
+    pub(crate) fn ends_after(&self) -> Duration {
+        Duration::from_secs(if self.topic.check == topic::LOGS.check { 30 } else { 3 })
     }
 
     const fn sent_after(self, seconds: u64) -> Self {

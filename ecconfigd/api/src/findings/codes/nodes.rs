@@ -5,8 +5,8 @@ use super::{Kind, bad, kinds, topic, warn};
 kinds! {
     NODE_SILENT = bad("node-silent", topic::TARGET,
         "The agent of a node is not heard",
-        "Run `systemctl restart eccfg-agent` on {NODE}, and read its log. If the machine is gone, run `eccfg node \
-         remove {NODE}`.");
+        "Run `systemctl restart eccfg-agent` on {NODE}, and read its log. Check that `servers` in its `boot.toml` \
+         names a server that runs. If the machine is gone, run `eccfg node remove {NODE}`.");
     NODE_UNKNOWN = warn("node-unknown", topic::TARGET,
         "It is unknown whether the agent of a node runs",
         "If this lasts, check with `systemctl status eccfg-agent` that {NODE} runs the present version.")
