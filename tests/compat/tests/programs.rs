@@ -102,7 +102,8 @@ fn sender_counts_over_socket_and_datagrams() {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
+        // Before the daemon listens, the sender fails without reading.
+        drop(child.stdin.take().unwrap().write_all(lines.as_bytes()));
         let output = child.wait_with_output().unwrap();
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     };
