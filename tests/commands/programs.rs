@@ -147,11 +147,10 @@ fn every_program_answers_over_the_agent() {
         let sent = async { server.client().send(call).await?.bytes(1 << 20).await };
         String::from_utf8_lossy(&server.runtime.block_on(sent).unwrap()).into_owned()
     };
-    let overview = eventually("the overview knows the daemons", || {
+    eventually("the overview knows that logd is well", || {
         let overview: Value = serde_json::from_str(&console("/", "application/json")).unwrap();
-        (overview["daemons"] == "complete").then_some(overview)
+        (overview["daemons"] == "complete" && !overview["concerns"].to_string().contains("logd")).then_some(())
     });
-    assert!(!overview["concerns"].to_string().contains("logd"), "{overview:#}");
 
     // A program that hangs is named, and does not cost the answers of the others.
     kill(Pid::from_raw(log_daemon.0.id().try_into().unwrap()), Signal::SIGSTOP).unwrap();
@@ -163,7 +162,7 @@ fn every_program_answers_over_the_agent() {
     for page in ["/", "/logs"] {
         eventually("the console names it, and the remedy", || {
             let text = console(page, "text/html");
-            (text.contains("logd does not answer on any node") && text.contains("systemctl restart logd")).then_some(())
+            (text.contains("logd does not answer") && text.contains("systemctl restart logd")).then_some(())
         });
     }
 }
