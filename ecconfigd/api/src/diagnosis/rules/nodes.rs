@@ -68,7 +68,11 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
         NodeHealth::Healthy => verdicts.pass(name, "target", "agent is at its target"),
         NodeHealth::Manual => verdicts.pass(name, "target", format!("agent is not at its target{why}")),
         NodeHealth::Pending => {
-            verdicts.defer(name, FAILURES);
+            // A newer target mends nothing before the node has accepted it.
+            match report.filter(|report| matches!(report.state, ReportState::Failed | ReportState::Refused)) {
+                Some(report) => verdicts.add(failure(node, report, &because(&report.detail))),
+                None => verdicts.defer(name, FAILURES),
+            }
             behind(name, AGENT, report.map_or(0, |report| report.serial), &why, verdicts);
         }
         NodeHealth::Failed => verdicts.found.extend(report.map(|report| failure(node, report, &why))),
