@@ -97,7 +97,9 @@ impl Fleet {
     pub fn start_daemons(&mut self) {
         self.sh("ip link add eth0 type veth peer name eth1; ip addr add 192.0.2.1/24 dev eth0
             ip link set eth0 up; ip link set eth1 up; touch mail.log");
-        self.commit("global/cluster.toml", "[node.n1]\nduravip = false\n[node.web]\naddress = '192.0.2.1'");
+        let servers = self.programs.keys().filter(|(_, unit)| unit == "ecconfigd");
+        let servers: String = servers.map(|(node, _)| format!("[node.{node}]\nduravip = false\n")).collect();
+        self.commit("global/cluster.toml", &format!("{servers}[node.web]\naddress = '192.0.2.1'"));
         let down = self.path("smtp-down");
         let addresses = format!(
             "[topology.'192.0.2.0/24']\ninterface = 'eth0'\n[vip.'192.0.2.100']\nchecks = ['smtp']\n\
