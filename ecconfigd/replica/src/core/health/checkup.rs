@@ -194,14 +194,15 @@ impl<'a> SelfCheck<'a> {
             return Ok(());
         }
         // A tick makes every replica hash its table at the same index.
-        let before = self.core.inner.proposer.state.newest_digest();
+        let state = &self.core.inner.proposer.state;
+        let before = state.view().applied_index();
         self.core.writer(&Actor::Server).propose_one(Op::Tick).await?;
         let deadline = tokio::time::Instant::now() + DIGESTS_TIMEOUT;
         let others = self.core.other_members();
-        let mut index = None;
         loop {
-            index = index.or(self.core.inner.proposer.state.newest_digest().filter(|newest| Some(*newest) != before));
-            if let Some(index) = index {
+            // Only the newest tick is hashed by all. A member may have received an earlier one as part of a whole
+            // state, and a later tick replaces one that was not hashed yet.
+            if let Some(index) = state.newest_digest().filter(|newest| *newest > before) {
                 let request = HashesRequest { hashes: Vec::new(), digests: vec![index] };
                 let own = self.own_hashes(&request).digests.remove(&index);
                 let responses = self.fetch_hashes(&request, &others).await;
