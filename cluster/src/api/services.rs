@@ -15,6 +15,9 @@ pub const WENT_BACK_STEP: &str = "went-back";
 /// Begin the lines of a declaration. Released servers ignore such a line, as if its beginning were cut.
 const FROM: &str = "…from: ";
 const PATH: &str = "…path: ";
+const DATA: &str = "…data: ";
+const FILES: &str = "…files: ";
+const CONTROLLED: &str = "…controlled";
 /// Begins the line of a [`Fact`], likewise.
 const FACT: &str = "…fact: ";
 /// The service of the steps that are about the whole node. No declared service has a space in its name.
@@ -42,13 +45,19 @@ impl From<Fact> for StepReport {
 }
 
 /// What a service of a node uses of the repository.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceDeclaration {
     pub name: String,
     /// The directories of the layers that it installs.
     pub installs: Vec<String>,
     /// Patterns for the paths of the working copy that it reads.
     pub paths: Vec<String>,
+    /// Patterns for the names that it installs, by directory. Of other directories it installs everything.
+    pub files: BTreeMap<String, Vec<String>>,
+    /// Changing its plan needs the right `control`, …
+    pub runs_commands: bool,
+    /// … apart from the files with these patterns.
+    pub data: Vec<String>,
 }
 
 impl StepReport {
@@ -56,7 +65,11 @@ impl StepReport {
     pub fn declaring(service: &ServiceDeclaration) -> Self {
         let installs = service.installs.iter().map(|from| format!("{FROM}{from}"));
         let paths = service.paths.iter().map(|pattern| format!("{PATH}{pattern}"));
-        let output = installs.chain(paths).collect::<Vec<_>>().join("\n");
+        let data = service.data.iter().map(|pattern| format!("{DATA}{pattern}"));
+        let files = (!service.files.is_empty()).then(|| format!("{FILES}{}", serde_json::json!(service.files)));
+        let controlled = service.runs_commands.then(|| CONTROLLED.to_owned());
+        // Servers cut the beginning of a long output, so what takes protection away comes first.
+        let output = data.chain(files).chain(installs).chain(paths).chain(controlled).collect::<Vec<_>>().join("\n");
         Self::remark(&service.name, INSTALLS_STEP, output)
     }
 
@@ -102,6 +115,9 @@ impl NodeReport {
                 name: step.service.clone(),
                 installs: values(FROM).filter(is_plain).map(str::to_owned).collect(),
                 paths: values(PATH).map(str::to_owned).collect(),
+                files: values(FILES).find_map(|json| serde_json::from_str(json).ok()).unwrap_or_default(),
+                runs_commands: values(CONTROLLED).next().is_some(),
+                data: values(DATA).map(str::to_owned).collect(),
             }
         };
         self.steps.iter().filter(|step| step.is_declaration()).map(declaration).collect()
@@ -122,8 +138,14 @@ mod tests {
 
     #[test]
     fn declarations_survive_a_report() {
-        let service =
-            ServiceDeclaration { name: "web".into(), installs: vec!["nginx".into()], paths: vec!["*/tls/**".into()] };
+        let service = ServiceDeclaration {
+            name: "web".into(),
+            installs: vec!["nginx".into()],
+            paths: vec!["*/tls/**".into()],
+            files: [("nginx".into(), vec!["*.conf".into()])].into(),
+            runs_commands: true,
+            data: vec!["html/*".into()],
+        };
         let back = [("default".to_owned(), 7)];
         let mut report: NodeReport =
             serde_json::from_str(r#"{"program":"agent","serial":1,"state":"healthy"}"#).unwrap();

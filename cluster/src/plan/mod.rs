@@ -1,8 +1,9 @@
 //! What a tree means for a node: which files the node gets from it ([`node`], [`templates`]), and whether the tree is
-//! valid for all nodes ([`gate`]).
+//! valid for all nodes ([`gate`]), and who may change it ([`rights`]).
 //!
 //! Servers, agents and `eccfg validate` run this same code, so they cannot disagree about a tree.
 
 pub mod gate;
 pub mod node;
+pub mod rights;
 pub mod templates;

@@ -108,7 +108,11 @@ impl<'a> Planner<'a> {
         parts.filter(|(layer, _)| layers.iter().any(|own| own == layer)).map(|(_, name)| name).collect()
     }
 
-    fn conf(&self) -> &NodeConf<'a> {
+    pub fn is_input(&self, template: &str, paths: &BTreeSet<String>) -> bool {
+        self.renderer.may_read(template, &self.changed_names(paths)).unwrap_or(true)
+    }
+
+    pub(super) fn conf(&self) -> &NodeConf<'a> {
         self.renderer.conf()
     }
 }
@@ -183,6 +187,22 @@ impl<'a> Difference<'a> {
         changed
     }
 
+    pub(super) fn planners(&self, node: &str, subcluster: &str) -> (Planner<'a>, Planner<'a>) {
+        (self.before.for_node(node, subcluster), self.after.for_node(node, subcluster))
+    }
+
+    #[allow(clippy::type_complexity)]
+    pub(super) fn candidates(
+        &self,
+        from: &str,
+        before: &Planner<'_>,
+        after: &Planner<'_>,
+    ) -> Result<(BTreeMap<String, LayerFile>, BTreeMap<String, LayerFile>), ConfError> {
+        let has_other_layers = before.conf().search_path() != after.conf().search_path();
+        let names = if has_other_layers { None } else { Some(self.touched(from, after)?) };
+        Ok((before.layer_files(from, names.as_ref())?, after.layer_files(from, names.as_ref())?))
+    }
+
     fn reads_changed_path(&self, service: &ServiceDeclaration) -> bool {
         let mut patterns = GlobSetBuilder::new();
         for pattern in service.paths.iter().filter_map(|pattern| pattern.parse::<PathGlob>().ok()) {
@@ -251,8 +271,8 @@ mod tests {
         let changed = BTreeSet::from([path.to_owned()]);
         let difference = Difference::new(&before, &after, &changed).unwrap();
         let services = [
-            ServiceDeclaration { name: "web".into(), installs: vec!["web".into()], paths: Vec::new() },
-            ServiceDeclaration { name: "app".into(), installs: Vec::new(), paths: vec!["default/app/**".into()] },
+            ServiceDeclaration { name: "web".into(), installs: vec!["web".into()], ..Default::default() },
+            ServiceDeclaration { name: "app".into(), paths: vec!["default/app/**".into()], ..Default::default() },
         ];
         let of_node = |node: &'static str| {
             let names = difference.changed_services(node, "default", &services);

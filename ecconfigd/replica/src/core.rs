@@ -42,6 +42,7 @@ mod replicated;
 mod reports;
 mod repositories;
 mod restore;
+mod review;
 mod rollout_task;
 mod rollouts;
 mod subclusters;
@@ -85,6 +86,7 @@ pub use self::options::{
 pub use self::rate::RateLimit;
 pub use self::reports::Reports;
 pub use self::repositories::Repos;
+pub use self::review::{Remark, Review};
 pub use self::rollouts::Rollouts;
 pub use self::subclusters::Subclusters;
 pub use self::trials::Trials;
@@ -114,6 +116,7 @@ struct Inner {
     queue: Mutex<Option<CommitQueue>>,
     reports: reports::ReportQueue,
     effects: effects::KnownEffects,
+    review: review::KnownReview,
     readiness: watch::Sender<Readiness>,
     stopping: CancellationToken,
     /// Calls other members; `None` without an identity.

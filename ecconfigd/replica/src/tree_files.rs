@@ -13,10 +13,23 @@ use cluster::documents::files::MAX_DOCUMENT_BYTES;
 use cluster::documents::{FileKind, Files, FilesError};
 use repos::{Mode, Oid, Reader, Store};
 
+use crate::entry::RepoName;
+
+/// The path of a repository's file in a working copy.
+pub(crate) fn in_working_copy(repo: &RepoName, path: &impl std::fmt::Display) -> String {
+    if repo.is_global() { format!("{repo}/{path}") } else { path.to_string() }
+}
+
+/// The repository that has a file of a subcluster's working copy, and its path there.
+pub(crate) fn in_repository<'p>(subcluster: &RepoName, path: &'p str) -> (RepoName, &'p str) {
+    path.strip_prefix("global/").map_or_else(|| (subcluster.clone(), path), |inner| (RepoName::global(), inner))
+}
+
 /// The files of one tree, read through an owned or a borrowed reader.
 pub struct TreeFiles<R = Reader> {
     reader: R,
     tree: Oid,
+    limit_bytes: u64,
     /// The directories that were read: the gate looks up the same ones for hundreds of nodes.
     directories: RefCell<HashMap<Oid, Arc<Directory>>>,
 }
@@ -26,7 +39,12 @@ type Directory = BTreeMap<String, (Mode, Oid)>;
 
 impl<R: Borrow<Reader>> TreeFiles<R> {
     pub fn new(reader: R, tree: Oid) -> Self {
-        Self { reader, tree, directories: RefCell::default() }
+        Self { reader, tree, limit_bytes: MAX_DOCUMENT_BYTES, directories: RefCell::default() }
+    }
+
+    /// Also reads files that are larger than a document.
+    pub(crate) fn with_limit(self, limit_bytes: u64) -> Self {
+        Self { limit_bytes, ..self }
     }
 
     /// The files of a commit; none for [`Oid::NULL`].
@@ -76,7 +94,7 @@ impl<R: Borrow<Reader>> TreeFiles<R> {
 impl<R: Borrow<Reader>> Files for TreeFiles<R> {
     fn read(&self, path: &str) -> Result<Option<Vec<u8>>, FilesError> {
         let read = || match self.entry(path)? {
-            Some((mode, id)) if mode.is_file() => self.reader.borrow().blob(id, MAX_DOCUMENT_BYTES).map(Some),
+            Some((mode, id)) if mode.is_file() => self.reader.borrow().blob(id, self.limit_bytes).map(Some),
             _ => Ok(None),
         };
         read().map_err(|error| match error {

@@ -14,7 +14,7 @@
 
 mod system;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -140,16 +140,33 @@ impl Recipe {
     }
 }
 
+/// A recipe of the program whose files can run commands.
+#[derive(Debug, Clone)]
+pub struct Marked {
+    pub name: &'static str,
+    pub data: Vec<String>,
+}
+
 /// The directories of the layers that the marked recipes of the program install.
-pub(crate) fn directories_with_commands() -> &'static BTreeSet<String> {
-    static DIRECTORIES: OnceLock<BTreeSet<String>> = OnceLock::new();
+pub fn directories_with_commands() -> &'static BTreeMap<String, Marked> {
+    static DIRECTORIES: OnceLock<BTreeMap<String, Marked>> = OnceLock::new();
     DIRECTORIES.get_or_init(|| {
-        let recipes = BUILT_IN.iter().filter_map(|(name, text)| Document::parse(name, text.as_bytes()).ok());
-        let marked = recipes.filter(|recipe| {
-            recipe.root.entries.get(RUNS_COMMANDS).is_some_and(|item| item.value == Value::Boolean(true))
-        });
-        marked.flat_map(|recipe| installed(&recipe.root)).collect()
+        let mut directories = BTreeMap::new();
+        for (name, text) in BUILT_IN {
+            let Ok(Document { root, .. }) = Document::parse(name, text.as_bytes()) else { continue };
+            if root.entries.get(RUNS_COMMANDS).is_some_and(|item| item.value == Value::Boolean(true)) {
+                let marked = Marked { name, data: data_of(&root) };
+                directories.extend(installed(&root).into_iter().map(|from| (from, marked.clone())));
+            }
+        }
+        directories
     })
+}
+
+fn data_of(recipe: &Table) -> Vec<String> {
+    let Some(Value::Array(items)) = recipe.entries.get("data").map(|item| &item.value) else { return Vec::new() };
+    let text = |item: &Item| if let Value::String(text) = &item.value { Some(text.clone()) } else { None };
+    items.iter().filter_map(text).collect()
 }
 
 /// What a recipe installs, on any system.

@@ -61,9 +61,10 @@ fn keys_of_the_service_come_before_those_of_the_recipe() {
 }
 
 #[test]
-fn recipes_with_commands_are_marked() {
-    let marked: Vec<&str> = directories_with_commands().iter().map(String::as_str).collect();
-    assert_eq!(marked, ["apache", "dovecot", "etc", "exim", "haproxy", "postfix", "rsyslog", "ssh", "systemd"]);
+fn every_recipe_counts_as_running_commands() {
+    for (name, _) in BUILT_IN {
+        assert!(directories_with_commands().values().any(|marked| marked.name == *name), "{name}");
+    }
 }
 
 #[test]

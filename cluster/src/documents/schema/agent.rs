@@ -37,6 +37,7 @@ pub struct RawService {
     pub health_fall: Option<u32>,
     pub stay_connected: Option<bool>,
     pub runs_commands: Option<bool>,
+    pub data: Option<Vec<PathGlob>>,
     pub settle: Option<HumanDuration>,
     pub timeout: Option<HumanDuration>,
     pub debounce: Option<HumanDuration>,
@@ -47,6 +48,7 @@ pub struct RawService {
 pub struct RawInstall {
     pub from: Option<String>,
     pub to: Option<String>,
+    pub files: Option<Vec<PathGlob>>,
     pub owner: Option<String>,
     pub mode: Option<FileMode>,
     pub whole: Option<bool>,
@@ -79,6 +81,8 @@ pub struct Service {
     pub stay_connected: bool,
     /// The installed files can run commands, so that changing them needs the right `control`.
     pub runs_commands: bool,
+    /// The files that cannot start anything, and need no `control`.
+    pub data: Vec<PathGlob>,
     /// How long `verify` has to hold without a failure, within `timeout`. 0: it runs once, and that counts.
     pub settle: HumanDuration,
     /// For each command; for all runs of `verify` together.
@@ -107,6 +111,8 @@ pub struct Install {
     pub from: String,
     /// An absolute path without `.`, `..` and empty names.
     pub to: String,
+    /// The names below `from` that are installed. `None`: all.
+    pub files: Option<Vec<PathGlob>>,
     /// `user`, `user:group` or `:group`; the names are resolved on this machine. `None`: the agent's own.
     pub owner: Option<String>,
     /// Of files that are not executable in the repository. Executable ones, and directories, can also be
@@ -114,6 +120,14 @@ pub struct Install {
     pub mode: FileMode,
     /// The directory is exchanged at once, and not file by file.
     pub whole: bool,
+}
+
+impl Install {
+    /// Whether the entry is responsible for a path of the machine.
+    pub fn covers(&self, path: &str) -> bool {
+        let name = path.strip_prefix(&self.to).and_then(|rest| rest.strip_prefix('/'));
+        name.is_some_and(|name| self.files.as_ref().is_none_or(|files| files.iter().any(|glob| glob.matches(name))))
+    }
 }
 
 impl Service {
@@ -219,6 +233,7 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         watch,
         stay_connected: raw.stay_connected.unwrap_or(false),
         runs_commands: raw.runs_commands.unwrap_or(false),
+        data: raw.data.unwrap_or_default(),
         settle,
         timeout,
         debounce: raw.debounce.unwrap_or(DEFAULT_DEBOUNCE),
@@ -282,6 +297,9 @@ fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> 
             check.refuse(&path.key("owner"), "USER, USER:GROUP or :GROUP is expected");
         }
     }
+    if raw.files.as_ref().is_some_and(Vec::is_empty) {
+        check.refuse_with_hint(&path.key("files"), "this installs nothing", "[\"**\"] stands for all files");
+    }
     let mode = raw.mode.unwrap_or(DEFAULT_MODE);
     if mode.0 & !0o777 != 0 || mode.0 & 0o400 == 0 {
         check.refuse_with_hint(
@@ -293,6 +311,7 @@ fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> 
     Install {
         from: from.unwrap_or_default(),
         to: to.unwrap_or_default(),
+        files: raw.files,
         owner: raw.owner,
         mode,
         whole: raw.whole.unwrap_or(false),

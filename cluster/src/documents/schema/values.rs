@@ -276,6 +276,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
 pub struct PathGlob {
     text: String,
     glob: globset::Glob,
+    matcher: globset::GlobSet,
 }
 
 impl PathGlob {
@@ -285,7 +286,7 @@ impl PathGlob {
     }
 
     pub fn matches(&self, path: &str) -> bool {
-        self.glob.compile_matcher().is_match(path)
+        self.matcher.is_match(path)
     }
 }
 
@@ -308,8 +309,8 @@ impl FromStr for PathGlob {
         if text.is_empty() || text.starts_with('/') {
             return Err(invalid(format!("\"{}\" is not a pattern over paths inside a working copy", shortened(text))));
         }
-        let (glob, _) = patterns::glob(text)?;
-        Ok(Self { text: text.to_owned(), glob })
+        let (glob, matcher) = patterns::glob(text)?;
+        Ok(Self { text: text.to_owned(), glob, matcher })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::documents::location::{KeyPath, Location};
 use crate::documents::{DocumentKind, Effective, SearchPath, Table, Value, hint};
 
 /// The directory of the lists that feed the firewall, in each directory of the search path.
-pub(super) const FIREWALL_LISTS: &str = "cidr/firewall/";
+pub(crate) const FIREWALL_LISTS: &str = "cidr/firewall/";
 
 /// The keys that decide what is blocked. `*` stands for any series.
 pub(super) const FEEDING_KEYS: &[&[&str]] = &[
@@ -37,6 +37,13 @@ pub(super) struct Remarks {
 /// True if a layer has the key `blocked.firewall`.
 pub(super) fn names_firewall(layer: &Table) -> bool {
     table(layer, "blocked").is_some_and(|blocked| blocked.entries.contains_key("firewall"))
+}
+
+/// The series of an effective document that feed its firewall; `None` if that is off.
+pub(super) fn firewall_series(effective: &Table) -> Option<Vec<&String>> {
+    let is_on = table(effective, "blocked")?.entries.get("firewall")?.value == Value::Boolean(true);
+    let has_alarm = |series: &Table| series.entries.contains_key("alarm") || series.entries.contains_key("use");
+    is_on.then(|| all_series(effective).filter(|(_, series)| has_alarm(series)).map(|(name, _)| name).collect())
 }
 
 /// Checks the nodes with these search paths. Documents with syntax errors are reported elsewhere.
@@ -122,11 +129,8 @@ fn feeding_key(layer: &Table, effective: &Table) -> Option<Location> {
     let removed = removed.chain(table(layer, "series").into_iter().flat_map(|all| &all.unset));
     let removed =
         removed.chain(all_series(layer).flat_map(|(_, series)| &series.unset).filter(|(key, _)| is_feeding(key)));
-    let has_alarm = |name: &str| {
-        let series = table(effective, "series").and_then(|all| table(all, name));
-        series.is_some_and(|series| series.entries.contains_key("alarm") || series.entries.contains_key("use"))
-    };
-    let written = all_series(layer).filter(|(name, _)| has_alarm(name)).flat_map(|(_, series)| &series.entries);
+    let feeding = firewall_series(effective).unwrap_or_default();
+    let written = all_series(layer).filter(|(name, _)| feeding.contains(name)).flat_map(|(_, series)| &series.entries);
     let written = written.filter(|(key, _)| is_feeding(key)).map(|(_, item)| item.location());
     removed.map(|(_, location)| location.clone()).chain(written).next()
 }

@@ -2,18 +2,16 @@
 //!
 //! Commands in documents run as the user of their daemon, usually root. A request reaches servers that the committer
 //! does not, and may be a command there. A file that a daemon writes may be one that starts programs, and one that it
-//! reads as a log may hold keys. A unit of systemd or the configuration of a mail server may start any program; recipes
-//! mark their directories with `runs_commands`. `.rollout.toml` decides which nodes get a change at all. What feeds
-//! cidr's firewall can lock any client out.
+//! reads as a log may hold keys. `.rollout.toml` decides which nodes get a change at all. What feeds cidr's firewall
+//! can lock any client out.
 //!
-//! Non-goals: the contents of other files. Whether a service can be made to run commands by its configuration is
-//! known to its recipe only. Checks with `tcp` only connect.
+//! Non-goals: the files of services, which [`crate::plan::rights`] judges. Checks with `tcp` only connect.
 
 use std::collections::BTreeMap;
 
 use super::GLOBAL;
-use super::cidr::{FEEDING_KEYS, FIREWALL_LISTS, names_firewall};
-use crate::documents::{Document, DocumentKind, Table, Value, recipes};
+use super::cidr::{FEEDING_KEYS, FIREWALL_LISTS, firewall_series, names_firewall};
+use crate::documents::{Document, DocumentKind, Effective, Table, Value};
 
 /// The rings of a subcluster's rollouts.
 const ROLLOUT: &str = ".rollout.toml";
@@ -49,6 +47,10 @@ enum Values {
     OtherFiles,
 }
 
+/// The documents that have [`RULES`].
+pub(crate) const CONTROLLED_DOCUMENTS: [DocumentKind; 3] =
+    [DocumentKind::Duravip, DocumentKind::Logd, DocumentKind::Cidr];
+
 const RULES: &[Rule] = &[
     Rule { document: DocumentKind::Duravip, path: &["hook"], values: Values::All },
     Rule { document: DocumentKind::Duravip, path: &["hooks"], values: Values::All },
@@ -70,8 +72,7 @@ pub fn controls(repo: &str, path: &[u8]) -> Controls {
         return Controls::Everything;
     }
     let in_layer = if repo == GLOBAL { path } else { path.split_once('/').map_or("", |(_, inner)| inner) };
-    let directory = in_layer.split('/').next().unwrap_or_default();
-    if recipes::directories_with_commands().contains(directory) || is_firewall_list(in_layer) {
+    if is_firewall_list(in_layer) {
         return Controls::Everything;
     }
     let rule = RULES.iter().find(|rule| rule.document.file_name() == in_layer);
@@ -91,20 +92,48 @@ pub fn controlled_change(document: DocumentKind, before: Option<&[u8]>, after: O
     changed.or_else(|| after.pop_first()).map(|(key, _)| key)
 }
 
+/// Whether a key that needs the right `control` differs between two effective documents of a node.
+pub(crate) fn controlled_effect(kind: DocumentKind, before: Option<&Effective>, after: &Effective) -> bool {
+    let values = |document: &Effective| {
+        let mut found = ruled_values(kind, document.root());
+        // All layers are known here, so only the series that do feed the firewall count.
+        if let Some(series) = firewall_series(document.root()).filter(|_| kind == DocumentKind::Cidr) {
+            let feeds =
+                |key: &str| key == "blocked" || series.iter().any(|name| key.starts_with(&format!("series.{name}.")));
+            found.extend(feeding_values(document.root()).into_iter().filter(|(key, _)| feeds(key)));
+        }
+        found
+    };
+    before.map(values).unwrap_or_default() != values(after)
+}
+
 /// The values that need the right, in a form without locations. A document with mistakes has none: no daemon uses it.
 fn controlled_values(kind: DocumentKind, data: Option<&[u8]>) -> BTreeMap<String, String> {
+    let Some(document) = data.and_then(|data| Document::parse(kind.file_name(), data).ok()) else {
+        return BTreeMap::new();
+    };
+    let mut found = ruled_values(kind, &document.root);
+    if kind == DocumentKind::Cidr && names_firewall(&document.root) {
+        found.extend(feeding_values(&document.root));
+    }
+    found
+}
+
+fn ruled_values(kind: DocumentKind, root: &Table) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    let Some(document) = data.and_then(|data| Document::parse(kind.file_name(), data).ok()) else { return found };
     for rule in RULES.iter().filter(|rule| rule.document == kind) {
-        rule.find(&document.root, rule.path, "", &mut found);
+        rule.find(root, rule.path, "", &mut found);
     }
     // An empty table runs nothing.
     found.retain(|_, value| value != "{}");
-    // But an empty alarm blocks.
-    if kind == DocumentKind::Cidr && names_firewall(&document.root) {
-        for path in FEEDING_KEYS {
-            Rule { document: kind, path, values: Values::All }.find(&document.root, path, "", &mut found);
-        }
+    found
+}
+
+/// Empty tables count here: an empty alarm blocks.
+fn feeding_values(root: &Table) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    for path in FEEDING_KEYS {
+        Rule { document: DocumentKind::Cidr, path, values: Values::All }.find(root, path, "", &mut found);
     }
     found
 }
@@ -162,12 +191,6 @@ mod tests {
         for (repo, path, expected) in [
             ("default", ".rollout.toml", Controls::Everything),
             ("default", "default/.rollout.toml", Controls::Nothing),
-            ("default", "default/systemd/backup.service", Controls::Everything),
-            ("default", "n1/systemd/a.service.j2", Controls::Everything),
-            ("default", "n1/systemd", Controls::Everything),
-            ("default", "systemd/a.service", Controls::Nothing),
-            ("global", "systemd/a.service", Controls::Everything),
-            ("default", "default/nginx/nginx.conf", Controls::Nothing),
             ("default", "default/duravip.toml", Controls::SomeKeys(DocumentKind::Duravip)),
             ("default", "n1/duravip.toml", Controls::SomeKeys(DocumentKind::Duravip)),
             ("global", "duravip.toml", Controls::SomeKeys(DocumentKind::Duravip)),

@@ -38,6 +38,8 @@ use std::time::Duration;
 
 pub use crate::documents::{Files, FilesError, Finding};
 use crate::version::Reached;
+pub(crate) use cidr::FIREWALL_LISTS;
+pub(crate) use control::{CONTROLLED_DOCUMENTS, controlled_effect};
 pub use control::{Controls, controlled_change, controls};
 pub use paths::oversized;
 pub use syntax::check_syntax;
@@ -172,6 +174,11 @@ impl fmt::Display for Report {
 /// Validates a change. Blocks while it reads files. An error means that a tree could not be read; invalid
 /// content results in findings.
 pub fn check(proposal: &Proposal<'_>, limits: &GateLimits) -> Result<Report, FilesError> {
+    check_for(proposal, limits, true)
+}
+
+/// Like [`check`]. Without `may_quote`, the report does not say why a template fails: that can show any of its inputs.
+pub fn check_for(proposal: &Proposal<'_>, limits: &GateLimits, may_quote: bool) -> Result<Report, FilesError> {
     let mut collector = Collector::default();
     paths::check(proposal, limits, &mut collector);
     if collector.is_empty() {
@@ -182,7 +189,11 @@ pub fn check(proposal: &Proposal<'_>, limits: &GateLimits) -> Result<Report, Fil
     }
     if collector.is_empty() {
         // Templates of invalid documents would only repeat their findings.
-        templates::check(proposal, limits, &mut collector)?;
+        let mut withheld = Collector::default();
+        templates::check(proposal, limits, if may_quote { &mut collector } else { &mut withheld })?;
+        if !withheld.is_empty() {
+            collector.add(Finding::whole("", "a template with hidden inputs cannot be rendered"));
+        }
         rings::check(proposal, &mut collector)?;
     }
     Ok(collector.report())

@@ -23,6 +23,10 @@ pub struct LayerFile {
 }
 
 impl LayerFile {
+    pub fn is_installed_like(&self, other: &Self) -> bool {
+        self.kind == other.kind
+    }
+
     /// True if the file is rendered for each node. A link is none, whatever its name.
     pub fn is_template(&self) -> bool {
         matches!(self.kind, FileKind::File { .. }) && rendered_name(&self.path).is_some()

@@ -241,6 +241,12 @@ impl Search<'_> {
     }
 
     fn examine(&mut self, path: &str, is_open: bool) -> Result<(), AccessError> {
+        if !self.target.install.covers(path) {
+            if self.selection.names(path) && !self.wanted.contains_key(path) {
+                self.leave_out(path, format!("`files` of {} does not name it", self.target.service));
+            }
+            return Ok(());
+        }
         let (mut state, data) = match access::read(path) {
             Err(AccessError::Io { source, .. }) if source.kind() == std::io::ErrorKind::PermissionDenied => {
                 self.leave_out(path, "this user may not read it");

@@ -11,7 +11,7 @@
 //! | otherwise | edited | the update is refused; a revert saves the edit and replaces it |
 //! | otherwise, nothing was accepted | anything | saved, then replaced |
 //! | nothing | as accepted | removed; a revert restores the [former](super::former) file |
-//! | nothing, `agent.toml` no longer has the entry | anything | it stays, and is forgotten |
+//! | nothing, `agent.toml` no longer has the entry or the name | anything | it stays, and is forgotten |
 
 mod obstacles;
 
@@ -115,7 +115,8 @@ impl<'a> Facts<'a> {
 impl<'a> Decision<'a> {
     fn remove(&mut self, path: &str, installed: &InstalledFile) -> Result<(), Refusal> {
         self.plan.earlier.files.insert(path.to_owned(), installed.clone());
-        let Some(target) = self.facts.target_of(installed) else {
+        let is_its = |target: &&Target| installed.belongs_to(target) && target.install.covers(path);
+        let Some(target) = self.facts.targets.iter().find(is_its) else {
             self.set_former(path, None);
             return Ok(());
         };
@@ -217,7 +218,9 @@ impl<'a> Decision<'a> {
 
     fn install(&mut self, path: &str, file: &WantedFile) -> Result<(), Refusal> {
         let facts = self.facts;
-        let is_its = |target: &&Target| (&target.install.from, &target.install.to) == (&file.from, &file.to);
+        let is_its = |target: &&Target| {
+            (&target.install.from, &target.install.to) == (&file.from, &file.to) && target.install.covers(path)
+        };
         let target = facts.targets.iter().find(is_its).expect("each file belongs to a target");
         let Some(installed) = facts.inventory.files.get(path) else { return self.install_first(target, path, file) };
         let desired = self.desired(target, path, file);

@@ -50,7 +50,9 @@ impl Installer {
     /// Lets the next plan replace the edits of the files that these entries install. Returns the edited files.
     pub(crate) fn discard_edits_of(&mut self, targets: &[Target]) -> Vec<String> {
         let mut edited = self.edited();
-        edited.retain(|path| targets.iter().any(|target| self.inventory.files[path].belongs_to(target)));
+        edited.retain(|path| {
+            targets.iter().any(|target| self.inventory.files[path].belongs_to(target) && target.install.covers(path))
+        });
         self.discarded.extend(edited.iter().cloned());
         edited
     }

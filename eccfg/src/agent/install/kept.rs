@@ -52,7 +52,11 @@ impl Installer {
         let mut wanted = Wanted::default();
         // Without its content a file had been edited into its new state before the update.
         for (path, installed) in earlier.iter().filter(|(_, installed)| journal.has(&installed.state)) {
-            let Some(target) = targets.iter().find(|target| installed.belongs_to(target)) else { continue };
+            let Some(target) =
+                targets.iter().find(|target| installed.belongs_to(target) && target.install.covers(path))
+            else {
+                continue;
+            };
             let file = WantedFile {
                 service: target.service.clone(),
                 from: installed.from.clone(),

@@ -176,6 +176,9 @@ pub(super) fn files_at(
         let permissions = Permissions::of(target)?;
         for (name, file) in planner.layer_files(from, names.as_ref())? {
             let path = format!("{to}/{name}");
+            if !target.install.covers(&path) {
+                continue;
+            }
             let file = read(planner, target, permissions, &name, file)?;
             if let Some(other) = wanted.get(&path) {
                 return Err(WantedError::Shared {
@@ -267,7 +270,8 @@ mod tests {
     use super::*;
 
     fn target(service: &str, from: &str, to: &str) -> Target {
-        let install = Install { from: from.into(), to: to.into(), owner: None, mode: FileMode(0o640), whole: false };
+        let install =
+            Install { from: from.into(), to: to.into(), files: None, owner: None, mode: FileMode(0o640), whole: false };
         Target { service: service.into(), install, own: OwnKeys::default() }
     }
 

@@ -12,7 +12,7 @@ pub(super) mod systemd;
 pub(super) mod turns;
 pub(super) mod verify;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster::api::ServiceDeclaration;
@@ -43,6 +43,8 @@ pub(crate) struct Service {
     pub(crate) stay_connected: bool,
     /// The installed files can run commands.
     pub(crate) runs_commands: bool,
+    /// Patterns for those that cannot.
+    pub(crate) data: Vec<String>,
     /// How long `verify` has to hold; 0: it runs once.
     pub(crate) settle: Duration,
     /// When a command is killed.
@@ -75,6 +77,9 @@ impl Services {
             name: service.name.clone(),
             installs: service.install.iter().map(|target| target.install.from.clone()).collect(),
             paths: service.patterns.clone(),
+            files: service.named_files(),
+            runs_commands: service.runs_commands,
+            data: service.data.clone(),
         };
         self.0.iter().map(declaration).collect()
     }
@@ -90,6 +95,17 @@ impl Service {
     /// True if the service reads this path of the working copy.
     pub(crate) fn owns(&self, path: &str) -> bool {
         self.paths.is_match(path)
+    }
+
+    /// The `files` of its entries, for the directories that no entry installs completely.
+    fn named_files(&self) -> BTreeMap<String, Vec<String>> {
+        let entries = || self.install.iter().map(|target| &target.install);
+        let mut files: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for entry in entries() {
+            files.entry(entry.from.clone()).or_default().extend(entry.files.iter().flatten().map(ToString::to_string));
+        }
+        files.retain(|from, _| entries().all(|entry| entry.from != *from || entry.files.is_some()));
+        files
     }
 
     /// True if the service has steps after the exchange. They must run even if the agent is restarted in
@@ -133,6 +149,7 @@ impl Service {
             watch: document.watch.clone(),
             stay_connected: document.stay_connected,
             runs_commands: document.runs_commands,
+            data: document.data.iter().map(ToString::to_string).collect(),
             settle: document.settle.get(),
             timeout: document.timeout.get(),
             debounce: document.debounce.get(),
@@ -155,6 +172,7 @@ mod tests {
             watch: None,
             stay_connected: false,
             runs_commands: false,
+            data: Vec::new(),
             settle: Default::default(),
             timeout: Default::default(),
             debounce: Default::default(),

@@ -54,8 +54,25 @@ async fn run(app: &Arc<App>, deep: bool, events: &mpsc::Sender<DoctorEvent>) {
         Err(_) if !deep && has_unready_server(&diagnosis) => {}
         Err(error) => verdicts.add(Found::new(&codes::EXAMINATION_INCOMPLETE, error.to_string())),
     }
+    name_limited_accounts(app, &mut verdicts).await;
     for line in lines(&diagnosis, verdicts, own) {
         drop(events.send(line).await);
+    }
+}
+
+/// Accounts are meant to have limits, so this is no finding. After an upgrade it shows whose commits may be refused.
+async fn name_limited_accounts(app: &Arc<App>, verdicts: &mut Verdicts) {
+    let core = app.core.clone();
+    match app.blocking(move || Ok(core.accounts_without_control()?)).await {
+        Ok(accounts) => {
+            for (account, file) in accounts {
+                let file = file.escape_debug();
+                let message =
+                    format!("{account} may write {file}, but lacks control to change what services get from it");
+                verdicts.pass(app.node_name().as_str(), "rights", message);
+            }
+        }
+        Err(error) => verdicts.add(Found::new(&codes::EXAMINATION_INCOMPLETE, &error.problem().detail)),
     }
 }
 

@@ -7,7 +7,7 @@ use cluster::api::{NodeFailure, NodeReport, Stop, Target};
 use cluster::sync::locked;
 use cluster::version::Reached;
 use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
-use ecconfigd_replica::core::{Core, Group};
+use ecconfigd_replica::core::{Core, Group, Review};
 use ecconfigd_replica::entry::{
     BackupRecord, ConfirmationRecord, FindingRecord, NodeRecord, RepoName, RepoRecord, RevertRecord, Rollout,
 };
@@ -35,6 +35,7 @@ pub(super) struct Facts {
     pub rollouts: BTreeMap<RepoName, Rollout>,
     pub owed_reverts: Vec<RevertRecord>,
     pub confirmations: Vec<ConfirmationRecord>,
+    pub review: std::result::Result<Arc<Review>, String>,
     pub nodes: Vec<NodeFacts>,
     /// The findings that have not ended.
     pub recorded: Vec<FindingRecord>,
@@ -79,6 +80,7 @@ impl Facts {
             rollouts: core.rollouts().newest(),
             owed_reverts: core.rollouts().owed_reverts(),
             confirmations: core.rollouts().confirmations(),
+            review: core.review().map_err(|error| error.to_string()),
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,
         })
     }

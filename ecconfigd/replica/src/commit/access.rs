@@ -6,16 +6,22 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Instant;
 
-use cluster::documents::files::MAX_DOCUMENT_BYTES;
-use cluster::plan::gate::{self, Controls, controlled_change, controls};
+use cluster::plan::gate;
 use repos::{Change, Mode, ObjectKind, Oid, Reader, RepoPath};
 
+use super::authority::Authority;
 use super::build::BatchBuilder;
+use super::floor::{Controlled, Floor};
+use super::gate_check::Proposed;
+use super::verdict::Recorder;
 use crate::actor::Actor;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
+use crate::rollout;
 use crate::state::{Action, RepoView, Rights, refusal};
+use crate::tree_files::in_repository;
 
 /// Paths that a refusal names.
 const NAMED: usize = 10;
@@ -24,7 +30,7 @@ const NAMED: usize = 10;
 pub(super) struct Client {
     pub(super) actor: Actor,
     /// `None` for the servers' own requests, and for accounts that may do everything.
-    rights: Option<Arc<Rights>>,
+    pub(super) rights: Option<Arc<Rights>>,
 }
 
 /// A file with its mode; `None` if there is none.
@@ -59,6 +65,7 @@ impl BatchBuilder {
         let Some(rights) = &self.client.rights else { return Ok(()) };
         let user = self.client.user();
         let (mut refused, mut has_hidden) = (Vec::new(), false);
+        let floor = Floor::new(&self.view, repo);
         for change in changes {
             let path = change.path.as_bytes();
             // Who removes a directory need not know what is in it.
@@ -74,9 +81,14 @@ impl BatchBuilder {
             if rights.allow(Action::Control(repo, path)) {
                 continue;
             }
-            let controlled =
-                if self.installs_commands(repo, path) { Controlled::File } else { controlled(repo, reader, change)? };
-            match controlled {
+            let lacks = |why: &str| format!("{}{why}", refusal(user, Action::Control(repo, path)));
+            match floor.of(reader, change, self.limits.file_bytes)? {
+                Controlled::Installed(who) => {
+                    refused.push((
+                        is_readable,
+                        lacks(&format!(": {who} installs it, which needs the permission control")),
+                    ));
+                }
                 Controlled::Nothing => {}
                 // The key may be one that the client has removed without having seen it.
                 Controlled::Key(key) if is_readable => {
@@ -85,7 +97,7 @@ impl BatchBuilder {
                     refused.push((is_readable, why));
                 }
                 Controlled::File | Controlled::Key(_) => {
-                    refused.push((is_readable, refusal(user, Action::Control(repo, path))));
+                    refused.push((is_readable, lacks(": that needs the permission control")));
                 }
             }
         }
@@ -111,29 +123,19 @@ impl BatchBuilder {
         }
         let known = self.view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
         let reader = known.store.reader().map_err(Error::internal)?;
-        let tree = |revision: u64| -> Result<Option<Oid>> {
-            let record = self.state.revision(repo, revision).map_err(Error::internal)?;
-            record.map(|record| reader.tree_of(record.commit)).transpose().map_err(Error::internal)
-        };
-        let unknown = || Error::internal(format!("revision {revision} of {repo} has no record"));
-        let after = tree(revision)?.ok_or_else(unknown)?;
-        let changes = reader.changes(tree(revision - 1)?, after).map_err(Error::internal)?;
+        let tree_at = |revision| rollout::tree_at(&self.state, &reader, repo, revision);
+        let (before, tree) = (tree_at(revision - 1)?, tree_at(revision)?);
+        let changes = reader.changes(Some(before), tree).map_err(Error::internal)?;
         // The client has named no file, so a refusal must not do so either.
         if changes.iter().any(|change| !self.client.reads(repo, &change.path)) {
             let user = self.client.user();
             return Err(Error::Forbidden(format!("{user} may not keep changes of {repo} that it may not read")));
         }
-        self.check_access(repo, &reader, &changes)
-    }
-
-    /// Whether a node has marked the directory of a file in its `agent.toml`.
-    fn installs_commands(&self, repo: &RepoName, path: &[u8]) -> bool {
-        let layer_end = path.iter().position(|byte| *byte == b'/').map_or(path.len(), |end| end + 1);
-        let inner = if repo.is_global() { path } else { &path[layer_end..] };
-        let is_in = |directory: &String| {
-            inner.strip_prefix(directory.as_bytes()).is_some_and(|rest| rest.first().is_none_or(|byte| *byte == b'/'))
-        };
-        self.view.commands.values().flatten().any(is_in)
+        self.check_access(repo, &reader, &changes)?;
+        let proposed =
+            [(repo.clone(), Proposed { reader: &reader, before, tree, changes: &changes, is_copy: false })].into();
+        let authority = Authority { builder: self, proposed: &proposed, recorder: &Recorder::default() };
+        authority.check_effect(Instant::now() + self.limits.render_time)
     }
 
     /// The contents that a push may use without bringing them: those of the readable files on `main`. `None` if the
@@ -185,7 +187,25 @@ impl BatchBuilder {
 impl Client {
     pub(super) const SERVER: Self = Self { actor: Actor::Server, rights: None };
 
-    fn user(&self) -> &str {
+    pub(super) fn is_limited(&self) -> bool {
+        self.rights.is_some()
+    }
+
+    pub(super) fn controls(&self, repo: &RepoName, change: &Change) -> bool {
+        self.rights.as_ref().is_none_or(|rights| rights.allow(Action::Control(repo, change.path.as_bytes())))
+    }
+
+    pub(super) fn reads_working_copy(&self, subcluster: &RepoName) -> bool {
+        self.reads_all(subcluster) && self.reads_all(&RepoName::global())
+    }
+
+    /// Whether it may read a path of a subcluster's working copy.
+    pub(super) fn reads_layer(&self, subcluster: &RepoName, path: &str) -> bool {
+        let (repo, path) = in_repository(subcluster, path);
+        self.rights.as_ref().is_none_or(|rights| rights.allow(Action::ReadPath(&repo, path.as_bytes())))
+    }
+
+    pub(super) fn user(&self) -> &str {
         self.actor.client().map_or("", |client| client.user.as_str())
     }
 
@@ -216,36 +236,6 @@ impl Client {
             let repo = finding.repo.parse::<RepoName>();
             repo.is_ok_and(|repo| rights.allow(Action::ReadPath(&repo, finding.file.as_bytes())))
         })
-    }
-}
-
-/// What of a change needs the right `control`.
-enum Controlled {
-    Nothing,
-    /// A key of a document.
-    Key(String),
-    File,
-}
-
-fn controlled(repo: &RepoName, reader: &Reader, change: &Change) -> Result<Controlled> {
-    let document = match controls(repo.as_str(), change.path.as_bytes()) {
-        Controls::Nothing => return Ok(Controlled::Nothing),
-        Controls::Everything => return Ok(Controlled::File),
-        Controls::SomeKeys(document) => document,
-    };
-    let is_file = |side: File| side.is_none_or(|(mode, _)| mode.is_file());
-    if !is_file(change.old) || !is_file(change.new) {
-        return Ok(Controlled::File);
-    }
-    let read = |side: File| side.map(|(_, id)| reader.blob(id, MAX_DOCUMENT_BYTES)).transpose();
-    match (read(change.old), read(change.new)) {
-        (Ok(before), Ok(after)) => {
-            let key = controlled_change(document, before.as_deref(), after.as_deref());
-            Ok(key.map_or(Controlled::Nothing, Controlled::Key))
-        }
-        // Too large to be compared.
-        (Err(repos::Error::TooLarge { .. }), _) | (_, Err(repos::Error::TooLarge { .. })) => Ok(Controlled::File),
-        (Err(error), _) | (_, Err(error)) => Err(Error::internal(error)),
     }
 }
 

@@ -81,8 +81,8 @@ pub(crate) struct BatchBuilder {
     /// Set once a push is accepted. Its objects are in a quarantine that drafts do not see, so nothing else
     /// can be merged on top of it in this batch. Also after a commit that decides what becomes of the next ones.
     pub(super) sealed: bool,
-    /// Begins the rollouts of a subcluster, if the newest push brings their policy.
-    pub(super) new_policy: Option<Op>,
+    /// What follows the newest push if it moves `main`, such as the beginning of a subcluster's rollouts.
+    pub(super) after_push: Vec<Op>,
     /// True for a builder that only validates: its batch is never proposed.
     pub(super) is_beside_queue: bool,
     /// On the newest request.
@@ -125,7 +125,7 @@ impl BatchBuilder {
             notes: BTreeMap::new(),
             keys: BTreeSet::new(),
             sealed: false,
-            new_policy: None,
+            after_push: Vec::new(),
             is_beside_queue: false,
             verdict: None,
             client: Client::SERVER,
@@ -368,7 +368,13 @@ impl BatchBuilder {
         let mut proposed = self.pending_trees();
         for (name, candidate) in candidates {
             let pending = &self.pending[name];
-            let part = Proposed { reader: &pending.draft, tree: candidate.tree, changes: &candidate.changes, is_copy };
+            let part = Proposed {
+                reader: &pending.draft,
+                before: pending.tree,
+                tree: candidate.tree,
+                changes: &candidate.changes,
+                is_copy,
+            };
             proposed.insert(name.clone(), part);
         }
         let Some(verdict) = self.validate(&proposed, former)? else { return Ok(None) };
@@ -391,7 +397,16 @@ impl BatchBuilder {
         self.pending
             .iter()
             .map(|(name, pending)| {
-                (name.clone(), Proposed { reader: &pending.draft, tree: pending.tree, changes: &[], is_copy: false })
+                (
+                    name.clone(),
+                    Proposed {
+                        reader: &pending.draft,
+                        before: pending.tree,
+                        tree: pending.tree,
+                        changes: &[],
+                        is_copy: false,
+                    },
+                )
             })
             .collect()
     }
@@ -402,7 +417,7 @@ impl BatchBuilder {
         key: Option<IdempotencyKey>,
         candidates: BTreeMap<RepoName, Candidate>,
     ) -> Decision<CommitAnswer> {
-        let (mut updates, mut policies) = (Vec::new(), Vec::new());
+        let (mut updates, mut policies, mut vettings) = (Vec::new(), Vec::new(), Vec::new());
         let mut unchanged = BTreeMap::new();
         for (name, candidate) in candidates {
             if candidate.changes.is_empty() && candidate.head.commit == candidate.old {
@@ -413,6 +428,7 @@ impl BatchBuilder {
             (pending.head, pending.tree) = (candidate.head, candidate.tree);
             pending.tips.push(candidate.head.commit);
             policies.extend(rollout::begin_policy(&self.view, &name, &candidate.changes));
+            vettings.extend(self.vetting(&name, candidate.head.commit, &candidate.changes));
             let main = self.main_of(&name);
             updates.push(update(name, main, &candidate, &request.author, &request.message));
         }
@@ -425,7 +441,7 @@ impl BatchBuilder {
         }
         self.sealed |= !policies.is_empty() || key.as_ref().is_some_and(|key| rollout::is_announced(&self.view, key));
         let decision = self.push_change(ChangeSet { updates, unchanged, idempotency: key });
-        self.changes.append(&mut policies);
+        self.changes.extend(policies.into_iter().chain(vettings));
         decision
     }
 

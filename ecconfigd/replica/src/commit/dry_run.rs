@@ -23,7 +23,7 @@ use crate::tree_files::{LazyFiles, TreeFiles};
 const PATCH_LIMIT_BYTES: usize = 1 << 20;
 
 /// Builds and validates a commit to one repository. With a node, also what that node would get of the first file
-/// that the commit changes. Blocks.
+/// that the commit changes. The second value is for the audit log: why rights refuse the commit. Blocks.
 pub(crate) fn dry_run(
     state: Arc<State>,
     limits: GateLimits,
@@ -31,7 +31,7 @@ pub(crate) fn dry_run(
     request: &CommitRequest,
     node: Option<&NodeName>,
     actor: Actor,
-) -> Result<DryRun> {
+) -> Result<(DryRun, Option<String>)> {
     let (name, change) = request.repos.first_key_value().ok_or_else(|| Error::Invalid("no repository".into()))?;
     let mut builder = BatchBuilder::beside_queue(state, limits, time_ms);
     builder.on_behalf_of(actor)?;
@@ -46,17 +46,23 @@ pub(crate) fn dry_run(
     result.patch = String::from_utf8_lossy(&patch.text).into_owned();
     result.truncated = patch.truncated;
     match builder.ask_gate(&[(name.clone(), candidate)].into(), false, None) {
-        Ok(notes) => Ok(DryRun { notes: notes.unwrap_or_default(), ..result }),
+        Ok(notes) => Ok((DryRun { notes: notes.unwrap_or_default(), ..result }, None)),
         Err(error) => refusal(name, error, result),
     }
 }
 
 /// The reasons against a commit are part of the result, failures of this server are not.
-fn refusal(repo: &RepoName, error: Error, result: DryRun) -> Result<DryRun> {
+fn refusal(repo: &RepoName, error: Error, result: DryRun) -> Result<(DryRun, Option<String>)> {
     match error {
-        Error::Conflict { paths } => Ok(DryRun { paths, ..result }),
-        Error::Refused { findings } => Ok(DryRun { findings, ..result }),
-        Error::Forbidden(why) => Ok(DryRun { findings: vec![file_finding(repo, String::new(), why)], ..result }),
+        Error::Conflict { paths } => Ok((DryRun { paths, ..result }, None)),
+        Error::Refused { findings } => {
+            // What stands for the findings about hidden files has no repository. Many of those may be guesses.
+            let denial = findings.iter().find(|finding| finding.repo.is_empty()).map(|finding| finding.message.clone());
+            Ok((DryRun { findings, ..result }, denial))
+        }
+        Error::Forbidden(why) => {
+            Ok((DryRun { findings: vec![file_finding(repo, String::new(), why.clone())], ..result }, Some(why)))
+        }
         error => Err(error),
     }
 }
@@ -66,7 +72,8 @@ impl BatchBuilder {
         let changed = candidate.changes.iter().find(|change| change.new.is_some());
         let (Some(node), Some(path)) = (node, changed.and_then(|change| change.path.as_str())) else { return Ok(None) };
         let record = self.view.nodes.get(node).ok_or_else(|| Error::no_node(node))?;
-        if !name.is_global() && record.subcluster != *name {
+        // What a node gets is made of any file of its two repositories.
+        if (!name.is_global() && record.subcluster != *name) || !self.client.reads_working_copy(&record.subcluster) {
             return Ok(None);
         }
         let draft: &Reader = &self.pending[name].draft;

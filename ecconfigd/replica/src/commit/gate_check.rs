@@ -21,6 +21,7 @@ const MAX_PATHS_BYTES: usize = 64 << 10;
 /// A repository as a change would leave it.
 pub(super) struct Proposed<'a> {
     pub(super) reader: &'a Reader,
+    pub(super) before: Oid,
     pub(super) tree: Oid,
     /// The difference to the tree before; may be empty.
     pub(super) changes: &'a [Change],
@@ -44,6 +45,7 @@ pub(super) fn run(
     limits: &GateLimits,
     meanwhile: Option<BTreeMap<String, Vec<String>>>,
     recorder: &Recorder,
+    may_quote: bool,
 ) -> Result<gate::Report> {
     let mut files: BTreeMap<&RepoName, Box<dyn gate::Files + '_>> = BTreeMap::new();
     for (name, repo) in view.repos.iter().filter(|(name, _)| !proposed.contains_key(*name)) {
@@ -75,7 +77,7 @@ pub(super) fn run(
             installs: view.installs.get(&node.name).cloned().unwrap_or_default(),
         })
         .collect();
-    gate::check(&gate::Proposal { repos, nodes, version, meanwhile }, limits).map_err(Error::internal)
+    gate::check_for(&gate::Proposal { repos, nodes, version, meanwhile }, limits, may_quote).map_err(Error::internal)
 }
 
 /// The content that changed files had before. A file that was moved had it at another path, that of a copied

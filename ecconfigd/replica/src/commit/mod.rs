@@ -14,17 +14,21 @@
 //! among all waiting requests.
 
 mod access;
+mod authority;
 mod build;
 mod dry_run;
+mod floor;
 mod gate_check;
 mod proposer;
 mod push;
 mod queue;
+mod reachable;
 #[cfg(test)]
 mod tests;
 mod trial;
 mod types;
 mod verdict;
+mod vetting;
 mod visible_refs;
 
 #[cfg(test)]
@@ -32,6 +36,7 @@ pub(crate) use tests::noise_text;
 
 pub(crate) use build::{BatchBuilder, Decision, NewRepo};
 pub(crate) use dry_run::dry_run;
+pub(crate) use floor::Floor;
 #[cfg(test)]
 pub(crate) use proposer::ChunkSource;
 pub(crate) use proposer::{Propose, Proposer};

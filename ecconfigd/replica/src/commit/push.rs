@@ -147,7 +147,7 @@ impl BatchBuilder {
         let update = RepoUpdate { repo: request.repo.clone(), refs: validated.refs, revision: validated.revision };
         let set = ChangeSet { updates: vec![update], unchanged: BTreeMap::new(), idempotency };
         let decision = self.push_change(set);
-        self.changes.extend(self.new_policy.take().filter(|_| moves_main));
+        self.changes.extend(self.after_push.drain(..).filter(|_| moves_main));
         self.sealed = true;
         (decision, Some(validated.outcome))
     }
@@ -351,14 +351,21 @@ impl BatchBuilder {
             }
             checked => checked?,
         }
-        self.new_policy = rollout::begin_policy(&self.view, &request.repo, &changes);
+        let policy = rollout::begin_policy(&self.view, &request.repo, &changes);
+        self.after_push = policy.into_iter().chain(self.vetting(&request.repo, update.new, &changes)).collect();
         if let Some(refused) = access_refusal(self.check_access(&request.repo, reader, &changes))? {
             return Ok(Err(refused));
         }
-        let mut proposed = self.pending_trees();
-        proposed
-            .insert(request.repo.clone(), Proposed { reader, tree: commit.tree, changes: &changes, is_copy: false });
-        let Some(verdict) = self.validate(&proposed, former)? else { return Ok(Ok(Accepted::Stale)) };
+        let (mut proposed, before) = (self.pending_trees(), old_tree.unwrap_or(Oid::EMPTY_TREE));
+        proposed.insert(
+            request.repo.clone(),
+            Proposed { reader, before, tree: commit.tree, changes: &changes, is_copy: false },
+        );
+        let verdict = match self.validate(&proposed, former) {
+            Ok(Some(verdict)) => verdict,
+            Ok(None) => return Ok(Ok(Accepted::Stale)),
+            Err(error) => return forbidden(error).map(Err),
+        };
         let verdict = self.verdict.insert(verdict);
         if let Some(report) = verdict.refusal() {
             return Ok(Err(Refused { reason: "refused by the gate".into(), lines: self.client.shown(report).lines() }));
@@ -372,14 +379,17 @@ impl BatchBuilder {
     }
 }
 
-/// A refusal for a missing right; other errors are passed on.
 fn access_refusal(allowed: Result<()>) -> Result<Option<Refused>> {
-    match allowed {
-        Ok(()) => Ok(None),
-        Err(Error::Forbidden(why)) => {
-            Ok(Some(Refused { reason: NO_RIGHT.into(), lines: why.split("; ").map(str::to_owned).collect() }))
+    allowed.err().map(forbidden).transpose()
+}
+
+/// A refusal for a missing right; other errors are passed on.
+fn forbidden(error: Error) -> Result<Refused> {
+    match error {
+        Error::Forbidden(why) => {
+            Ok(Refused { reason: NO_RIGHT.into(), lines: why.split("; ").map(str::to_owned).collect() })
         }
-        Err(error) => Err(error),
+        error => Err(error),
     }
 }
 

@@ -389,7 +389,7 @@ pub(super) fn can_build_inline(view: &View, jobs: &VecDeque<Queued>) -> bool {
     let alone = jobs.front().filter(|_| jobs.len() == 1);
     let Some(Queued { job: Job::Commit(request, _), verdict, .. }) = alone else { return false };
     let is_validated = verdict.as_ref().is_some_and(|verdict| verdict.spares_queue());
-    if !is_validated && !view.installs.is_empty() {
+    if !is_validated && !view.judged.is_empty() {
         return false;
     }
     let on_head = |(name, change): (&RepoName, &RepoChange)| {
@@ -418,7 +418,7 @@ fn lane(view: &View, job: &Job) -> Lane {
     let mut changes = request.repos.values().flat_map(|change| &change.changes);
     let is_small = request.content_bytes() <= INLINE_BYTES && changes.clone().count() <= INLINE_FILES;
     match is_small && changes.all(is_plain_file) {
-        true if view.installs.is_empty() => Lane::Direct,
+        true if view.judged.is_empty() => Lane::Direct,
         true if !may_be_installed(&view.installs.values().flatten().map(String::as_str).collect(), request) => {
             Lane::Brief
         }

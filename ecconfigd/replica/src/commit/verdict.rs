@@ -9,16 +9,18 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use cluster::documents::FileKind;
 use cluster::plan::gate::{self, Files, FilesError, Finding};
 use repos::{Oid, Reader};
 
+use super::authority::Authority;
 use super::build::BatchBuilder;
 use super::gate_check::{self, Proposed};
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
-use crate::state::View;
+use crate::state::{Rights, View};
 
 /// How often a change is validated beside the queue. If four are validated concurrently and affect each other, the
 /// last one passes with its fourth verdict.
@@ -31,6 +33,8 @@ type Paths = BTreeMap<String, Vec<String>>;
 pub(crate) struct Verdict {
     /// The state that it was validated on.
     view: Arc<View>,
+    /// Those of the client then; `None` for all.
+    rights: Option<Arc<Rights>>,
     /// `None` if the gate was not asked.
     report: Option<gate::Report>,
     /// What the gate has read, by repository.
@@ -43,7 +47,14 @@ pub(crate) struct Verdict {
 impl Verdict {
     /// For a change about which the gate was not asked.
     pub(super) fn without_gate(view: &Arc<View>) -> Self {
-        Self { view: view.clone(), report: None, reads: BTreeMap::new(), attempts: 0, is_push_checked: false }
+        Self {
+            view: view.clone(),
+            rights: None,
+            report: None,
+            reads: BTreeMap::new(),
+            attempts: 0,
+            is_push_checked: false,
+        }
     }
 
     /// Whether the objects of a push were checked with the references that its repository has in `view`.
@@ -71,7 +82,11 @@ impl Verdict {
     /// differ.
     fn meanwhile(&self, builder: &BatchBuilder) -> Result<Option<Paths>> {
         let (then, now) = (&self.view, &builder.view);
+        let is_judged_alike = builder.client.rights.as_ref().is_none_or(|rights| {
+            self.rights.as_ref().is_some_and(|former| former.is_same(rights)) && Arc::ptr_eq(&then.judged, &now.judged)
+        });
         let is_same = then.version == now.version
+            && is_judged_alike
             && Arc::ptr_eq(&then.nodes, &now.nodes)
             && Arc::ptr_eq(&then.installs, &now.installs)
             && then.repos.keys().eq(now.repos.keys())
@@ -123,7 +138,7 @@ fn changed_paths(reader: &Reader, commit: Oid, tree: Oid) -> repos::Result<Vec<S
 impl BatchBuilder {
     /// Asks the gate about proposed trees, unless a `former` verdict on the same change still holds. `None`
     /// if others have changed what the change depends on, so that it has to be validated again beside the
-    /// queue.
+    /// queue. An error if the client lacks a right for the effect of the change.
     pub(super) fn validate(
         &self,
         proposed: &BTreeMap<RepoName, Proposed<'_>>,
@@ -146,7 +161,15 @@ impl BatchBuilder {
         let meanwhile = meanwhile.filter(|_| former.is_some());
         let reads = Recorder::default();
         let version = self.state.reached(&self.view);
-        let mut report = gate_check::run(&self.view, version, proposed, &self.limits, meanwhile, &reads)?;
+        let authority = Authority { builder: self, proposed, recorder: &reads };
+        let may_quote = authority.check_reading()?;
+        let mut report = gate_check::run(&self.view, version, proposed, &self.limits, meanwhile, &reads, may_quote)?;
+        authority.conceal(&mut report)?;
+        if report.is_pass() {
+            let deadline = Instant::now() + self.limits.render_time;
+            authority.check_effect(deadline)?;
+            authority.check_reverted(deadline)?;
+        }
         let mut reads = reads.0.into_inner();
         if let Some(former) = former {
             // What was not validated again is still known from then.
@@ -158,7 +181,14 @@ impl BatchBuilder {
             report.notes.extend(older);
         }
         let (view, report, attempts) = (self.view.clone(), Some(report), attempts + 1);
-        Ok(Some(Arc::new(Verdict { view, report, reads, attempts, is_push_checked: false })))
+        Ok(Some(Arc::new(Verdict {
+            view,
+            rights: self.client.rights.clone(),
+            report,
+            reads,
+            attempts,
+            is_push_checked: false,
+        })))
     }
 }
 

@@ -31,13 +31,13 @@ impl Core {
     }
 
     /// What a commit to one repository would do, and what a node would get of it. Validated on the state of this
-    /// server.
+    /// server. The second value says why the actor's rights refuse the commit.
     pub async fn dry_run(
         &self,
         actor: &Actor,
         request: CommitRequest,
         node: Option<NodeName>,
-    ) -> Result<cluster::api::DryRun> {
+    ) -> Result<(cluster::api::DryRun, Option<String>)> {
         let (state, time_ms) = (self.inner.proposer.state.clone(), self.inner.proposer.wall_ms());
         let (gate, actor) = (self.inner.options.limits.gate, actor.clone());
         let validated = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), actor));

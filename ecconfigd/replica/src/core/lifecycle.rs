@@ -201,6 +201,7 @@ impl Core {
             queue: std::sync::Mutex::new(Some(queue)),
             reports: report_queue,
             effects: Default::default(),
+            review: Default::default(),
             readiness: readiness.clone(),
             stopping: stopping.clone(),
             client: client.clone(),

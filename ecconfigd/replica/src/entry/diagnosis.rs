@@ -1,8 +1,13 @@
 //! What the diagnosis keeps in the replicated state. The order of variants and fields is the format.
 
-use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::NodeName;
+use cluster::api::ServiceDeclaration;
+use repos::Oid;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{NodeName, RepoName};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiagnosisChange {
@@ -16,6 +21,33 @@ pub enum DiagnosisChange {
     EndSilence(Selector),
     /// A client has received a whole backup.
     BackupTaken,
+    /// Follows a move of `main` that has changes without `control`.
+    Vetted {
+        repo: RepoName,
+        commit: Oid,
+        record: VettingRecord,
+    },
+}
+
+/// For what a revision without `control` was judged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VettingRecord {
+    /// By changed layer: the fingerprints of the controlled services on the nodes that had it.
+    pub services: BTreeMap<String, BTreeSet<u64>>,
+    /// The changed paths for which the author did have `control`.
+    pub controlled: BTreeSet<String>,
+}
+
+impl VettingRecord {
+    pub(crate) fn layer_of<'a>(repo: &'a RepoName, path: &'a str) -> &'a str {
+        if repo.is_global() { repo.as_str() } else { path.split_once('/').map_or("", |(layer, _)| layer) }
+    }
+
+    /// Of what decides which files of a service need `control`. It is stored, so it must not change.
+    pub(crate) fn fingerprint(service: &ServiceDeclaration) -> u64 {
+        let lists = [&service.installs, &service.paths, &service.data].map(|list| list.join("\n"));
+        u64::from_be_bytes(Sha256::digest(lists.join("\0"))[..8].try_into().expect("SHA-256 has 32 bytes"))
+    }
 }
 
 /// Since when a finding holds, so that all servers name the same time, also after a restart.

@@ -24,7 +24,7 @@ pub use command::{
     RefUpdate, RepoUpdate, UploadId,
 };
 pub use delegation::CommandRecord;
-pub use diagnosis::{DiagnosisChange, FindingRecord, Selector, SilenceRecord};
+pub use diagnosis::{DiagnosisChange, FindingRecord, Selector, SilenceRecord, VettingRecord};
 pub use model::{
     Author, CertificateRecord, Head, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord, ReportRecord,
     RevisionRecord, Role, TargetRecord, TokenRecord, UserRecord, rfc3339,

@@ -49,7 +49,7 @@ impl Reverted {
     }
 }
 
-pub(super) fn is_by_cluster(view: &View, record: &RevisionRecord) -> bool {
+pub(crate) fn is_by_cluster(view: &View, record: &RevisionRecord) -> bool {
     record.author == Author::of_cluster(&view.cluster).to_string()
 }
 

@@ -38,14 +38,15 @@ pub(crate) use confirm::{
     Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, is_announced, key_of_push, meant,
     waiting_in,
 };
-pub(crate) use history::stops;
 pub use history::was_unconfirmed;
+pub(crate) use history::{is_by_cluster, stops};
 pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
+pub(crate) use revert::{revertible, tree_at, undo, with_contents};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};
 pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle, untried};
 pub use timers::timers;
-pub(crate) use trees::Heads;
+pub(crate) use trees::{Heads, files};
 pub(crate) use undoing::reverts;
 pub(crate) use witnesses::{find as find_witnesses, is_used};

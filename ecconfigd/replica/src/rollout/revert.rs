@@ -3,10 +3,10 @@
 //! Each revision is reverted by a merge of its own, newest first. So commits of the cluster in between stay, as do
 //! later commits that changed other lines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::api::RevisionSpec;
-use repos::{Change, Conflict, Content, Draft, MergeMode, Oid, TreeChange};
+use repos::{Change, Conflict, Content, Draft, MergeMode, Oid, Reader, TreeChange};
 
 use super::history::{Reverted, open_changes};
 use crate::cluster_toml;
@@ -73,31 +73,64 @@ fn reverted(
     let newest = draft.tree_of(head.commit).map_err(Error::internal)?;
     let mut tree = newest;
     for record in revisions.iter().rev() {
-        let with = draft.tree_of(record.commit).map_err(Error::internal)?;
-        let before = state.revision(repo, record.revision - 1).map_err(Error::internal)?;
-        let without = match before {
-            Some(before) => draft.tree_of(before.commit).map_err(Error::internal)?,
-            None => Oid::EMPTY_TREE,
-        };
-        let merge = if repo.is_global() {
-            cluster_toml::merge(&mut draft, Some(with), tree, without)?
-        } else {
-            draft.merge(Some(with), tree, without, &MergeMode::Refuse).map_err(Error::internal)?
-        };
-        match merge.tree {
-            Some(merged) => tree = merged,
-            None => return Ok(Err(merge.conflicts)),
+        let tree_at = |revision| tree_at(state, &draft, repo, revision);
+        let change = (tree_at(record.revision)?, tree_at(record.revision - 1)?);
+        match undo(&mut draft, repo, tree, change)? {
+            Ok(merged) => tree = merged,
+            Err(conflicts) => return Ok(Err(conflicts)),
         }
     }
     let changes = draft.changes(Some(newest), tree).map_err(Error::internal)?;
+    Ok(Ok(RepoChange { base: RevisionSpec::Number(head.revision), changes: with_contents(&draft, &changes)? }))
+}
+
+/// The revisions of a repository that the cluster may still revert, or that some nodes of a subcluster do not have.
+pub(crate) fn revertible(state: &State, view: &View, subcluster: &RepoName, repo: &RepoName) -> Result<BTreeSet<u64>> {
+    // The rollout of any subcluster can revert a revision of `global`.
+    let targets = view.targets.iter().filter(|(name, _)| repo.is_global() || *name == subcluster);
+    let everywhere = targets.filter_map(|(_, target)| Some(target.record.repos.get(repo)?.revision)).min();
+    let owed = view.reverts.reverts.iter().filter_map(|revert| revert.ranges.get(repo).copied());
+    let unconfirmed = view.reverts.confirmations.iter().filter_map(|waiting| waiting.revisions.get(repo));
+    let mut revisions: BTreeSet<u64> = unconfirmed.copied().collect();
+    for range in owed.chain(everywhere.map(|revision| (revision, u64::MAX))) {
+        revisions.extend(open_changes(state, view, repo, range)?.iter().map(|record| record.revision));
+    }
+    Ok(revisions)
+}
+
+/// The tree of a revision. That of revision 0 is empty.
+pub(crate) fn tree_at(state: &State, reader: &Reader, repo: &RepoName, revision: u64) -> Result<Oid> {
+    match state.revision(repo, revision).map_err(Error::internal)? {
+        Some(record) => reader.tree_of(record.commit).map_err(Error::internal),
+        None if revision == 0 => Ok(Oid::EMPTY_TREE),
+        None => Err(Error::internal(format!("revision {revision} of {repo} has no record"))),
+    }
+}
+
+/// Takes a change out of a tree. The change is given by the trees with and without it.
+pub(crate) fn undo(
+    draft: &mut Draft,
+    repo: &RepoName,
+    tree: Oid,
+    (with, without): (Oid, Oid),
+) -> Result<std::result::Result<Oid, Vec<Conflict>>> {
+    let merge = if repo.is_global() {
+        cluster_toml::merge(draft, Some(with), tree, without)?
+    } else {
+        draft.merge(Some(with), tree, without, &MergeMode::Refuse).map_err(Error::internal)?
+    };
+    Ok(merge.tree.ok_or(merge.conflicts))
+}
+
+/// A difference as changes that need no objects.
+pub(crate) fn with_contents(reader: &Reader, changes: &[Change]) -> Result<Vec<TreeChange>> {
     // A file may take the place of a directory.
     let (deleted, written): (Vec<&Change>, Vec<&Change>) = changes.iter().partition(|change| change.new.is_none());
     let deleted = deleted.into_iter().map(|change| Ok(TreeChange::Delete { path: change.path.clone() }));
     let written =
         written.into_iter().filter_map(|change| Some((&change.path, change.new?))).map(|(path, (mode, id))| {
-            let data = draft.blob(id, MAX_FILE_BYTES).map_err(Error::internal)?;
+            let data = reader.blob(id, MAX_FILE_BYTES).map_err(Error::internal)?;
             Ok(TreeChange::Put { path: path.clone(), mode: Some(mode), content: Content::Bytes(data.into()) })
         });
-    let changes = deleted.chain(written).collect::<Result<Vec<_>>>()?;
-    Ok(Ok(RepoChange { base: RevisionSpec::Number(head.revision), changes }))
+    deleted.chain(written).collect()
 }

@@ -12,13 +12,13 @@ use super::plan::Traits;
 use crate::entry::{Head, NodeName, RepoName};
 use crate::error::{Error, Result};
 use crate::state::View;
-use crate::tree_files::TreeFiles;
+use crate::tree_files::{TreeFiles, in_working_copy};
 
 /// The revisions of a target.
 pub(crate) type Heads = BTreeMap<RepoName, Head>;
 
 /// The files of a subcluster's target, as in a working copy.
-pub(super) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mounted<TreeFiles, TreeFiles>> {
+pub(crate) fn files(view: &View, name: &RepoName, heads: &Heads) -> Result<Mounted<TreeFiles, TreeFiles>> {
     let of = |repo: &RepoName| {
         let commit = heads.get(repo).map_or(Oid::NULL, |head| head.commit);
         TreeFiles::of_commit(reader(view, repo)?, commit).map_err(Error::internal)
@@ -31,9 +31,8 @@ pub(super) fn changed_paths(view: &View, from: &Heads, to: &Heads) -> Result<BTr
     let mut paths = BTreeSet::new();
     for (repo, head) in to {
         let before = from.get(repo).map_or(Oid::NULL, |head| head.commit);
-        let prefix = if repo.is_global() { "global/" } else { "" };
         let changes = changes(&reader(view, repo)?, before, head.commit)?;
-        paths.extend(changes.iter().map(|change| format!("{prefix}{}", change.path)));
+        paths.extend(changes.iter().map(|change| in_working_copy(repo, &change.path)));
     }
     Ok(paths)
 }

@@ -10,6 +10,7 @@
 //! rev/<repo>/<u64>                 a revision: commit, author, message, time, changed paths, truncated
 //! oid/<repo>/<20 bytes>            the revision at which `main` stood at this commit
 //! parts/<repo>/<u64>               all parts of the commit to several repositories that made this revision
+//! vetted/<repo>/<20 bytes>         for which services this commit without `control` was judged
 //! target/<subcluster>              serial, repository → (revision, commit)
 //! rollout/<subcluster>             the newest rollout, while there is a policy; target/ is then that of the
 //!                                  nodes which it has not reached
@@ -130,6 +131,15 @@ pub(super) fn revisions(repo: &RepoName) -> Vec<u8> {
 /// For the parts of the commit to several repositories that has made this revision.
 pub(super) fn parts(repo: &RepoName, revision: u64) -> Vec<u8> {
     join(&[PARTS, repo.as_str().as_bytes(), b"/", &revision.to_be_bytes()])
+}
+
+pub(super) fn vetting(repo: &RepoName, commit: Oid) -> Vec<u8> {
+    join(&[&vettings(repo), commit.as_bytes()])
+}
+
+/// The prefix of [`vetting`].
+pub(super) fn vettings(repo: &RepoName) -> Vec<u8> {
+    join(&[b"vetted/", repo.as_str().as_bytes(), b"/"])
 }
 
 /// The prefix of [`parts`].

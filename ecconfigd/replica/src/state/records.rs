@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use redb::{ReadableDatabase, ReadableTable};
+use repos::Oid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -11,7 +12,7 @@ use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
     AccountRecord, AlertRecord, CommandRecord, FindingRecord, GrantRecord, Head, NodeName, NodeTokenRecord, RepoName,
-    ReportRecord, RevisionRecord, SilenceRecord, TokenRecord, UploadId, UserRecord,
+    ReportRecord, RevisionRecord, SilenceRecord, TokenRecord, UploadId, UserRecord, VettingRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -178,6 +179,10 @@ impl State {
 
     pub(crate) fn silences(&self) -> Result<Vec<SilenceRecord>, StateError> {
         self.scan(keys::SILENCES)
+    }
+
+    pub(crate) fn vetting(&self, repo: &RepoName, commit: Oid) -> Result<Option<VettingRecord>, StateError> {
+        self.get(&keys::vetting(repo, commit))
     }
 
     pub(crate) fn backup_taken_ms(&self) -> Result<Option<u64>, StateError> {

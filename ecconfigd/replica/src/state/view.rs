@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::api::{INSTALLS_STEP, NodeReport, ServiceDeclaration, WENT_BACK_STEP};
+use cluster::plan::rights::{Declared, judged_services};
 use cluster::version::Feature;
 use repos::{RefMap, Store};
 
@@ -75,8 +76,8 @@ pub struct View {
     /// The directories of the layers that the nodes' services install, from the reports of their agents.
     /// Nodes without any are missing.
     pub installs: Arc<BTreeMap<NodeName, Vec<String>>>,
-    /// Those of them whose files can run commands.
-    pub commands: Arc<BTreeMap<NodeName, Vec<String>>>,
+    /// The services by which rights are judged: the declared ones, and one for each directory of a released agent.
+    pub judged: Arc<BTreeMap<NodeName, Vec<ServiceDeclaration>>>,
     /// The services that the agents declare.
     pub services: Arc<BTreeMap<NodeName, Vec<ServiceDeclaration>>>,
     /// The unconfirmed revisions that nodes have taken back by themselves, each with its repository.
@@ -143,7 +144,7 @@ impl View {
             repos: Arc::default(),
             nodes: Arc::default(),
             installs: Arc::default(),
-            commands: Arc::default(),
+            judged: Arc::default(),
             services: Arc::default(),
             went_back: Arc::default(),
             members: Arc::default(),
@@ -170,9 +171,16 @@ impl View {
 
     fn set_plan(&mut self, node: &NodeName, report: Option<&NodeReport>) {
         replace(&mut self.installs, node, report.map(NodeReport::installs).unwrap_or_default());
-        replace(&mut self.commands, node, report.map(NodeReport::runs_commands).unwrap_or_default());
+        replace(&mut self.judged, node, report.map(judged_services).unwrap_or_default());
         replace(&mut self.services, node, report.map(NodeReport::declarations).unwrap_or_default());
         replace(&mut self.went_back, node, report.map(NodeReport::went_back).unwrap_or_default());
+    }
+
+    /// The nodes that get a repository. A node's report counts for its own subcluster and `global` only.
+    pub(crate) fn declared(&self, repo: &RepoName) -> Vec<Declared<'_>> {
+        let nodes = self.nodes.values().filter(|node| repo.is_global() || node.subcluster == *repo);
+        let services = |node| self.judged.get(node).map(Vec::as_slice).unwrap_or_default();
+        nodes.map(|node| Declared { node: node.name.as_str(), services: services(&node.name) }).collect()
     }
 
     pub fn clock_now_ms(&self) -> u64 {

@@ -34,7 +34,8 @@ fn only_given_files_of_shared_directories_are_found() {
         std::fs::write(format!("{to}/{name}"), "by hand").unwrap();
         std::fs::set_permissions(format!("{to}/{name}"), std::fs::Permissions::from_mode(0o644)).unwrap();
     }
-    let install = Install { from: "app".into(), to: to.clone(), owner: None, mode: FileMode(0o644), whole: false };
+    let install =
+        Install { from: "app".into(), to: to.clone(), files: None, owner: None, mode: FileMode(0o644), whole: false };
     let target = Target { service: "app".into(), install, own: OwnKeys::default() };
     let files = MemoryFiles::from_texts([("default/app/app.conf", "old")]);
     let wanted = wanted_files(&files, "n1", None, std::slice::from_ref(&target)).unwrap();
@@ -48,7 +49,14 @@ fn only_given_files_of_shared_directories_are_found() {
 #[test]
 fn deleted_files_of_other_directories_stay() {
     let target = |to: &str| {
-        let install = Install { from: "app".into(), to: to.into(), owner: None, mode: FileMode(0o644), whole: false };
+        let install = Install {
+            from: "app".into(),
+            to: to.into(),
+            files: None,
+            owner: None,
+            mode: FileMode(0o644),
+            whole: false,
+        };
         Target { service: "app".into(), install, own: OwnKeys::default() }
     };
     let targets = [target("/nonexistent/a"), target("/nonexistent/b")];
@@ -86,7 +94,8 @@ fn only_public_differences_are_found() {
     symlink("/etc/passwd", root.join("outside")).unwrap();
 
     let to = root.to_str().unwrap().to_owned();
-    let install = Install { from: "app".into(), to: to.clone(), owner: None, mode: FileMode(0o640), whole: false };
+    let install =
+        Install { from: "app".into(), to: to.clone(), files: None, owner: None, mode: FileMode(0o640), whole: false };
     let target = Target { service: "app".into(), install, own: OwnKeys::default() };
     let files = MemoryFiles::from_texts([
         ("default/app/same", "same"),

@@ -2,6 +2,7 @@
 
 mod changes;
 mod daemons;
+mod files;
 mod nodes;
 mod servers;
 
@@ -16,6 +17,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     servers::judge(facts, &mut verdicts);
     let of_servers = verdicts.passed.len();
     changes::judge(facts, &mut verdicts);
+    files::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);
     if !servers::is_current(facts) {

@@ -3,6 +3,14 @@
 use super::{Kind, bad, kinds, topic, warn};
 
 kinds! {
+    FILES_UNREVIEWED = warn("files-unreviewed", topic::SERVICES,
+        "A new node or service uses files that were committed without `control`",
+        "Read the files, and their history with `eccfg log`. Then commit a change to each of them with an account \
+         that has `control`. A comment is enough.");
+    FILES_LEFT_OUT = warn("files-left-out", topic::SERVICES,
+        "Files in the directory of a service are not installed",
+        "Remove them from the repository, or add them to `files` in the service's `install` in `agent.toml`. Copies \
+         that were installed earlier stay on the machines until you remove them.");
     REPOSITORY_FROZEN = warn("repository-frozen", topic::ROLLOUT,
         "A repository is frozen, and takes no commits",
         "Run `eccfg subcluster resolve {REPO}`.");

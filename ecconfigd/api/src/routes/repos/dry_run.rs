@@ -47,12 +47,14 @@ async fn dry_run(
 ) -> Result<JsonBody<DryRun>, ApiError> {
     authorize(&caller, Action::Commit(&repo))?;
     app.core.repos().get(&repo)?;
-    // What a node gets is merged from files that the caller may not read.
-    let reads_layers = caller.reads_all(&repo) && caller.reads_all(&RepoName::global());
-    let node = query.node.filter(|_| reads_layers);
+    let operation = format!("dry-run {repo}");
     let author = caller.author(app.cluster());
     let repos = [repo_change((repo, (request.base, request.changes)))?].into();
     let request = commit::CommitRequest { author, message: request.message, idempotency_key: None, repos };
     let _permit = app.permits.readers.acquire().await?;
-    Ok(JsonBody(app.core.dry_run(&caller.actor(), request, node).await?))
+    let (result, denial) = app.core.dry_run(&caller.actor(), request, query.node).await?;
+    if let Some(why) = denial {
+        app.events.denied(&caller.actor().record(), "request", operation, why);
+    }
+    Ok(JsonBody(result))
 }

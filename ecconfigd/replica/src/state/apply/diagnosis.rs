@@ -28,6 +28,9 @@ impl Applying<'_, '_> {
                     return Ok(Outcome::NotFound);
                 }
             }
+            DiagnosisChange::Vetted { repo, commit, record } => {
+                self.table.put_record(&keys::vetting(repo, *commit), record)?
+            }
             DiagnosisChange::BackupTaken => self.table.put_record(keys::BACKUP_TAKEN, &self.proposal.time_ms)?,
         }
         Ok(Outcome::Done)

@@ -73,7 +73,9 @@ impl Applying<'_, '_> {
                 self.table.remove(&key)?;
             }
         }
-        for prefix in [keys::refs(name), keys::revisions(name), keys::commits(name), keys::parts_of(name)] {
+        for prefix in
+            [keys::refs(name), keys::revisions(name), keys::commits(name), keys::parts_of(name), keys::vettings(name)]
+        {
             for key in self.table.keys(&prefix)? {
                 self.table.remove(&key)?;
             }

@@ -1,0 +1,108 @@
+//! The trees that the cluster's own reverts would make of a proposed one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use repos::{Change, Draft, Oid, Reader};
+
+use super::build::BatchBuilder;
+use super::gate_check::Proposed;
+use crate::entry::RepoName;
+use crate::error::{Error, Result};
+use crate::rollout;
+use crate::tree_files::in_working_copy;
+
+/// Up to this many open revisions, every combination of their reverts is judged.
+const ALL_COMBINED: usize = 4;
+
+pub(super) type Revisions = BTreeSet<(RepoName, u64)>;
+
+/// A repository with a proposed change, in objects that are dropped afterwards.
+pub(super) struct Scratch {
+    pub(super) repo: RepoName,
+    pub(super) draft: Draft,
+    /// Without and with the changes that lack `control`.
+    trees: [Oid; 2],
+    /// The revisions that may still be reverted, each with its tree and the one before.
+    open: BTreeMap<u64, (Oid, Oid)>,
+    /// The newest revision that a running rollout has.
+    rolling: u64,
+}
+
+impl Scratch {
+    pub(super) fn new(
+        builder: &BatchBuilder,
+        subcluster: &RepoName,
+        repo: &RepoName,
+        proposed: Option<&Proposed<'_>>,
+    ) -> Result<Self> {
+        let (state, view) = (&builder.state, &builder.view);
+        let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
+        let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
+        let tree_at = |revision| rollout::tree_at(state, &draft, repo, revision);
+        let mut open = BTreeMap::new();
+        for revision in rollout::revertible(state, view, subcluster, repo)? {
+            open.insert(revision, (tree_at(revision)?, tree_at(revision - 1)?));
+        }
+        let head = tree_at(known.record.head.revision)?;
+        let mut trees = [head; 2];
+        if let Some(Proposed { reader, before, tree, changes, .. }) = proposed {
+            let since = |tree| reader.changes(Some(head), tree).map_err(Error::internal);
+            // Earlier commits of the same batch wait for a rollout, too.
+            if *before != head && view.rollouts.contains_key(subcluster) {
+                open.insert(known.record.head.revision + 1, (copy(&mut draft, reader, head, &since(*before)?)?, head));
+            }
+            let with = copy(&mut draft, reader, head, &since(*tree)?)?;
+            let reverse = |change: &Change| Change { path: change.path.clone(), old: change.new, new: change.old };
+            let lacking = changes.iter().filter(|change| !builder.client.controls(repo, change));
+            trees = [copy(&mut draft, reader, with, &lacking.map(reverse).collect::<Vec<_>>())?, with];
+        }
+        let rolling = view.ahead.get(subcluster).and_then(|ahead| ahead.target.record.repos.get(repo));
+        Ok(Self { repo: repo.clone(), draft, trees, open, rolling: rolling.map_or(0, |head| head.revision) })
+    }
+
+    /// Both trees after a revert of these revisions. `None` if the revert would conflict, and wait for an operator.
+    pub(super) fn without(&mut self, reverted: &Revisions) -> Result<Option<[Oid; 2]>> {
+        let [mut before, mut after] = self.trees;
+        for (_, revision) in reverted.iter().rev().filter(|(repo, _)| *repo == self.repo) {
+            let (with, without) = self.open[revision];
+            let mut undo = |tree| rollout::undo(&mut self.draft, &self.repo, tree, (with, without));
+            let Ok(tree) = undo(after)? else { return Ok(None) };
+            // The change that ends a conflict answers for everything that was committed behind it.
+            (before, after) = (undo(before)?.unwrap_or(without), tree);
+        }
+        Ok(Some([before, after]))
+    }
+
+    /// The paths that differ between two trees, as in a working copy.
+    pub(super) fn difference(&self, [before, after]: [Oid; 2]) -> Result<Vec<String>> {
+        let changes = self.draft.changes(Some(before), after).map_err(Error::internal)?;
+        Ok(changes.iter().map(|change| in_working_copy(&self.repo, &change.path)).collect())
+    }
+}
+
+/// Applies changes whose contents only `reader` has.
+fn copy(draft: &mut Draft, reader: &Reader, tree: Oid, changes: &[Change]) -> Result<Oid> {
+    draft.apply(tree, &rollout::with_contents(reader, changes)?).map_err(Error::internal)
+}
+
+/// The sets of revisions whose reverts are judged. Of many revisions, those are each one alone, those of the running
+/// rollout, those that wait for it, and all.
+pub(super) fn combinations(repos: &[Scratch]) -> BTreeSet<Revisions> {
+    let those = |counts: fn(&Scratch, u64) -> bool| -> Revisions {
+        let all = repos.iter().flat_map(|scratch| scratch.open.keys().map(move |revision| (scratch, *revision)));
+        let counted = all.filter(|(scratch, revision)| counts(scratch, *revision));
+        counted.map(|(scratch, revision)| (scratch.repo.clone(), revision)).collect()
+    };
+    let all = those(|_, _| true);
+    let mut sets: BTreeSet<Revisions> = if all.len() <= ALL_COMBINED {
+        let subset = |bits: u32| all.iter().enumerate().filter(move |(at, _)| bits & (1 << at) != 0);
+        (1..1 << all.len()).map(|bits| subset(bits).map(|(_, revision)| revision.clone()).collect()).collect()
+    } else {
+        all.iter().map(|revision| [revision.clone()].into()).collect()
+    };
+    sets.insert(those(|scratch, revision| revision <= scratch.rolling));
+    sets.insert(those(|scratch, revision| revision > scratch.rolling));
+    sets.insert(all);
+    sets.remove(&Revisions::new());
+    sets
+}

@@ -1,0 +1,50 @@
+//! Records for which services a revision without `control` was judged.
+//!
+//! A node that enrols later, or a service that is declared later, may use its files in a way that nothing has judged.
+//! `core/review.rs` finds those.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::documents::{MemoryFiles, Mounted, SearchPath, conf};
+use repos::{Change, Oid};
+
+use super::build::BatchBuilder;
+use crate::entry::{DiagnosisChange, Op, RepoName, VettingRecord};
+use crate::tree_files::LazyFiles;
+
+/// Paths with `control` that a record names. Further ones count as changed without it.
+const MAX_CONTROLLED: usize = 1000;
+
+impl BatchBuilder {
+    /// `None` if the client has `control` for all changes.
+    pub(super) fn vetting(&self, repo: &RepoName, commit: Oid, changes: &[Change]) -> Option<Op> {
+        let (with, without): (Vec<_>, Vec<_>) = changes.iter().partition(|change| self.client.controls(repo, change));
+        if without.is_empty() || !self.view.supports_plans() {
+            return None;
+        }
+        let layer = |change: &&Change| VettingRecord::layer_of(repo, &change.path.to_string()).to_owned();
+        let mut services: BTreeMap<String, BTreeSet<u64>> =
+            without.iter().map(|change| (layer(change), BTreeSet::new())).collect();
+        let global = self.view.repos.get(&RepoName::global())?;
+        let global = LazyFiles::new(global.store.clone(), global.record.head.commit);
+        // Most commits change only the layers that all nodes have.
+        let needs_groups = services.keys().any(|layer| !matches!(layer.as_str(), "default" | "global"));
+        let files = Mounted { subcluster: MemoryFiles::default(), global };
+        let cluster = needs_groups.then(|| conf::read_cluster(&files).ok()).flatten().unwrap_or_default();
+        let mut fingerprints = BTreeMap::new();
+        for declared in self.view.declared(repo) {
+            let layers = SearchPath::of_node(declared.node, cluster.groups_of(declared.node));
+            for service in declared.controlled() {
+                let fingerprint = *fingerprints.entry(service).or_insert_with(|| VettingRecord::fingerprint(service));
+                for (layer, judged) in &mut services {
+                    if !service.paths.is_empty() || layers.directories().contains(layer) {
+                        judged.insert(fingerprint);
+                    }
+                }
+            }
+        }
+        let controlled = with.iter().take(MAX_CONTROLLED).map(|change| change.path.to_string()).collect();
+        let record = VettingRecord { services, controlled };
+        Some(Op::Diagnosis(DiagnosisChange::Vetted { repo: repo.clone(), commit, record }))
+    }
+}
