@@ -4,6 +4,8 @@
 //! Behind the feature `http-server`, so that a program that only follows the configuration does not build a
 //! web framework.
 
+mod revocation;
+
 use std::convert::Infallible;
 use std::future::ready;
 use std::net::SocketAddr;
@@ -26,6 +28,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use self::revocation::serve_while_logged_in;
 use crate::api::{PROBLEM_JSON, Problem, Whoami};
 use crate::client::accounts::Accounts;
 use crate::control::Failure;

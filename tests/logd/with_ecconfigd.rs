@@ -1,9 +1,11 @@
 //! The configuration comes from a real ecconfigd, and stays in use while ecconfigd is down.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
 
 use lab::logs::{Client, Lab, check_exactly_once};
-use lab::{Server, eventually};
+use lab::{Server, eventually, ok};
 
 use crate::logd::http::{curl, response};
 
@@ -35,10 +37,33 @@ fn logd_applies_commits_and_restarts_without_ecconfigd() {
     let (status, page) = lines(&format!("admin:{}", password.trim()));
     assert_eq!((status.as_str(), page["lines"].as_array().map(Vec::len)), ("200", Some(50)), "{page}");
     assert_eq!(lines("admin:wrong").0, "401");
+    check_stream_ends_with_its_token(&lab, &server);
     // Without ecconfigd, logd starts with the configuration that it has stored.
     server.kill();
     lab.kill("n1");
     lab.start("n1");
     Client::new(lab.socket("n1", "b"), "three").send_until(10);
     eventually("lines without ecconfigd", || (lab.lines("b").len() == 60).then_some(()));
+}
+
+fn check_stream_ends_with_its_token(lab: &Lab, server: &Server) {
+    let eccfg = |args: &[&str]| ok(server.eccfg(server.dir.path()).args(args));
+    let follow = |name: &str| {
+        let token = eccfg(&["token", "create", name, "--role", "reader"]);
+        let mut curl = curl(lab, "n1", &server.ca(), "/logs/a/follow");
+        curl.args(["--no-buffer", "--include", "--oauth2-bearer", token.trim()]);
+        let mut child = curl.stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        assert!(lines.next().unwrap().contains("200"));
+        (token, child, lines)
+    };
+    let (_, mut staying, mut lines) = follow("stays");
+    let (token, mut ending, _open) = follow("ends");
+    eccfg(&["token", "revoke", token.split('_').nth(1).unwrap()]);
+    let status = eventually("the stream of the revoked token ends", || ending.try_wait().unwrap());
+    assert!(!status.success(), "the client has to notice that the stream was cut");
+    Client::new(lab.socket("n1", "a"), "later").send_until(1);
+    assert!(lines.any(|line| line.contains("later")), "the other stream goes on");
+    staying.kill().unwrap();
+    staying.wait().unwrap();
 }

@@ -14,7 +14,7 @@ use crate::identity::ReloadingIdentity;
 use crate::sync::locked;
 
 /// A revoked or changed login remains valid here for at most this long.
-const CACHE_TTL: Duration = Duration::from_secs(60);
+pub const CACHE_TTL: Duration = Duration::from_secs(15);
 /// More logins than a cluster has; at this number the cache is cleared, so that guesses cannot fill the
 /// memory.
 const CACHE_MAX: usize = 10_000;

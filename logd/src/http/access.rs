@@ -4,7 +4,7 @@
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use cluster::http_server::{HttpError, authenticate};
+use cluster::http_server::{HttpError, authenticate, serve_while_logged_in};
 use http::header::AUTHORIZATION;
 
 use super::App;
@@ -20,7 +20,10 @@ pub(super) async fn readers(State(app): State<App>, request: Request, next: Next
     // A valid login suffices, whatever the certificate permits.
     let has_login = request.headers().get(AUTHORIZATION).is_some_and(|header| header.to_str().is_ok());
     match peer.filter(|_| !has_login) {
-        None => drop(authenticate(app.accounts.as_deref(), request.headers()).await?),
+        None => {
+            authenticate(app.accounts.as_deref(), request.headers()).await?;
+            return serve_while_logged_in(app.accounts, request, next).await;
+        }
         Some(PeerIdentity::Member) => {}
         Some(PeerIdentity::Node { node, voter }) => {
             if !voter && !app.control.is_manager(&node) {

@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster::api::{AccountRole, Whoami};
-use cluster::http_server::{HttpError, authenticate};
+use cluster::http_server::{HttpError, authenticate, serve_while_logged_in};
 use cluster::identity::Peer;
 use http::header::ORIGIN;
 
@@ -18,6 +18,7 @@ use super::listen::Transport;
 pub(super) async fn readers(State(app): State<App>, request: Request, next: Next) -> Result<Response, HttpError> {
     if needs_login(&request) {
         authenticate(app.accounts.as_deref(), request.headers()).await?;
+        return serve_while_logged_in(app.accounts, request, next).await;
     }
     Ok(next.run(request).await)
 }
@@ -29,12 +30,15 @@ pub(super) async fn writers(State(app): State<App>, request: Request, next: Next
     if is_plain && request.headers().contains_key(ORIGIN) {
         return Err(HttpError::forbidden("requests of web pages are not taken here"));
     }
-    if needs_login(&request) && !may_write(&authenticate(app.accounts.as_deref(), request.headers()).await?) {
+    if !needs_login(&request) {
+        return Ok(next.run(request).await);
+    }
+    if !may_write(&authenticate(app.accounts.as_deref(), request.headers()).await?) {
         return Err(HttpError::forbidden(
             "this account may ask, but neither add nor remove: that takes a committer or an admin",
         ));
     }
-    Ok(next.run(request).await)
+    serve_while_logged_in(app.accounts, request, next).await
 }
 
 /// Lets a request pass if its client is a node.
