@@ -3,18 +3,28 @@
 //! A command never prints by itself. Everything passes through [`Ui`], which knows whether there is a
 //! terminal (colours, prompts), and which tests read. When the reader closes the pipe (`eccfg log | head`),
 //! the command ends silently.
+//!
+//! Invariant: nothing that others have written controls a terminal. Files, messages and the output of commands reach a
+//! terminal with their control characters made visible, and a pipe as they are.
 
-use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
 
 use crate::environment::Environment;
 use crate::prompt::{ProcessTerminal, Terminal};
+
+/// Stands for ESC in our own styles until they are printed. It is random, so that no content can have it.
+static OWN_ESCAPE: LazyLock<String> = LazyLock::new(|| {
+    let random = getrandom::u64().expect("the kernel's random source does not fail once the system is up");
+    format!("\x1b{random:016x}")
+});
 
 /// The output streams of a command, and the terminal that it may prompt on.
 pub struct Ui {
     out: Box<dyn Write>,
     err: Box<dyn Write>,
     terminal: Option<Box<dyn Terminal>>,
+    out_is_terminal: bool,
     colour_out: bool,
     colour_err: bool,
     quiet: bool,
@@ -46,6 +56,7 @@ impl Ui {
             out: Box::new(io::stdout()),
             err: Box::new(io::stderr()),
             terminal,
+            out_is_terminal: io::stdout().is_terminal(),
             colour_out: colours && io::stdout().is_terminal(),
             colour_err: colours && io::stderr().is_terminal(),
             quiet: false,
@@ -55,7 +66,16 @@ impl Ui {
 
     /// Uses these streams, without colours. Prompts go to `terminal`.
     pub fn with_streams(out: Box<dyn Write>, err: Box<dyn Write>, terminal: Option<Box<dyn Terminal>>) -> Ui {
-        Ui { out, err, terminal, colour_out: false, colour_err: false, quiet: false, json: false }
+        Ui {
+            out,
+            err,
+            terminal,
+            out_is_terminal: false,
+            colour_out: false,
+            colour_err: false,
+            quiet: false,
+            json: false,
+        }
     }
 
     /// `--quiet`: omits notes and progress; results and errors stay.
@@ -83,12 +103,28 @@ impl Ui {
 
     /// Prints a line of the result.
     pub fn line(&mut self, text: impl AsRef<str>) -> Result<(), OutputError> {
-        self.bytes(harmless(text.as_ref()).as_bytes())?;
-        self.bytes(b"\n")
+        self.own_bytes(harmless(text.as_ref()).as_bytes())?;
+        self.own_bytes(b"\n")
     }
 
-    /// Prints raw bytes of the result; a patch may contain any.
+    /// Prints a line that quotes a message or the output of a command, as [`Ui::bytes`] does.
+    pub fn quoted_line(&mut self, text: impl AsRef<str>) -> Result<(), OutputError> {
+        self.bytes(format!("{}\n", text.as_ref()).as_bytes())
+    }
+
+    /// Prints content, such as a patch. A pipe gets exactly these bytes.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), OutputError> {
+        if !self.out_is_terminal {
+            return self.own_bytes(bytes);
+        }
+        for chunk in bytes.utf8_chunks() {
+            self.own_bytes(format!("{}{}", harmless(chunk.valid()), chunk.invalid().escape_ascii()).as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Prints bytes that only this program has written, such as its help with colours.
+    pub(crate) fn own_bytes(&mut self, bytes: &[u8]) -> Result<(), OutputError> {
         self.out.write_all(bytes).map_err(OutputError::from_io)
     }
 
@@ -130,7 +166,7 @@ impl Ui {
     /// errors are ignored.
     pub fn diagnostic(&mut self, label: &str, style: Style, text: &str) {
         let label = if self.colour_err { paint(style, &format!("{label}:")) } else { format!("{label}:") };
-        let _ = writeln!(self.err, "{label} {}", harmless(text));
+        self.diagnostic_line(&format!("{label} {text}"));
     }
 
     /// Prints the continuation of a diagnostic.
@@ -138,7 +174,7 @@ impl Ui {
         let _ = writeln!(self.err, "{}", harmless(text));
     }
 
-    /// Returns `text` in `style` if standard output shows colours.
+    /// Returns `text` in `style` if standard output shows colours. Only this [`Ui`] can print the result.
     pub fn styled(&self, style: Style, text: &str) -> String {
         if self.colour_out { paint(style, text) } else { text.to_owned() }
     }
@@ -157,23 +193,27 @@ fn paint(style: Style, text: &str) -> String {
         Style::Cyan => "36",
         Style::Bold => "1",
     };
-    format!("\x1b[{code}m{text}\x1b[0m")
+    let escape = OWN_ESCAPE.as_str();
+    format!("{escape}[{code}m{text}{escape}[0m")
 }
 
 /// Lines contain what others have written, such as names of files and messages of commits, which must not
 /// control the terminal: of escape sequences only those of [`paint`] remain.
-fn harmless(text: &str) -> Cow<'_, str> {
-    const STYLES: [&str; 6] = ["\x1b[0m", "\x1b[1m", "\x1b[31m", "\x1b[32m", "\x1b[33m", "\x1b[36m"];
-    let is_harmless = |c: char| !c.is_control() || matches!(c, '\n' | '\t');
-    if text.chars().all(is_harmless) {
-        return Cow::Borrowed(text);
+fn harmless(text: &str) -> String {
+    text.split(OWN_ESCAPE.as_str()).map(visible).collect::<Vec<_>>().join("\x1b")
+}
+
+fn visible(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        let reorders_text = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if reorders_text || (c.is_control() && !matches!(c, '\n' | '\t')) {
+            shown.extend(c.escape_default());
+        } else {
+            shown.push(c);
+        }
     }
-    let is_style = |text: &str| STYLES.iter().any(|style| text.starts_with(style));
-    let mut harmless = String::with_capacity(text.len());
-    for (at, c) in text.char_indices() {
-        if is_harmless(c) || is_style(&text[at..]) { harmless.push(c) } else { harmless.extend(c.escape_default()) }
-    }
-    Cow::Owned(harmless)
+    shown
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -200,6 +240,7 @@ mod tests {
     fn names_of_files_cannot_control_the_terminal() {
         assert_eq!(harmless("a\x1b[2J\u{9b}31m\rb"), "a\\u{1b}[2J\\u{9b}31m\\rb");
         let own = format!("{}\té\n", paint(Style::Red, "r1"));
-        assert_eq!(harmless(&own), own);
+        assert_eq!(harmless(&own), "\x1b[31mr1\x1b[0m\té\n");
+        assert_eq!(harmless("\x1b[31m\u{202e}"), "\\u{1b}[31m\\u{202e}", "a colour of the content");
     }
 }

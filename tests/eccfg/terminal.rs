@@ -77,3 +77,22 @@ fn node_is_removed_after_a_yes() {
         assert_eq!(!ok(&mut session.command(&["node", "list"])).contains("w1"), is_removed);
     }
 }
+
+#[test]
+fn control_characters_are_visible_only_on_terminals() {
+    let server = Server::start();
+    let mut session = Session::new(&server);
+    session.checkout("a");
+    session.edit("a/default/page", "\x1b[8mhidden\x1b[31m\rover\n");
+    ok(&mut session.command(&["commit", "--wc", "a", "--add-all", "-m", "page"]));
+    session.edit("a/default/page", "plain\n");
+    for args in [&["show", "r2"][..], &["diff", "--wc", "a"], &["diff", "--from", "1", "--to", "2"]] {
+        assert!(ok(&mut session.command(args)).contains("\x1b[8mhidden\x1b[31m\rover\n"), "{args:?}");
+        for colours in [None, Some(("NO_COLOR", "1"))] {
+            let (mut child, mut terminal) = spawn_on_terminal(session.command(args).envs(colours));
+            let shown = read_until(&mut terminal, None);
+            assert!(child.wait().expect("the child can be waited for").success(), "{shown}");
+            assert!(shown.contains(r"\u{1b}[8mhidden\u{1b}[31m\rover"), "{args:?}: {shown:?}");
+        }
+    }
+}

@@ -12,19 +12,19 @@ const COLUMNS: usize = 40;
 
 /// A text has its own lines. A list of objects becomes a table, any other object a line for each key.
 pub fn lines(value: &Value) -> Vec<String> {
+    raw_lines(value).iter().map(|line| printable_keeping(line, &['\t'])).collect()
+}
+
+/// The same with the control characters that the program has sent. The caller makes them safe for a terminal.
+pub fn raw_lines(value: &Value) -> Vec<String> {
     match value {
         Value::Null => vec!["done".to_owned()],
         Value::Array(items) if items.is_empty() => vec!["none".to_owned()],
         Value::Object(entries) if entries.is_empty() => vec!["none".to_owned()],
-        Value::Array(items) => table(items).unwrap_or_else(|| items.iter().flat_map(lines).collect()),
+        Value::Array(items) => table(items).unwrap_or_else(|| items.iter().flat_map(raw_lines).collect()),
         Value::Object(entries) => on_one_line(entries).map_or_else(|| by_key(entries), |line| vec![line]),
-        other => cell(other).lines().map(safe_line).collect(),
+        other => cell(other).split_terminator('\n').map(str::to_owned).collect(),
     }
-}
-
-/// The text of a program may have anything in it.
-fn safe_line(line: &str) -> String {
-    printable_keeping(line, &['\t'])
 }
 
 fn cell(value: &Value) -> String {
@@ -60,15 +60,15 @@ fn on_one_line(entries: &Map<String, Value>) -> Option<String> {
         return None;
     }
     let line = entries.iter().map(|(key, value)| format!("{key} {}", plain(value))).collect::<Vec<_>>().join(", ");
-    (line.chars().count() <= LINE_CHARS).then(|| safe_line(&line))
+    (line.chars().count() <= LINE_CHARS).then_some(line)
 }
 
 fn by_key(entries: &Map<String, Value>) -> Vec<String> {
     let of_key = |(key, value): (&String, &Value)| {
         if is_plain(value) {
-            return vec![safe_line(&format!("{key}: {}", plain(value)))];
+            return vec![format!("{key}: {}", plain(value))];
         }
-        let below = lines(value);
+        let below = raw_lines(value);
         match below.as_slice() {
             [line] => vec![format!("{key}: {line}")],
             _ => std::iter::once(format!("{key}:")).chain(below.into_iter().map(|line| format!("  {line}"))).collect(),
@@ -94,10 +94,7 @@ fn table(items: &[Value]) -> Option<Vec<String>> {
     }
     let heading = names.iter().map(|name| name.to_uppercase()).collect();
     let cells = |row: &&Map<String, Value>| {
-        names
-            .iter()
-            .map(|name| row.get(*name).map_or_else(|| "-".to_owned(), |value| safe_line(&plain(value))))
-            .collect()
+        names.iter().map(|name| row.get(*name).map_or_else(|| "-".to_owned(), plain)).collect()
     };
     Some(columns(&std::iter::once(heading).chain(rows.iter().map(cells)).collect::<Vec<Vec<String>>>()))
 }

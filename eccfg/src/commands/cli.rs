@@ -61,7 +61,7 @@ fn report_refusal(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             let text = refusal.render();
             let text = if ui.coloured() { text.ansi().to_string() } else { text.to_string() };
-            match ui.bytes(text.as_bytes()) {
+            match ui.own_bytes(text.as_bytes()) {
                 Ok(()) => 0,
                 Err(error) => error::report(&CommandError::Output(error), ui),
             }

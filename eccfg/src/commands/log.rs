@@ -133,7 +133,7 @@ pub fn print_entry(entry: &LogEntry, cx: &mut Context<'_>) -> Result<(), Command
     let pushed_by = pushed_by.map_or_else(String::new, |account| format!("  pushed by {account}"));
     cx.ui.line(format!("{revision}  {short}  {}  {}{pushed_by}", entry.time, entry.author))?;
     for line in entry.message.trim_end().lines() {
-        cx.ui.line(format!("    {line}").trim_end())?;
+        cx.ui.quoted_line(format!("    {line}").trim_end())?;
     }
     Ok(())
 }

@@ -70,5 +70,5 @@ fn print(event: &CommandEvent, cx: &mut Context<'_>) -> Result<(), CommandError>
     if cx.ui.json() {
         return Ok(cx.ui.json_line(event)?);
     }
-    trial::lines(event).iter().try_for_each(|line| cx.ui.line(line)).map_err(Into::into)
+    trial::lines(event).iter().try_for_each(|line| cx.ui.quoted_line(line)).map_err(Into::into)
 }

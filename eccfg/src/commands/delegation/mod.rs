@@ -233,19 +233,19 @@ fn print(
     let lines = match (&event.error, event.part.as_ref().or(event.ok.as_ref())) {
         (Some(_), _) if !with_names => Vec::new(),
         // Like an answer, it may have several lines, and anything in them.
-        (Some(error), _) => text::lines(&Value::from(match &event.hint {
+        (Some(error), _) => text::raw_lines(&Value::from(match &event.hint {
             Some(hint) => format!("error: {error} ({hint})"),
             None => format!("error: {error}"),
         })),
         // The end of what was streamed. Only a change is worth the word "done".
         (None, Some(Value::Null)) if command.role == AccountRole::Reader => Vec::new(),
-        (None, Some(value)) => text::lines(value),
+        (None, Some(value)) => text::raw_lines(value),
         (None, None) => Vec::new(),
     };
     for line in lines {
         match with_names {
-            true => cx.ui.line(format!("{}: {line}", event.node))?,
-            false => cx.ui.line(line)?,
+            true => cx.ui.quoted_line(format!("{}: {line}", event.node))?,
+            false => cx.ui.quoted_line(line)?,
         }
     }
     Ok(())
