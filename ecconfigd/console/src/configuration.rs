@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Console;
 use super::frame::{Page, Section};
-use super::parts::{Tone, ago, badge, commit_link, person, subject};
+use super::parts::{Tone, ago, authorship, badge, commit_link, subject};
 use super::visit::Visit;
 pub(super) use editors::Editors;
 
@@ -111,7 +111,7 @@ impl Page for Repositories {
                             Some(commit) => {
                                 span.subject { (commit_link(&info.name, commit)) " " (subject(&commit.message)) }
                                 span.quiet {
-                                    (person(commit.pushed_by.as_deref().unwrap_or(&commit.author))) ", " (ago(&commit.time))
+                                    (authorship(commit)) ", " (ago(&commit.time))
                                 }
                             }
                             None => { span.quiet { "empty" } }

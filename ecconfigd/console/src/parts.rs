@@ -126,8 +126,18 @@ pub(super) fn heard(heard: Option<HumanDuration>) -> String {
     }
 }
 
+/// The author of a commit, and the account that has pushed it if that differs: a pushed commit may claim any author.
+pub(super) fn authorship(commit: &LogEntry) -> String {
+    let author = person(&commit.author);
+    match commit.pushed_by.as_deref().filter(|account| *account != commit.author) {
+        None => author.to_owned(),
+        Some(account) if person(account) == author => format!("{author}, pushed by {account}"),
+        Some(account) => format!("{author}, pushed by {}", person(account)),
+    }
+}
+
 /// The name in `Name <mail>`.
-pub(super) fn person(author: &str) -> &str {
+fn person(author: &str) -> &str {
     author.split(" <").next().unwrap_or(author)
 }
 

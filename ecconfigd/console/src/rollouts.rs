@@ -20,7 +20,7 @@ use maud::{Markup, html};
 use serde::Serialize;
 
 use super::frame::{Page, Section};
-use super::parts::{Tone, ago, badge, end_of, person, repo_address, state_in, subject};
+use super::parts::{Tone, ago, authorship, badge, end_of, repo_address, state_in, subject};
 use super::submission::Submission;
 use super::visit::Visit;
 
@@ -178,7 +178,7 @@ impl Newest {
             section.rollout {
                 h2 { (repo) " " a href=(repo_address(repo, &format!("commit/{revision}"))) { "r" (revision) } " " (self.state()) }
                 @if let Some(commit) = &self.commit {
-                    p { (subject(&commit.message)) " " span.quiet { (person(&commit.author)) ", " (ago(&commit.time)) } }
+                    p { (subject(&commit.message)) " " span.quiet { (authorship(commit)) ", " (ago(&commit.time)) } }
                 }
                 (confirmation(visit, &self.rollout))
                 (self.failures())

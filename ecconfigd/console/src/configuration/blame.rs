@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::file::{Content, SHOWN, Start};
 use super::{At, api_address};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, breadcrumbs, commit_link, highlighted, person, subject};
+use crate::parts::{ago, authorship, breadcrumbs, commit_link, highlighted, subject};
 use crate::visit::Visit;
 
 #[derive(Serialize)]
@@ -94,7 +94,7 @@ impl Blamed {
         let commit = self.blame.commits.iter().find(|commit| commit.commit == lines.commit);
         html! {
             @if let Some(commit) = commit {
-                (commit_link(self.repo.as_str(), commit)) " " (person(&commit.author)) " "
+                (commit_link(self.repo.as_str(), commit)) " " (authorship(commit)) " "
                 span.quiet title=(subject(&commit.message)) { (ago(&commit.time)) }
             }
         }

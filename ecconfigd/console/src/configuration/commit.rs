@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::{api_address, rollback};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, bars, breadcrumbs, commit_name, heard, patch, person, state_badge, state_in, subject};
+use crate::parts::{ago, authorship, bars, breadcrumbs, commit_name, heard, patch, state_badge, state_in, subject};
 use crate::rollouts::confirmation;
 use crate::visit::Visit;
 
@@ -90,10 +90,7 @@ impl Page for Commit {
             (breadcrumbs(self.repo.as_str(), "", ""))
             h1 { span.quiet { (commit_name(commit)) } " " (subject(&commit.message)) }
             p.quiet {
-                (person(&commit.author)) ", " (ago(&commit.time))
-                @if let Some(account) = commit.pushed_by.as_deref().filter(|account| *account != commit.author) {
-                    ", pushed by " (person(account))
-                }
+                (authorship(commit)) ", " (ago(&commit.time))
                 ", " code { (commit.commit.chars().take(10).collect::<String>()) }
             }
             @if !body.is_empty() { pre.message tabindex="0" { (body) } }

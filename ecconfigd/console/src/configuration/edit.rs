@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::file::Content;
 use super::{At, api_address};
 use crate::frame::{Page, Section};
-use crate::parts::{breadcrumbs, commit_link, file_address, lines, patch, person, repo_address, source, subject};
+use crate::parts::{authorship, breadcrumbs, commit_link, file_address, lines, patch, repo_address, source, subject};
 use crate::submission::{Fields, Submission};
 use crate::visit::Visit;
 
@@ -359,7 +359,7 @@ impl Editor {
                 p { b { "Others have changed the same lines" } }
                 ul {
                     @for commit in &theirs.commits {
-                        li { (commit_link(self.repo.as_str(), commit)) " " (person(&commit.author)) ": " (subject(&commit.message)) }
+                        li { (commit_link(self.repo.as_str(), commit)) " " (authorship(commit)) ": " (subject(&commit.message)) }
                     }
                 }
                 (patch(&theirs.patch, false))

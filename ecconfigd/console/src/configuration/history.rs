@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{api_address, rollback, tabs};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, bars, breadcrumbs, commit_link, patch, person, repo_address, subject};
+use crate::parts::{ago, authorship, bars, breadcrumbs, commit_link, patch, repo_address, subject};
 use crate::visit::Visit;
 
 /// Commits on a page.
@@ -96,7 +96,7 @@ impl History {
             li {
                 span { (commit_link(repo, commit)) }
                 span.subject { (subject(&commit.message)) }
-                span.quiet { (person(&commit.author)) ", " (ago(&commit.time)) }
+                span.quiet { (authorship(commit)) ", " (ago(&commit.time)) }
                 span.actions {
                     @if let (Some(revision), false) = (commit.revision, is_newest) {
                         a href={ (repo_address(repo, "compare")) "?from=" (revision) } { "Compare" }

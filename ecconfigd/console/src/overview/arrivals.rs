@@ -9,7 +9,7 @@ use futures::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use crate::parts::{ago, commit_link, person, subject};
+use crate::parts::{ago, authorship, commit_link, subject};
 use crate::visit::Visit;
 
 /// Commits on the page, of all repositories together.
@@ -88,7 +88,7 @@ pub(super) fn list(commits: &[Arrival]) -> Markup {
                     span { (arrival.repo) " " (commit_link(&arrival.repo, &arrival.commit)) }
                     span.subject { (subject(&arrival.commit.message)) }
                     span.quiet {
-                        (person(arrival.commit.pushed_by.as_deref().unwrap_or(&arrival.commit.author)))
+                        (authorship(&arrival.commit))
                         ", " (ago(&arrival.commit.time))
                     }
                     (arrival.progress())
