@@ -25,3 +25,4 @@ mod session;
 mod subclusters;
 mod terminal;
 mod watch;
+mod without_findings;

@@ -3,6 +3,7 @@
 use cluster::api::diagnosis::{ClusterFinding, grouped};
 use cluster::api::{MemberState, NodeHealth, NodeInfo, NodeReport, ReportState};
 use cluster::columns::columns;
+use cluster::error::Chain;
 use serde::Serialize;
 
 use crate::connect::Access;
@@ -28,8 +29,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let mut nodes = client.nodes().await?;
-    let (states, findings) = tokio::try_join!(client.member_states(), client.findings())?;
-    let findings = findings.unwrap_or_default();
+    let (states, findings) = tokio::join!(client.member_states(), client.findings());
+    let states = states?;
+    let findings = findings.inspect_err(|error| cx.ui.warning(format!("the findings are unknown: {}", Chain(error))));
+    let findings = findings.ok().flatten().unwrap_or_default();
     let of_node =
         |node: &NodeInfo| -> Vec<_> { findings.iter().filter(|one| one.node.as_ref() == Some(&node.name)).collect() };
     let leaving = leaving(&nodes, &states);
