@@ -56,6 +56,8 @@ pub enum Feature {
     Plans,
     /// The conditions that nodes report, the records of findings and silences, and their routes.
     Diagnosis,
+    /// The parents of tokens, and the records from which the names in certificates follow.
+    Trust,
     /// In `duravip.toml`: required and named hooks, and checks that rank. Also the messages between members that these
     /// need.
     RequiredHooks,
@@ -70,6 +72,7 @@ impl Feature {
     /// The cluster version from which on it may be used.
     pub const fn version(self) -> u32 {
         match self {
+            Self::Trust => 3,
             Self::DuravipKey
             | Self::DottedNodeNames
             | Self::UnknownNodes

@@ -414,3 +414,26 @@ fn certificate_covers_only_its_names() {
     assert!(covers(&["web1.EXAMPLE", "[FE80:0::1]:2027", "0.0.0.0:2027", "127.0.0.1:1", "localhost", "n1"]));
     assert!(covers(&[]) && !covers(&["web1.example", "web2.example"]) && !covers(&["10.0.0.1:2027"]));
 }
+
+#[tokio::test]
+async fn client_certificate_is_refused_as_a_server() {
+    let trust = Trust::new();
+    let server = trust.serve("n1", Router::new().route("/", get(async || "ok"))).await;
+    let ca = trust.ca.certificate_pem();
+    for (role, is_server) in [(NodeRole::Learner, true), (NodeRole::Client, false)] {
+        let key = KeyRequest::generate("n1").unwrap();
+        let chain = trust.ca.issue(key.csr_pem(), &NodeCert::new("n1", "default", role), DEFAULT_VALIDITY).unwrap();
+        server.identity.replace(&key.into_identity(&chain.pem, &chain.ca_pem).unwrap()).unwrap();
+        let trusting = ApiClient::new(vec![server.url()], ca, Credentials::None).unwrap();
+        let (pinned, _) = ApiClient::pinned(vec![server.url()], trust.ca.fingerprint()).unwrap();
+        for client in [trusting, pinned] {
+            let refusal = client.get_bytes("/", 10).await.err().map(|error| cluster::error::Chain(&error).to_string());
+            assert_eq!(refusal.is_none(), is_server, "{refusal:?}");
+            assert!(refusal.as_ref().is_none_or(|why| why.contains("not a server's")), "{refusal:?}");
+        }
+        let address = server.address.to_string();
+        let peer = cluster::node_connection::connect_to_server(&server.identity, "n1", &address, b"h2").await;
+        assert_eq!(peer.is_ok(), is_server);
+        ApiClient::of_daemon(server.url(), ca, Credentials::None).unwrap().get_bytes("/", 10).await.unwrap();
+    }
+}

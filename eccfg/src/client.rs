@@ -9,11 +9,11 @@ use bytes::Bytes;
 use cluster::api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
 use cluster::api::{AbortRequest, Aborted, ConfirmedCommit, Revert, Stop};
 use cluster::api::{
-    AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest, CommitDetail,
-    ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo, GroupRequest, Head,
-    LogEntry, MemberState, MultiCommitRequest, MultiCommitResponse, NodeInfo, NodeReport, NodeTokenRequest,
-    NodeTokenResponse, PasswordRequest, PinRequest, RepoInfo, RevisionSpec, Rollout, RolloutAction, RolloutRequest,
-    Target, TokenCreated, TokenInfo, TokenRequest, TreeEntry, TrialRequest, UserInfo, UserRequest,
+    AccountRights, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
+    CommitDetail, ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo,
+    GroupRequest, Head, LogEntry, MemberState, MultiCommitRequest, MultiCommitResponse, NodeInfo, NodeReport,
+    NodeTokenRequest, NodeTokenResponse, PasswordRequest, PinRequest, RepoInfo, RevisionSpec, Rollout, RolloutAction,
+    RolloutRequest, Target, TokenCreated, TokenInfo, TokenRequest, TreeEntry, TrialRequest, UserInfo, UserRequest,
 };
 use cluster::client::{ApiClient, Call, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path};
 use cluster::units::HumanDuration;
@@ -490,19 +490,31 @@ impl ConfigClient {
     /// Changes the user's password. Not repeated at another server: the login of a second attempt would be
     /// the old one.
     pub async fn change_password(&self, new: &str) -> Result<(), ClientError> {
-        let request = PasswordRequest { password: new.to_owned() };
+        self.change_password_with(new, false).await
+    }
+
+    pub async fn change_password_with(&self, new: &str, end_tokens: bool) -> Result<(), ClientError> {
+        let request = PasswordRequest { password: new.to_owned(), end_tokens };
         self.client.send(Call::put("/api/v1/password").json(&request)?).await.map(drop)
     }
 
     /// Sets the lost password of an account.
     pub async fn reset_password(&self, user: &str, new: &str) -> Result<(), ClientError> {
-        let request = PasswordRequest { password: new.to_owned() };
+        self.reset_password_with(user, new, false).await
+    }
+
+    pub async fn reset_password_with(&self, user: &str, new: &str, end_tokens: bool) -> Result<(), ClientError> {
+        let request = PasswordRequest { password: new.to_owned(), end_tokens };
         let call = Call::put(&format!("/api/v1/users/{}/password", escape(user)));
         self.client.send(call.json(&request)?.idempotency_key(&random_key())).await.map(drop)
     }
 
     pub async fn users(&self) -> Result<Vec<UserInfo>, ClientError> {
         self.client.get_json("/api/v1/users").await
+    }
+
+    pub async fn user_rights(&self, name: &str) -> Result<AccountRights, ClientError> {
+        self.client.get_json(&format!("/api/v1/users/{}/rights", escape(name))).await
     }
 
     pub async fn create_user(&self, name: &str, request: &UserRequest) -> Result<UserInfo, ClientError> {

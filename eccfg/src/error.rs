@@ -277,10 +277,14 @@ fn findings_diagnostic(findings: &Findings) -> Diagnostic {
     }
 }
 
+/// The way in that needs no password.
+pub(crate) const LOST_PASSWORD: &str =
+    "root of a voting server sets a lost password with `eccfg password --reset USER`";
+
 fn server_hint(error: &ClientError) -> Option<String> {
     let Some(api) = error.api() else {
         let hint = if let ClientError::Certificate { .. } = error {
-            "`eccfg node enroll --replace` makes a new identity with a token of `eccfg node token`"
+            "`eccfg node enroll --replace` makes a new identity with a token of `eccfg node token --client --node NAME`"
         } else if error.is_about_certificate() {
             "is --ca the CA of this cluster, and is the server named as in its certificate?"
         } else if error.is_temporary() {
@@ -297,7 +301,7 @@ fn server_hint(error: &ClientError) -> Option<String> {
         return Some("the server has an older release, which does not know this: upgrade it first".to_owned());
     }
     match api.status {
-        401 => Some("log in with --username and --password-file, or --token-file".to_owned()),
+        401 => Some(format!("log in with --username and --password-file, or --token-file; {LOST_PASSWORD}")),
         403 => Some("log in as a user with that right".to_owned()),
         429 | 503 => Some(api.retry_after.map_or_else(
             || "try again later".to_owned(),

@@ -17,7 +17,7 @@ use cluster::os::files;
 use cluster::os::node_files::{BOOT, ECCFG};
 
 use crate::environment::Environment;
-use crate::error::CommandError;
+use crate::error::{CommandError, LOST_PASSWORD};
 use crate::settings::{Login, Secret, Settings, SettingsError, StoredPassword};
 
 /// The servers in the machine's `eccfg.toml`, else those in `boot.toml`.
@@ -43,7 +43,12 @@ pub(crate) fn login(environment: &Environment, ca_pem: &str) -> Result<Option<(O
     let Some(file) = own_file(environment).filter(|_| own.iter().any(|ca| trusted.contains(ca))) else {
         return Ok(None);
     };
-    let settings = Settings::of_file(&file)?;
+    let settings = Settings::of_file(&file).map_err(|error| match error {
+        SettingsError::Read { .. } | SettingsError::EmptySecret { .. } => {
+            CommandError::caused_by("the login of this machine is missing", error).or_hint(LOST_PASSWORD)
+        }
+        error => error.into(),
+    })?;
     Ok(Some((settings.username, settings.login)))
 }
 
@@ -73,10 +78,14 @@ pub(crate) fn replace_password(environment: &Environment, old: &str, new: &Secre
 /// Writes a password that was reset where eccfg of this machine would read the old one.
 pub(crate) fn store_password(environment: &Environment, username: &str, new: &Secret) {
     let Some(file) = own_file(environment) else { return };
-    let is_user = Settings::of_file(&file).is_ok_and(|settings| settings.username.as_deref() == Some(username));
-    if let Some(StoredPassword::InFile(path, _)) = Settings::stored_password(&file).filter(|_| is_user)
-        && let Err(error) = replace(&path, new)
-    {
+    let Some(path) = Settings::password_file_of(&file, username) else { return };
+    let stored = if path.exists() {
+        replace(&path, new)
+    } else {
+        // A restore does not bring the file back.
+        files::write_atomic(&path, format!("{}\n", new.expose()).as_bytes(), 0o600).map_err(Into::into)
+    };
+    if let Err(error) = stored {
         tracing::warn!("{} still has the old password: {error}", path.display());
     }
 }

@@ -156,6 +156,15 @@ impl Settings {
         }
     }
 
+    /// The file that an `eccfg.toml` names for the password of this user. It need not exist.
+    pub(crate) fn password_file_of(path: &Path, username: &str) -> Option<PathBuf> {
+        let source = Source::from_file(path).ok().filter(|source| source.username.as_deref() == Some(username))?;
+        match source.secret? {
+            SecretSource::PasswordFile(file) => Some(file),
+            _ => None,
+        }
+    }
+
     /// Whether an `eccfg.toml` has a login.
     pub(crate) fn has_secret(path: &Path) -> Result<bool, SettingsError> {
         Ok(Source::from_file(path)?.secret.is_some())

@@ -62,6 +62,7 @@ const COMMANDS: &[&[&str]] = &[
     &["user", "add"],
     &["user", "set"],
     &["user", "list"],
+    &["user", "show"],
     &["user", "remove"],
     &["group"],
     &["group", "set"],

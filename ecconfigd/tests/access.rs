@@ -324,7 +324,7 @@ async fn check_writing(caller: &Caller<'_>) {
     }
 }
 
-fn git(directory: &Path, server: &TestServer, args: &[&str]) -> (bool, String) {
+pub fn git(directory: &Path, server: &TestServer, args: &[&str]) -> (bool, String) {
     let ca = format!("http.sslCAInfo={}", server.data().join("ca.pem").display());
     let output = Command::new("timeout")
         .args(["60", "git", "-c", &ca, "-c", "user.name=Ada", "-c", "user.email=ada@example.org"])

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::support::{DEADLINE, TestServer};
 
 /// Waits for an entry with these texts, which is written a moment after its request.
-async fn find(server: &TestServer, query: &str, texts: &[&str]) -> Value {
+pub async fn find(server: &TestServer, query: &str, texts: &[&str]) -> Value {
     let begun = Instant::now();
     loop {
         let entries = server.json(&format!("/api/v1/audit?{query}")).await;
@@ -51,9 +51,9 @@ async fn requests_are_recorded_with_their_result() {
         let guess = server.anonymous(Method::GET, "/api/v1/whoami").basic_auth("mallory", Some("guess guess"));
         assert_eq!(guess.send().await.unwrap().status(), 401);
     }
-    find(&server, "action=login&result=denied", &["\"on\":\"mallory\"", "\"user\":\"\""]).await;
+    find(&server, "action=login&result=denied", &["\"on\":\"(no account)\"", "\"user\":\"\""]).await;
     let all = server.json("/api/v1/audit?limit=1000").await.to_string();
-    for secret in [&server.password, "correct horse", "guess guess", token["token"].as_str().unwrap()] {
+    for secret in [&server.password, "correct horse", "mallory", "guess guess", token["token"].as_str().unwrap()] {
         assert!(!all.contains(secret), "a secret is in the audit log: {all}");
     }
 
@@ -85,4 +85,30 @@ async fn commit_with_its_record_is_one_log_entry() {
         }
     }
     panic!("every commit costs more than one entry");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_login_names_only_accounts() {
+    let server = TestServer::start().await;
+    let form = server.anonymous(Method::POST, "/login").header("content-type", "application/x-www-form-urlencoded");
+    assert_eq!(form.body("username=hunter2&password=x").send().await.unwrap().status(), 401);
+    for user in ["hunter2", "token hunter2", "admin"] {
+        let guess = server.anonymous(Method::GET, "/api/v1/whoami").basic_auth(user, Some("wrong"));
+        assert_eq!(guess.send().await.unwrap().status(), 401);
+    }
+    find(&server, "action=login&result=denied", &["\"on\":\"admin\""]).await;
+    let all = server.json("/api/v1/audit").await.to_string();
+    assert!(all.contains("(no account)") && !all.contains("hunter2"), "{all}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flushes_and_own_reverts_are_recorded() {
+    let server = TestServer::start().await;
+    assert_eq!(server.request(Method::DELETE, "/api/v1/commands").send().await.unwrap().status(), 204);
+    let change = json!({"base": 1, "message": "m", "changes": [{"path": "default/a", "content": "a"}]});
+    assert_eq!(server.post("/api/v1/repos/default/commits?confirm=1s", &change).await.status(), 201);
+    find(&server, "action=command.flush", &["\"user\":\"admin\""]).await;
+    let revert = find(&server, "action=commit.revert", &["Revert revision 2 of default: "]).await;
+    assert_eq!((&revert["user"], &revert["revisions"]), (&json!("eccluster"), &json!({"default": 3})));
+    assert_eq!(server.json("/api/v1/audit?action=commit.revert").await.as_array().unwrap().len(), 1);
 }

@@ -406,3 +406,28 @@ async fn reader_sees_no_button_that_is_refused() {
     }
     browser.get("/configuration/default/edit/default/motd").await.has(403, &["rita may not commit to default"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn author_is_shown_with_the_pushing_account() {
+    let server = TestServer::start().await;
+    server.add_account("dev", json!({"role": "committer"})).await;
+    crate::enrolment::push(&server, "dev", "default", ("a", "text\n"));
+    let mut browser = Browser::logged_in(&server).await;
+    for path in ["/", "/configuration", "/configuration/default/history", "/configuration/default/blame/a", "/rollouts"]
+    {
+        browser.get(path).await.has(200, &["Ada, pushed by dev"]);
+    }
+}
+
+#[tokio::test]
+async fn joining_a_wider_group_shows_a_warning() {
+    let server = TestServer::start().await;
+    let group = server.request(Method::PUT, "/api/v1/groups/all").json(&json!({"role": "reader"}));
+    assert_eq!(group.send().await.unwrap().status(), 204);
+    server.add_account("rita", json!({"role": "reader"})).await;
+    let mut browser = Browser::logged_in(&server).await;
+    browser.get("/accounts").await.has(200, &["Your rights", "own role (admin)"]);
+    let fields = [("name", "rita"), ("role", "reader"), ("paths", "default:web"), ("group", "all"), ("step", "change")];
+    let saved = browser.submit("/accounts/users/rita", "/accounts/users", &fields).await;
+    browser.get(&saved.location.unwrap()).await.has(200, &["lets rita read more", "group all (reader)"]);
+}

@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 use crate::support;
 use crate::support::{DEADLINE, TestServer, reserve_port};
 
-async fn token(server: &TestServer) -> JoinToken {
+pub async fn token(server: &TestServer) -> JoinToken {
     let answer = server.post("/api/v1/node-tokens", &json!({"subcluster": "default"})).await;
     let answer: Value = answer.json().await.unwrap();
     answer["token"].as_str().unwrap().parse().unwrap()
 }
 
-fn options(first: &TestServer, data: &Path, node: &str, token: &JoinToken) -> join::Options {
+pub fn options(first: &TestServer, data: &Path, node: &str, token: &JoinToken) -> join::Options {
     join::Options {
         data: data.to_owned(),
         node: node.into(),
@@ -32,13 +32,13 @@ fn options(first: &TestServer, data: &Path, node: &str, token: &JoinToken) -> jo
     }
 }
 
-async fn run(data: &Path) -> Server {
+pub async fn run(data: &Path) -> Server {
     let server = Server::start(Options { data: data.to_owned(), ..Options::default() }).await.unwrap();
     server.app().core.wait_ready(DEADLINE).await.unwrap();
     server
 }
 
-async fn members(first: &TestServer, wanted: &[(&str, &str)]) {
+pub async fn members(first: &TestServer, wanted: &[(&str, &str)]) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     loop {
         let info = first.json("/api/v1/cluster").await;

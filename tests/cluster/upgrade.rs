@@ -3,10 +3,11 @@
 //! In the system tier this build behaves like a release. The release tier runs the real programs.
 
 use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Head};
-use cluster::client::ClientError;
+use cluster::client::{ApiClient, ClientError};
+use cluster::identity::ReloadingIdentity;
 use cluster::version::NEWEST;
 use lab::servers::{Former, Lab};
-use lab::{eventually, released};
+use lab::{eventually, ok, released};
 
 use crate::cluster::load::Load;
 
@@ -51,6 +52,45 @@ fn servers_are_upgraded_from_first_release_and_back() {
 #[ignore = "release tier"]
 fn servers_are_upgraded_from_second_release_and_back() {
     upgrade(&Former::Program(released::SECOND.program()), released::SECOND.cluster_version);
+}
+
+/// Version 2 has no records of enrolments and addresses.
+#[test]
+#[ignore = "system tier"]
+fn certificates_follow_what_happened_before_version_3() {
+    let mut lab = Lab::former_cluster(1, &Former::Simulated(2));
+    let url = lab.machine("n1").url();
+    for (node, dir) in [("web1", "ended"), ("web1", "web1"), ("web2", "web2")] {
+        let token = lab.eccfg_ok(&["node", "token", "--client", "--node", node]);
+        let enroll = ["eccfg", "node", "enroll", "--node", node, "--token", token.trim(), "--server", &url];
+        ok(lab.program(&enroll).arg("--identity").arg(lab.path(dir)));
+    }
+    let ca = std::fs::read_to_string(lab.ca()).unwrap();
+    lab.with_client(&["n1"], |admin| async move {
+        let password = "a-long-password".to_owned();
+        let account = serde_json::json!({"role": "committer", "password": password});
+        let _: serde_json::Value = admin.post_json("/api/v1/users/plain", &account).await.unwrap();
+        let login = cluster::client::Credentials::Basic { username: "plain".into(), password: password.into() };
+        let plain = ApiClient::new(admin.servers().to_vec(), &ca, login).unwrap();
+        for (client, second) in [(admin, "b.example"), (plain, "c.example")] {
+            let base = client.get_json::<Head>("/api/v1/repos/global/head").await.unwrap().revision;
+            let text = format!("[node.web1]\naddress = \"a.example\"\n[node.web2]\naddress = \"{second}\"\n");
+            let changes = vec![ChangeRequest::put("cluster.toml", text.into_bytes())];
+            let request = CommitRequest { base: base.into(), message: "Addresses".into(), changes };
+            let _: CommitResponse = client.post_json("/api/v1/repos/global/commits", &request).await.unwrap();
+        }
+    });
+    lab.install("n1", None);
+    eventually("the newest version", || (lab.cluster_info().ok()?.cluster_version?.reached == NEWEST).then_some(()));
+    let last_name = |dir: &str| {
+        let identity = ReloadingIdentity::load(lab.path(dir)).unwrap();
+        lab.with_client(&["n1"], |admin| async move {
+            let node = ApiClient::as_node(admin.servers().to_vec(), identity).unwrap();
+            let names = node.get_json::<Vec<String>>("/api/v1/certificate-names").await;
+            names.map(|mut names| names.pop().unwrap()).map_err(|error| error.status())
+        })
+    };
+    assert_eq!(["ended", "web1", "web2"].map(last_name), [Err(Some(403)), Ok("a.example".into()), Ok("::1".into())]);
 }
 
 /// What needs version 2 is refused, with the reason.

@@ -3,7 +3,8 @@
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
-use lab::{eccluster, ok};
+use cluster::identity::Identity;
+use lab::{Program, eccluster, eventually, fails, ok};
 
 use crate::eccfg::session::{Server, Session};
 
@@ -92,6 +93,12 @@ fn first_server_needs_no_login() {
     assert!(output.status.success(), "{output:?}");
     ok(&mut eccfg(&["node", "token"]));
 
+    std::fs::remove_file(server.password_file()).expect("the file exists");
+    assert!(fails(&mut eccfg(&["node", "token"])).contains("eccfg password --reset"));
+    let output = pipe(&mut eccfg(&["password", "--reset", "admin", "--password-stdin"]), "third-password\n");
+    assert!(output.status.success(), "{output:?}");
+    ok(&mut eccfg(&["node", "token"]));
+
     let other = Server::start();
     let mut command = eccfg(&["node", "token"]);
     command.env("ECCFG_SERVER", other.url()).env("ECCFG_CA", other.ca());
@@ -115,4 +122,56 @@ fn bound_token_enrolls_only_its_node() {
     assert!(enrolled.status.success(), "{enrolled:?}");
     let next = format!("Next: eccfg agent --identity {}/web1 --server {}\n", session.dir().display(), server.url());
     assert!(String::from_utf8_lossy(&enrolled.stdout).ends_with(&next), "{enrolled:?}");
+}
+
+#[test]
+fn unlimited_tokens_are_named_and_offered_to_end() {
+    let server = Server::start();
+    let mut session = Session::new(&server);
+    for (limits, is_unlimited) in [(&[][..], true), (&["--read", "default:web"], false)] {
+        let output = session.command(&["token", "create", "job"]).args(limits).output().expect("eccfg runs");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("has no limits"), is_unlimited, "{output:?}");
+    }
+    let password = std::fs::read_to_string(server.password_file()).expect("init wrote it").trim().to_owned();
+    let piped = pipe(&mut session.command(&["user", "set", "admin", "--password-stdin"]), &password);
+    assert!(String::from_utf8_lossy(&piped.stderr).contains("--end-tokens"), "{piped:?}");
+    for (answer, stay) in [("n", true), ("y", false)] {
+        assert_eq!(session.run_on_terminal("", &["password"], &["admin", &password, &password, &password, answer]), 0);
+        let listed = ok(&mut session.command(&["token", "list"]));
+        assert_eq!(["unlimited", "reader: read default:web"].map(|text| listed.contains(text)), [stay; 2], "{listed}");
+    }
+}
+
+#[test]
+fn effective_rights_are_shown_with_their_source() {
+    let server = Server::start();
+    let mut session = Session::new(&server);
+    let add = ["user", "add", "rita", "--role", "reader", "--path", "default:docs", "--password-stdin"];
+    assert!(pipe(&mut session.command(&add), "a-long-password\n").status.success());
+    session.run("", &["group", "set", "web", "--role", "committer", "--path", "default:web"]);
+    session.run("", &["user", "set", "rita", "--group", "web"]);
+    session.run("", &["user", "show", "rita"]);
+    session.run("", &["group", "set", "web", "--role", "reader", "--path", "default:web"]);
+    session.run("", &["user", "show"]);
+    session.run("", &["user", "show", "nosuch"]);
+    insta::assert_snapshot!(session.transcript());
+}
+
+#[test]
+fn agent_renews_its_certificate_for_a_new_address() {
+    let server = Server::start();
+    let mut session = Session::new(&server);
+    let token = ok(&mut session.command(&["node", "token", "--client"]));
+    let enroll =
+        ["node", "enroll", "--node", "w1", "--name", "w1.example", "--identity", "w1", "--token", token.trim()];
+    ok(&mut session.command(&enroll));
+    let mut agent = eccluster(session.dir());
+    agent.args(["eccfg", "agent", "--identity", "w1", "--data", "data", "--wc", "conf", "--server", &server.url()]);
+    let _agent = Program::start(agent.current_dir(session.dir()));
+    eventually("the agent follows", || session.dir().join("conf/global/cluster.toml").exists().then_some(()));
+    session.checkout("a");
+    session.edit("a/global/cluster.toml", "[node.w1]\naddress = \"127.0.0.7\"\n");
+    ok(&mut session.command(&["commit", "--wc", "a", "-m", "address"]));
+    let wanted = ["w1.example".to_owned(), "127.0.0.7".to_owned()];
+    eventually("the address", || Identity::load(&session.dir().join("w1")).ok()?.covers(&wanted).then_some(()));
 }

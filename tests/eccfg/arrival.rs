@@ -60,6 +60,8 @@ fn failed_node_is_named_until_a_retry_succeeds() {
     session.run("", &["node", "retry", "n1"]);
     session.run("", &["wait", "3"]);
     session.run("", &["node", "retry", "n1"]);
+    let is_audited = || ok(&mut session.command(&["audit", "list"])).contains("node.retry");
+    lab::eventually("the audit log has the retry", || is_audited().then_some(()));
 
     insta::assert_snapshot!(crate::eccfg::nodes::without_durations(&session.transcript()));
 }

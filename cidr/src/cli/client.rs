@@ -73,7 +73,7 @@ impl ClientOptions {
         let (Some(server), Some(ca)) = (&self.server, &self.ca) else { return Ok(Client::Local(local_socket())) };
         let ca = cluster::os::files::read_text(ca)
             .map_err(|error| Failure::new(format!("cannot read {}: {error}", ca.display())).usage())?;
-        let client = ApiClient::new(vec![server.clone()], &ca, self.credentials()?).map_err(|error| failure(&error))?;
+        let client = ApiClient::of_daemon(server.clone(), &ca, self.credentials()?).map_err(|error| failure(&error))?;
         Ok(Client::Remote(client))
     }
 

@@ -66,6 +66,9 @@ pub struct UserRequest {
     /// Needed for a new account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
+    /// Revokes all tokens of the account.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub end_tokens: bool,
 }
 
 impl fmt::Debug for UserRequest {
@@ -97,4 +100,46 @@ pub struct GroupInfo {
     pub grant: Grant,
     /// The accounts in it.
     pub members: Vec<String>,
+}
+
+/// What an account may do in effect, by its own role and by its groups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct AccountRights {
+    /// The login name.
+    pub name: String,
+    pub rights: Vec<EffectiveRight>,
+    /// One for each group that lets the account read more than its own limits allow.
+    pub warnings: Vec<String>,
+}
+
+/// One right of an account, and where it comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct EffectiveRight {
+    /// `read`, `write`, `control` or `administer`.
+    pub right: String,
+    /// The files that it holds for, as `REPO:GLOB`. Empty: all.
+    pub paths: Vec<String>,
+    /// The role that includes it.
+    pub role: AccountRole,
+    /// The group that has the role. Without it, the role is the account's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+}
+
+impl EffectiveRight {
+    /// The files, for people.
+    pub fn scope(&self) -> String {
+        if self.paths.is_empty() { "everywhere".to_owned() } else { self.paths.join(", ") }
+    }
+
+    /// Where it comes from, for people.
+    pub fn source(&self) -> String {
+        let role = format!("{:?}", self.role).to_lowercase();
+        match &self.group {
+            Some(group) => format!("group {group} ({role})"),
+            None => format!("own role ({role})"),
+        }
+    }
 }

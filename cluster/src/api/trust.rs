@@ -17,6 +17,9 @@ pub struct EnrollRequest {
     pub node: String,
     /// The certificate signing request.
     pub csr_pem: String,
+    /// Further host names and IP addresses for the certificate. Needs cluster version 3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
 }
 
 impl fmt::Debug for EnrollRequest {
@@ -134,6 +137,9 @@ pub struct NodeTokenRequest {
     /// The only node that may use the token; without it any new node may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// The token can only enrol a node without a server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub client: bool,
 }
 
 fn default_subcluster() -> String {
@@ -142,7 +148,7 @@ fn default_subcluster() -> String {
 
 impl Default for NodeTokenRequest {
     fn default() -> Self {
-        Self { subcluster: default_subcluster(), ttl: None, node: None }
+        Self { subcluster: default_subcluster(), ttl: None, node: None, client: false }
     }
 }
 
@@ -184,7 +190,15 @@ pub struct TokenRequest {
     /// may read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
+    /// Limits what the token may read to these files and those of `paths`. With neither `role` nor `paths`, its role is
+    /// `reader`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub read: Vec<String>,
 }
+
+/// How the name of a token of `eccfg login` begins, in all releases. Nothing else distinguishes those that exist, and
+/// the replicated state depends on it.
+pub const LOGIN_TOKEN_PREFIX: &str = "eccfg on ";
 
 /// A new API token. It cannot be retrieved again.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,6 +253,12 @@ pub struct TokenInfo {
     /// What the token is limited to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<Grant>,
+    /// The id of the token that created this one. This one ends with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    /// A session of the console or a link to log in, which ends with the password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub session: bool,
 }
 
 /// Changes the caller's own password.
@@ -248,6 +268,9 @@ pub struct TokenInfo {
 pub struct PasswordRequest {
     /// The new password.
     pub password: String,
+    /// Also revokes all tokens of the account.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub end_tokens: bool,
 }
 
 impl fmt::Debug for PasswordRequest {

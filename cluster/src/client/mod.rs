@@ -41,7 +41,7 @@ pub use crate::backoff::Backoff;
 
 use crate::api::{Problem, X_REQUEST_ID};
 use crate::identity::tls::{self, PinnedCa};
-use crate::identity::{Fingerprint, ReloadingIdentity};
+use crate::identity::{Fingerprint, IdentityError, ReloadingIdentity};
 use crate::text::printable_with;
 
 /// The time to connect to a server before the next one is tried.
@@ -152,13 +152,27 @@ struct Connections {
 }
 
 impl ApiClient {
-    /// A client that trusts only the CA in `ca_pem`.
+    /// A client that trusts only the CA in `ca_pem`, and of its certificates only those of servers.
     pub fn new(servers: Vec<ServerUrl>, ca_pem: &str, credentials: Credentials) -> Result<Self, ClientError> {
+        Self::trusting(tls::config_for_servers, servers, ca_pem, credentials)
+    }
+
+    /// A client of a daemon's HTTP port, which may be on any node.
+    pub fn of_daemon(daemon: ServerUrl, ca_pem: &str, credentials: Credentials) -> Result<Self, ClientError> {
+        Self::trusting(tls::client_config, vec![daemon], ca_pem, credentials)
+    }
+
+    fn trusting(
+        configure: impl FnOnce(&str, Option<Arc<ReloadingIdentity>>) -> Result<rustls::ClientConfig, IdentityError>,
+        servers: Vec<ServerUrl>,
+        ca_pem: &str,
+        credentials: Credentials,
+    ) -> Result<Self, ClientError> {
         let identity = match &credentials {
             Credentials::Identity(identity) => Some(identity.clone()),
             _ => None,
         };
-        let tls = tls::client_config(ca_pem, identity).map_err(|error| ClientError::Setup {
+        let tls = configure(ca_pem, identity).map_err(|error| ClientError::Setup {
             what: ClientError::TLS_SETUP,
             why: crate::error::Chain(&error).to_string(),
         })?;

@@ -43,8 +43,28 @@ pub async fn connect(
     address: &str,
     protocol: &[u8],
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
+    let config = tls::client_config(identity.current().ca_pem(), Some(identity.clone()))?;
+    connect_with(config, node, address, protocol).await
+}
+
+/// Like [`connect`], to ecconfigd: a client that once had the node's name is refused.
+pub async fn connect_to_server(
+    identity: &Arc<ReloadingIdentity>,
+    node: &str,
+    address: &str,
+    protocol: &[u8],
+) -> Result<TlsStream<TcpStream>, ConnectError> {
+    let config = tls::config_for_servers(identity.current().ca_pem(), Some(identity.clone()))?;
+    connect_with(config, node, address, protocol).await
+}
+
+async fn connect_with(
+    mut config: rustls::ClientConfig,
+    node: &str,
+    address: &str,
+    protocol: &[u8],
+) -> Result<TlsStream<TcpStream>, ConnectError> {
     let name = server_name(node, address)?;
-    let mut config = tls::client_config(identity.current().ca_pem(), Some(identity.clone()))?;
     config.alpn_protocols = vec![protocol.to_vec()];
     let tcp = TcpStream::connect(address).await?;
     // Without it, small messages have more latency, which is no reason to fail.

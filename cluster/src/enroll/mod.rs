@@ -2,12 +2,14 @@
 //! current certificate.
 
 pub mod installed_units;
+mod names;
 pub mod reissue;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use time::OffsetDateTime;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::reissue::reissue;
@@ -39,10 +41,21 @@ pub async fn enroll_with_note(
     token: &JoinToken,
     node: &str,
 ) -> Result<(Identity, Option<String>), IdentityError> {
+    enroll_with_names(servers, token, node, Vec::new()).await
+}
+
+/// [`enroll_with_note`] for a certificate with further host names and addresses.
+pub async fn enroll_with_names(
+    servers: Vec<ServerUrl>,
+    token: &JoinToken,
+    node: &str,
+    names: Vec<String>,
+) -> Result<(Identity, Option<String>), IdentityError> {
     let request = |source| IdentityError::Request { action: "enroll", source: Box::new(source) };
     let (client, _) = ApiClient::pinned(servers, token.ca_fingerprint()).map_err(request)?;
     let key = KeyRequest::generate(node)?;
-    let body = EnrollRequest { token: token.expose().to_string(), node: node.into(), csr_pem: key.csr_pem().into() };
+    let body =
+        EnrollRequest { token: token.expose().to_string(), node: node.into(), csr_pem: key.csr_pem().into(), names };
     let answer: EnrollResponse = client.post_json("/api/v1/enroll", &body).await.map_err(request)?;
     let identity = key.into_identity(&answer.certificate_pem, &answer.ca_pem)?;
     expect_ca(&identity, token.ca_fingerprint())?;
@@ -81,16 +94,22 @@ fn expect_node(identity: &Identity, node: &str) -> Result<(), IdentityError> {
 #[derive(Debug)]
 pub struct Renewer {
     identity: Arc<ReloadingIdentity>,
+    names_changed: Arc<Notify>,
 }
 
 impl Renewer {
     pub fn new(identity: Arc<ReloadingIdentity>) -> Self {
-        Self { identity }
+        Self { identity, names_changed: Arc::default() }
     }
 
-    /// Renews with the cluster's API until `stop`.
+    /// Notify this when the node's address may have changed, so that the certificate follows at once.
+    pub fn names_changed(&self) -> Arc<Notify> {
+        self.names_changed.clone()
+    }
+
+    /// Renews with the cluster's API until `stop`, also when the cluster has other names on record for this node.
     pub async fn run(self, client: ApiClient, stop: CancellationToken) {
-        let issue = move |current: Arc<Identity>| {
+        let issue = |current: Arc<Identity>| {
             let client = client.clone();
             async move {
                 if current.peer().is_of_the_future() {
@@ -99,11 +118,19 @@ impl Renewer {
                 renew(&client, &current).await
             }
         };
-        self.run_with(issue, stop).await;
+        tokio::join!(self.renew_when_due(issue, &stop), stop.run_until_cancelled(self.follow_names(&client)));
     }
 
     /// Like [`Renewer::run`], but gets certificates from `issue`: ecconfigd has the CA itself.
-    pub async fn run_with<F, Fut>(self, mut issue: F, stop: CancellationToken)
+    pub async fn run_with<F, Fut>(self, issue: F, stop: CancellationToken)
+    where
+        F: FnMut(Arc<Identity>) -> Fut,
+        Fut: Future<Output = Result<Identity, IdentityError>>,
+    {
+        self.renew_when_due(issue, &stop).await;
+    }
+
+    async fn renew_when_due<F, Fut>(&self, mut issue: F, stop: &CancellationToken)
     where
         F: FnMut(Arc<Identity>) -> Fut,
         Fut: Future<Output = Result<Identity, IdentityError>>,
@@ -123,7 +150,8 @@ impl Renewer {
                 let _ = self.identity.reload();
                 continue;
             }
-            let renewed = match stop.run_until_cancelled(self.renew_once(&mut issue)).await {
+            let is_due = |current: &Identity| due_in(current.peer()).is_zero();
+            let renewed = match stop.run_until_cancelled(self.renew_once(&mut issue, is_due)).await {
                 None => return,
                 Some(result) => result,
             };
@@ -146,7 +174,7 @@ impl Renewer {
 
     /// Renews the certificate unless another program, which shares the directory, does so concurrently or has
     /// done so.
-    async fn renew_once<F, Fut>(&self, issue: &mut F) -> Result<(), IdentityError>
+    async fn renew_once<F, Fut>(&self, issue: &mut F, is_due: impl Fn(&Identity) -> bool) -> Result<(), IdentityError>
     where
         F: FnMut(Arc<Identity>) -> Fut,
         Fut: Future<Output = Result<Identity, IdentityError>>,
@@ -158,7 +186,7 @@ impl Renewer {
         files::give_to_owner_of(dir, &dir.join(RENEWAL_LOCK))?;
         self.identity.reload()?;
         let current = self.identity.current();
-        if !due_in(current.peer()).is_zero() {
+        if !is_due(&current) {
             return Ok(());
         }
         let renewed = issue(current).await?;

@@ -256,6 +256,17 @@ fn alternative_names(cluster_id: &str, node: &NodeCert) -> Result<Vec<SanType>, 
     Ok(found)
 }
 
+/// The one spelling of a host name or IP address, for comparisons. Refuses what cannot name one machine.
+pub fn canonical_name(name: &str) -> Result<String, IdentityError> {
+    match name.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
+            Err(IdentityError::invalid(format!("{name:?}"), "it is not the address of one machine"))
+        }
+        Ok(ip) => Ok(ip.to_string()),
+        Err(_) => dns_name(name),
+    }
+}
+
 /// Refuses names that would make the certificate valid for more than the caller intended, such as wildcards.
 fn dns_name(name: &str) -> Result<String, IdentityError> {
     let label_ok = |label: &str| {

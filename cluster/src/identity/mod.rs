@@ -32,12 +32,12 @@ mod token;
 
 use std::path::PathBuf;
 
-pub use ca::{Ca, CertChain, DEFAULT_VALIDITY, NodeCert};
+pub use ca::{Ca, CertChain, DEFAULT_VALIDITY, NodeCert, canonical_name};
 pub use cluster_key::ClusterKey;
 pub use peer::{Fingerprint, Peer};
 pub use reload::ReloadingIdentity;
 pub use store::{Identity, KeyRequest};
-pub use token::{JoinToken, TokenSecret};
+pub use token::{JoinToken, TokenScope, TokenSecret};
 
 pub use crate::api::NodeRole;
 #[doc(hidden)]

@@ -13,7 +13,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::identity::{Fingerprint, IdentityError, ReloadingIdentity};
+use crate::identity::{Fingerprint, IdentityError, NodeRole, Peer, ReloadingIdentity};
 
 /// The protocols that servers and clients offer.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -48,19 +48,29 @@ pub fn server_config(identity: Arc<ReloadingIdentity>, ca_pem: &str) -> Result<S
 /// Configures a client that trusts only the CA in `ca_pem`, and presents the current certificate of
 /// `identity`, if given.
 pub fn client_config(ca_pem: &str, identity: Option<Arc<ReloadingIdentity>>) -> Result<ClientConfig, IdentityError> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots(ca_pem)?, provider())
-        .build()
-        .map_err(|error| IdentityError::invalid("CA", error))?;
-    client_with(verifier, identity)
+    client_with(verifier_of(ca_pem)?, identity)
+}
+
+/// Like [`client_config`], for connections to ecconfigd: it accepts only a certificate with a server's role.
+pub fn config_for_servers(
+    ca_pem: &str,
+    identity: Option<Arc<ReloadingIdentity>>,
+) -> Result<ClientConfig, IdentityError> {
+    client_with(Arc::new(ServersOnly(verifier_of(ca_pem)?)), identity)
+}
+
+fn verifier_of(ca_pem: &str) -> Result<Arc<WebPkiServerVerifier>, IdentityError> {
+    let builder = WebPkiServerVerifier::builder_with_provider(roots(ca_pem)?, provider());
+    builder.build().map_err(|error| IdentityError::invalid("CA", error))
 }
 
 /// Configures a client that trusts only the CA with this fingerprint. The server must send the CA's
-/// certificate along with its own.
+/// certificate along with its own, which must have a server's role.
 ///
 /// After a successful handshake, the returned [`PinnedCa`] has the CA's certificate.
 pub fn pinned_by_fingerprint(ca: Fingerprint) -> Result<(ClientConfig, Arc<PinnedCa>), IdentityError> {
     let pinned = Arc::new(PinnedCa { fingerprint: ca, verified: OnceLock::new(), provider: provider() });
-    Ok((client_with(pinned.clone(), None)?, pinned))
+    Ok((client_with(Arc::new(ServersOnly(pinned.clone())), None)?, pinned))
 }
 
 fn client_with(
@@ -164,5 +174,54 @@ impl ServerCertVerifier for PinnedCa {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Refuses the certificates of clients. They are of the same CA, and valid for `localhost` and for addresses that a
+/// server may have had.
+#[derive(Debug)]
+struct ServersOnly(Arc<dyn ServerCertVerifier>);
+
+impl ServerCertVerifier for ServersOnly {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let verified = self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+        match Peer::from_certificate(end_entity) {
+            Ok(peer) if peer.role == NodeRole::Client => {
+                let refusal =
+                    IdentityError::invalid(format!("the certificate of {}", peer.node), "it is not a server's");
+                Err(rustls::Error::Other(rustls::OtherError(Arc::new(refusal))))
+            }
+            // The CA issues none without a role. That is a proxy's, whose CA the user has named.
+            _ => Ok(verified),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
     }
 }

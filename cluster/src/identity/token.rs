@@ -14,7 +14,8 @@
 //! ```
 //! A server stores the id and the secret's SHA-256, never the secret. For a token that is bound to a node's name
 //! the hash includes the name. So the stored record is the same as for any other token, and a server of a
-//! version that does not know such tokens refuses them instead of ignoring the name.
+//! version that does not know such tokens refuses them instead of ignoring the name. The same holds for a token
+//! that admits only a client.
 
 use std::fmt;
 use std::str::FromStr;
@@ -44,7 +45,22 @@ pub struct JoinToken {
 #[derive(Clone)]
 pub struct TokenSecret(Zeroizing<[u8; 20]>);
 
+/// What a token is restricted to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TokenScope<'a> {
+    /// The only name that it admits.
+    pub node: Option<&'a str>,
+    /// It admits no server.
+    pub client_only: bool,
+}
+
 impl TokenSecret {
+    /// The hash of a token with this scope. No name has a zero byte, so no name can stand in for the mark of clients.
+    pub fn sha256_in(&self, scope: TokenScope<'_>) -> [u8; 32] {
+        let mark = if scope.client_only { "\0client" } else { "" };
+        self.sha256_for(&format!("{}{mark}", scope.node.unwrap_or_default()))
+    }
+
     /// The hash that the server stores. It needs no salt or key stretching, because the secret has 160 random
     /// bits.
     pub fn sha256(&self) -> [u8; 32] {
@@ -82,6 +98,13 @@ impl JoinToken {
     /// Whether `node` may use the token whose stored hash this is: any node, or the one that it is bound to.
     pub fn is_valid_for(&self, node: &str, stored_sha256: &[u8; 32]) -> bool {
         equal(&self.secret.sha256(), stored_sha256) | equal(&self.secret.sha256_for(node), stored_sha256)
+    }
+
+    /// The scope of the token whose stored hash this is; `None` if `node` may not use it at all.
+    pub fn scope_for<'a>(&self, node: &'a str, stored_sha256: &[u8; 32]) -> Option<TokenScope<'a>> {
+        let scopes = [(None, true), (Some(node), true), (None, false), (Some(node), false)];
+        let scopes = scopes.map(|(node, client_only)| TokenScope { node, client_only });
+        scopes.into_iter().find(|scope| equal(&self.secret.sha256_in(*scope), stored_sha256))
     }
 
     #[deprecated(note = "use is_valid_for, which also knows tokens that are bound to a node")]

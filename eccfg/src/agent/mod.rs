@@ -17,6 +17,7 @@ mod event_loop;
 pub mod fault;
 mod follow;
 pub(crate) mod install;
+mod renewal;
 mod report;
 mod servers;
 mod services;
@@ -31,7 +32,6 @@ use std::time::{Duration, Instant};
 
 use cluster::client::ApiClient;
 use cluster::delegation::{ApiUplink, Delegate};
-use cluster::enroll::Renewer;
 use cluster::error::Chain;
 use cluster::http_server::{MetricsError, MetricsOptions};
 use cluster::identity::{IdentityError, ReloadingIdentity};
@@ -164,7 +164,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         // The last run may have ended before a server received it.
         reporter.send(report.clone());
     }
-    shutdown.spawn(Renewer::new(Arc::clone(&identity)).run(client.clone(), stop.clone()));
+    shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
 
     let status = AgentStatus {
         node: node.clone(),

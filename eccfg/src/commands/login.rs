@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cluster::api::TokenRequest;
+use cluster::api::{LOGIN_TOKEN_PREFIX, TokenRequest};
 use cluster::os::files;
 use cluster::units::HumanDuration;
 
@@ -34,10 +34,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::Password).await?;
     let request = TokenRequest {
-        name: format!("eccfg on {}", cx.environment.short_host_name()),
+        name: format!("{LOGIN_TOKEN_PREFIX}{}", cx.environment.short_host_name()),
         ttl: args.ttl.map(|ttl| ttl.to_string()),
         role: None,
         paths: Vec::new(),
+        read: Vec::new(),
     };
     let created = client.create_token(&request).await?;
     keep.store(&config, &created.token, &client.preferred_server(), client.ca_pem())?;

@@ -2,25 +2,60 @@
 
 use cluster::client::Credentials;
 
+use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::machine;
-use crate::prompt::{Terminal, secret_from_stdin};
+use crate::prompt::{Terminal, secret_from_stdin, yes_or_no};
 use crate::settings::Secret;
 
 /// Change your password
 ///
 /// Needs the present password: a token is not enough. Asks for both on a terminal. Password files that
-/// eccfg.toml names get the new one.
+/// eccfg.toml names get the new one. On a terminal, it offers to end the tokens of the account.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Set the lost password of this account, as root of a machine that runs ecconfigd
+    /// Set the lost password of this account, as root of a voting server
     #[arg(long, value_name = "USER")]
     reset: Option<String>,
     /// Read the new password from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
+    #[command(flatten)]
+    tokens: TokenChoice,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct TokenChoice {
+    /// Revoke all tokens of the account, also those of `eccfg login`
+    #[arg(long)]
+    pub(super) end_tokens: bool,
+}
+
+impl TokenChoice {
+    /// Whether the tokens of an account end with its password: whoever knew the old one may have created some.
+    pub(super) async fn offer(
+        &self,
+        client: &ConfigClient,
+        user: &str,
+        cx: &mut Context<'_>,
+    ) -> Result<bool, CommandError> {
+        if self.end_tokens {
+            return Ok(true);
+        }
+        // A node may not list them.
+        let is_node = matches!(client.api().credentials(), Credentials::Identity(_));
+        if !is_node && !client.tokens().await?.iter().any(|token| token.user == user && !token.session) {
+            return Ok(false);
+        }
+        let Some(terminal) = cx.ui.terminal() else {
+            cx.ui.note(format!("a new password leaves the tokens of {user} valid; --end-tokens revokes them"));
+            return Ok(false);
+        };
+        yes_or_no(terminal, &format!("Also end all tokens of {user}?"), false)
+            .map_err(|error| CommandError::caused_by("nothing was changed", error))
+    }
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -34,7 +69,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             .or_hint("name its file with --password-file"));
     };
     let new = new_password(args.password_stdin, &username, cx)?;
-    client.change_password(new.expose()).await?;
+    let end_tokens = args.tokens.offer(&client, &username, cx).await?;
+    client.change_password_with(new.expose(), end_tokens).await?;
     for path in machine::replace_password(&cx.environment, &old, &new) {
         cx.ui.warning(format!("{} still has the old password", path.display()));
     }
@@ -46,7 +82,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 async fn reset(args: &Args, username: &str, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let client = cx.connect(None, Access::Node).await?;
     let new = new_password(args.password_stdin, username, cx)?;
-    client.reset_password(username, new.expose()).await?;
+    let end_tokens = args.tokens.offer(&client, username, cx).await?;
+    client.reset_password_with(username, new.expose(), end_tokens).await?;
     machine::store_password(&cx.environment, username, &new);
     cx.ui.progress(format!("Set the password of {username}"))?;
     Ok(0)

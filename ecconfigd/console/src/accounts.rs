@@ -2,6 +2,7 @@
 
 mod grant;
 mod group;
+mod rights;
 mod user;
 
 use std::sync::Arc;
@@ -9,7 +10,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
-use cluster::api::{GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami};
+use cluster::api::{
+    AccountRights, GroupInfo, PasswordRequest, TokenCreated, TokenInfo, TokenRequest, UserInfo, Whoami,
+};
 use cluster::client::escape;
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_api::accounts::{Action, authorize};
@@ -41,6 +44,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
 #[derive(Serialize)]
 struct Accounts {
     own: Whoami,
+    rights: AccountRights,
     tokens: Vec<TokenInfo>,
     /// For administrators.
     #[serde(flatten)]
@@ -70,7 +74,8 @@ async fn change_password(Submission { mut visit, fields }: Submission) -> Result
     let old = Secret::new(fields.get("password0").to_owned());
     // A session is not enough: an open browser would otherwise be enough to take over the account.
     visit.caller = accounts.confirm(&visit.caller, old, visit.connection.remote.ip()).await?;
-    let request = PasswordRequest { password: fields.get("password").to_owned() };
+    let request =
+        PasswordRequest { password: fields.get("password").to_owned(), end_tokens: fields.get("end_tokens") == "true" };
     visit.send(Method::PUT, "/api/v1/password", &request).await?;
     // All sessions have ended with the old password, this one, too.
     Ok(Redirect::to("/login?next=/accounts").into_response())
@@ -79,7 +84,13 @@ async fn change_password(Submission { mut visit, fields }: Submission) -> Result
 async fn create_token(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
     let role = grant::role(fields.get("role"))?;
     let ttl = Some(fields.get("ttl").trim().to_owned()).filter(|ttl| !ttl.is_empty());
-    let request = TokenRequest { name: fields.get("name").to_owned(), ttl, role, paths: fields.lines("paths") };
+    let request = TokenRequest {
+        name: fields.get("name").to_owned(),
+        ttl,
+        role,
+        paths: fields.lines("paths"),
+        read: fields.lines("read"),
+    };
     let created = visit.post("/api/v1/tokens", &request).await?;
     Ok(visit.show(&Accounts { created: Some(created), ..Accounts::read(&visit).await? }))
 }
@@ -98,7 +109,13 @@ impl Accounts {
         } else {
             None
         };
-        Ok(Self { own: own?, tokens: tokens?, all, created: None })
+        Ok(Self {
+            own: own?,
+            tokens: tokens?,
+            rights: rights::read(visit, visit.caller.name()).await?,
+            all,
+            created: None,
+        })
     }
 }
 
@@ -118,10 +135,14 @@ impl Page for Accounts {
                 div.note role="alert" {
                     p { b { "The token " (created.name) } ", which is shown only now:" }
                     pre tabindex="0" { (created.token) }
+                    @if self.tokens.iter().any(|token| token.id == created.id && token.limit.is_none()) {
+                        p { "It has no limits: it can do all that your account can." }
+                    }
                     p { "Valid until " (day(&created.expires)) ". A program sends it as " code { "Authorization: Bearer TOKEN" } "." }
                 }
             }
             @if let Some(all) = &self.all { (users(&all.users)) (groups(&all.groups)) }
+            (rights::section("Your rights", &self.rights))
             (self.tokens(visit))
             (new_token(visit))
             (new_password(visit))
@@ -179,6 +200,11 @@ fn groups(groups: &[GroupInfo]) -> Markup {
 }
 
 impl Accounts {
+    fn parent_of(&self, token: &TokenInfo) -> Option<&TokenInfo> {
+        let parent = token.parent.as_ref()?;
+        self.tokens.iter().find(|other| other.id == *parent)
+    }
+
     fn tokens(&self, visit: &Visit) -> Markup {
         html! {
             section {
@@ -192,7 +218,10 @@ impl Accounts {
                                 td { (token.user) }
                                 td { @match &token.limit { Some(limit) => { (summary(limit)) } None => { "all of the account" } } }
                                 td data-label="Created" { (ago(&token.created)) }
-                                td data-label="Ends" { (day(&token.expires)) }
+                                td data-label="Ends" {
+                                    (day(&token.expires))
+                                    @if let Some(parent) = self.parent_of(token) { ", or with " (parent.name) }
+                                }
                                 td {
                                     @if visit.session.is_some() {
                                         form.inline method="post" action={ "/accounts/tokens/" (escape(&token.id)) "/revoke" } {
@@ -224,6 +253,8 @@ fn new_token(visit: &Visit) -> Markup {
                 select #role name="role" { option value="" { "all that you may" } (role_choice(None)) }
                 label for="paths" { "Only these files, one " code { "REPO:GLOB" } " a line" }
                 textarea #paths name="paths" rows="2" spellcheck="false" {}
+                label for="read" { "Read only these files besides" }
+                textarea #read name="read" rows="2" spellcheck="false" {}
                 button.primary { "Create" }
             }
         }
@@ -243,7 +274,8 @@ fn new_password(visit: &Visit) -> Markup {
                 input #password name="password" type="password" autocomplete="new-password" required;
                 label for="password2" { "New password again" }
                 input #password2 name="password2" type="password" autocomplete="new-password" required;
-                p.hint { "It ends all of your sessions, and this one, too. Tokens of programs go on working." }
+                label.check { input type="checkbox" name="end_tokens" value="true"; " Also end all of your tokens" }
+                p.hint { "It ends all of your sessions, and this one, too." }
                 button.primary { "Change" }
             }
         }

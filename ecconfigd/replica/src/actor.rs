@@ -10,7 +10,7 @@ use crate::entry::{ActorRecord, AuditEvent, AuditOutcome};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Actor {
-    /// The server's own work, such as a revert or a renewal. It has all rights, and the audit log omits it.
+    /// The server's own work, such as a revert or a renewal. It has all rights, and the audit log has only reverts.
     Server,
     /// A user, a node, or a machine that has no login yet.
     Client(Arc<ActorRecord>),

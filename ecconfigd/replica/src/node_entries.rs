@@ -293,7 +293,7 @@ fn message_for(entries: &[Entry]) -> String {
 }
 
 /// The address of a machine as others may reach it: not the one of a tunnel or proxy on this machine.
-fn reachable(from: IpAddr) -> Option<IpAddr> {
+pub fn reachable(from: IpAddr) -> Option<IpAddr> {
     let from = from.to_canonical();
     let is_link_local = matches!(from, IpAddr::V6(address) if address.is_unicast_link_local());
     (!from.is_loopback() && !is_link_local).then_some(from)

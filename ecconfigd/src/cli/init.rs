@@ -41,7 +41,9 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
     let mut report = init::init(&init_options).await.map_err(failure)?;
     if !options.json {
         print(&format!(
-            "Created cluster {} with node {}\n  server:   {}\n  CA:       {}\n  user:     {}\n  password: in {}",
+            "Created cluster {} with node {}\n  server:   {}\n  CA:       {}\n  user:     {}\n  password: in {}\n\
+             Save the password somewhere else: no other machine has it. If it is lost, run\n\
+             `eccfg password --reset admin` as root of any voting server.",
             report.cluster,
             report.node,
             report.url,

@@ -17,7 +17,9 @@ use tokio::time::Instant;
 use crate::setup::machine::host_name;
 
 /// How often the server checks whether its certificate is due for renewal.
-const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
+const RENEWAL_CHECK: Duration = Duration::from_secs(10);
+/// When the server asks again for names that the CA has left out, because they belong to another node.
+const NAMES_RETRY: Duration = Duration::from_secs(3600);
 /// Pause after a failed renewal, where the certificate remains valid for long enough.
 const RENEWAL_RETRY: Duration = Duration::from_secs(60);
 /// The shortest time between two renewals, however short the certificate's lifetime is.
@@ -31,8 +33,8 @@ pub(super) fn certificate_names(listen: &[HostPort], advertise: Option<&HostPort
 }
 
 /// Renews the server's own certificate until shutdown: when two thirds of its lifetime have passed, when it
-/// does not cover all names of the server (settings or host name have changed), or when it is not on record
-/// (see [`super::own_certificate`]).
+/// does not cover all names of the server (settings, host name or `cluster.toml` have changed), or when it is not
+/// on record (see [`super::own_certificate`]).
 pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
     // Issuing a certificate writes to the replicated state, which needs a server that has caught up.
     let mut readiness = app.core.watch_readiness();
@@ -42,21 +44,26 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
     }
     // Another program that shares the identity may renew it, too, and may not know all names.
     let mut changes = app.identity.changes();
-    // Names that the CA leaves out (they belong to another node) are requested again only once per
-    // RENEWAL_CHECK.
     let mut names_due = Instant::now();
+    let mut address = None;
     loop {
+        if let Ok(newest) = app.certified_address(app.core.node_name(), None).await
+            && newest != address
+        {
+            address = newest;
+            names_due = Instant::now();
+        }
         let current = app.identity.current();
         let due_in = until(current.peer().renewal_due());
         let mut pause = due_in.clamp(RENEWAL_PAUSE, RENEWAL_CHECK);
         let is_due = due_in.is_zero()
             || !is_on_record(&app, &current)
-            || (names_due <= Instant::now() && !current.covers(&names));
+            || (names_due <= Instant::now() && !(current.covers(&names) && current.covers(address.as_slice())));
         // Its name may belong to another machine by now.
         if is_due && !app.core.quorum().was_removed() {
             let Some(renewed) = app.draining.run_until_cancelled(renew_now(&app, &names)).await else { return };
             changes.borrow_and_update();
-            names_due = Instant::now() + RENEWAL_CHECK;
+            names_due = Instant::now() + NAMES_RETRY;
             match renewed {
                 // Check again soon: the new certificate decides when the next renewal is due.
                 Ok(()) => pause = RENEWAL_PAUSE,
@@ -109,8 +116,12 @@ pub enum RenewalError {
 pub async fn renew_now(app: &App, names: &[String]) -> Result<(), RenewalError> {
     let node = app.core.node_name();
     let key = KeyRequest::generate(node.as_str())?;
-    let request =
-        CertificateRequest::Renew { node: node.clone(), csr_pem: key.csr_pem().to_owned(), names: names.to_vec() };
+    let request = CertificateRequest::Renew {
+        node: node.clone(),
+        csr_pem: key.csr_pem().to_owned(),
+        names: names.to_vec(),
+        as_client: false,
+    };
     let issued =
         app.certify(&Actor::Server, request).await.map_err(|error| RenewalError::Refused(error.lines().join("; ")))?;
     let Issued::Renew(fresh) = issued else { return Err(RenewalError::WrongKind) };

@@ -22,6 +22,8 @@ pub use lab::reserve_port;
 /// Far longer than any step takes on a busy machine, so that only a hang ends at it.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
+pub const PASSWORD: &str = "a-long-password";
+
 /// A running server with clients and credentials.
 pub struct TestServer {
     pub dir: tempfile::TempDir,
@@ -124,6 +126,12 @@ impl TestServer {
         let answer: Value = response.json().await.unwrap();
         assert_eq!(status, 201, "{answer}");
         answer["revision"].as_u64().unwrap()
+    }
+
+    /// Creates an account with [`PASSWORD`].
+    pub async fn add_account(&self, name: &str, mut account: Value) {
+        account["password"] = PASSWORD.into();
+        assert_eq!(self.post(&format!("/api/v1/users/{name}"), &account).await.status(), 201);
     }
 
     /// Enrols a node and returns its identity.

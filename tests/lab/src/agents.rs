@@ -115,7 +115,9 @@ impl Servers {
     }
 
     async fn try_enroll(&self, urls: &[ServerUrl], node: &str) -> Result<Identity, Box<dyn std::error::Error>> {
-        let token: NodeTokenResponse = self.leader.post_json("/api/v1/node-tokens", &serde_json::json!({})).await?;
+        // Bound, because an attempt without an answer may have registered the name.
+        let request = serde_json::json!({"node": node});
+        let token: NodeTokenResponse = self.leader.post_json("/api/v1/node-tokens", &request).await?;
         Ok(enroll(urls.to_vec(), &token.token.parse()?, node).await?)
     }
 

@@ -2,6 +2,7 @@
 
 use cluster::api::GroupRequest;
 
+use crate::commands::user::show::warn_of_groups;
 use crate::commands::user::{Limits, Role};
 use crate::connect::Access;
 use crate::context::Context;
@@ -33,5 +34,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     client.put_group(&args.name, &request).await?;
     cx.ui.progress(format!("Stored the group {}", args.name))?;
+    let stored = client.groups().await.unwrap_or_default().into_iter().find(|group| group.name == args.name);
+    for member in stored.map(|group| group.members).unwrap_or_default() {
+        warn_of_groups(&client, &member, cx).await;
+    }
     Ok(0)
 }

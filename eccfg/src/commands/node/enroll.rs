@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use cluster::api::ServerUrl;
-use cluster::enroll::{enroll_with_note, installed_units};
+use cluster::enroll::{enroll_with_names, installed_units};
 use cluster::identity::{Identity, JoinToken, check_node_name};
 use cluster::os::new_files::NewFiles;
 use cluster::os::{files, node_files};
@@ -15,14 +15,17 @@ use crate::settings::read_secret;
 
 /// Make this machine a node of the cluster
 ///
-/// Exchanges a token of `eccfg node token` for a key and a certificate. The token is sent only after the
+/// Exchanges a token of `eccfg node token --client` for a key and a certificate. The token is sent only after the
 /// server has proved that it belongs to the cluster that issued the token. With the default identity, the
 /// servers are written to /etc/eccluster/boot.toml, unless it exists.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The node's name, in lower case: web4 or web4.example.com
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, alias = "n", value_name = "NAME")]
     node: String,
+    /// A further host name or IP address for the node's certificate; repeatable
+    #[arg(long = "name", value_name = "HOST")]
+    names: Vec<String>,
     /// The token of `eccfg node token` (or --token-file)
     #[arg(long, value_name = "TOKEN", required_unless_present = "token_file")]
     token: Option<String>,
@@ -63,7 +66,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         return Err(CommandError::NoServer);
     }
     let mut new = prepare(&dir, args.replace)?;
-    let (identity, note) = enroll_with_note(servers.clone(), &token, &args.node)
+    let (identity, note) = enroll_with_names(servers.clone(), &token, &args.node, args.names.clone())
         .await
         .map_err(|error| CommandError::caused_by(format!("{} is not enrolled", args.node), error))?;
     // The link of a removed server leads into its data directory, which will be deleted some day.

@@ -12,7 +12,8 @@ use crate::error::CommandError;
 /// Print a one-time token for a new node
 ///
 /// Prints the token and nothing else. It is valid for one `ecconfigd join` or `eccfg node enroll`. It
-/// contains the fingerprint of the cluster's CA, so the new node needs no other secret.
+/// contains the fingerprint of the cluster's CA, so the new node needs no other secret. Without --client, its holder
+/// can join as a voting server, and gets the key of that CA.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The subcluster that the node will belong to
@@ -21,9 +22,12 @@ pub struct Args {
     /// How long the token is valid, such as 1h [default: the server's]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
-    /// The only node that may use the token [default: any new node]
+    /// The only node that may use the token; needed to enrol a name again [default: any new node]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
+    /// Only for `eccfg node enroll`: the token cannot admit a server
+    #[arg(long)]
+    client: bool,
 }
 
 /// The `--json` output.
@@ -38,7 +42,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     let (subcluster, ttl) = (args.subcluster.clone(), args.ttl.map(|ttl| ttl.to_string()));
-    let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone() };
+    let request = NodeTokenRequest { subcluster, ttl, node: args.node.clone(), client: args.client };
     let answer = client.node_token(&request).await.map_err(|error| refused(args, error))?;
     if cx.ui.json() {
         let token = answer.token.parse::<JoinToken>();

@@ -11,7 +11,9 @@ use crate::error::CommandError;
 /// Print a new API token of your account
 ///
 /// Prints the token and nothing else. It cannot be shown again. Programs pass it with --token-file or
-/// ECCFG_TOKEN, or as a bearer token over HTTP, and act under your name.
+/// ECCFG_TOKEN, or as a bearer token over HTTP, and act under your name. Without --role, --path or --read, it can do
+/// all that your account can. A token that another token has created ends with that one, unless that is the token of
+/// `eccfg login`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// What it is for, as `eccfg token list` shows it
@@ -21,11 +23,14 @@ pub struct Args {
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
     /// Allow it only what this role may [default: what you may]
-    #[arg(long, value_enum)]
+    #[arg(long, alias = "r", value_enum)]
     role: Option<Role>,
     /// Allow it to write only these files, or with --role reader to read only these
     #[arg(long = "path", value_name = "REPO:GLOB")]
     paths: Vec<String>,
+    /// Allow it to read only these files, and those of --path. Alone, it implies --role reader
+    #[arg(long, value_name = "REPO:GLOB")]
+    read: Vec<String>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -36,12 +41,18 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         ttl: args.ttl.map(|ttl| ttl.to_string()),
         role: args.role.map(Into::into),
         paths: args.paths.clone(),
+        read: args.read.clone(),
     };
     let created = client.create_token(&request).await?;
     if cx.ui.json() {
         cx.ui.json_document(&created)?;
     } else {
         cx.ui.line(&created.token)?;
+    }
+    if args.role.is_none() && args.paths.is_empty() && args.read.is_empty() {
+        cx.ui.note(
+            "this token has no limits: it can do all that your account can. --role, --path and --read set limits",
+        );
     }
     Ok(0)
 }

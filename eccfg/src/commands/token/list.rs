@@ -1,14 +1,16 @@
 //! `eccfg token list`.
 
+use cluster::api::TokenInfo;
 use cluster::columns::columns;
 
+use crate::commands::user::{limits_of, role_name};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
 /// List API tokens, without their secrets
 ///
-/// Administrators see those of all users.
+/// Administrators see those of all users. A token ends with its parent, the token that has created it.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 
@@ -20,10 +22,18 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
         cx.ui.json_document(&tokens)?;
         return Ok(0);
     }
-    let heading = ["ID", "USER", "EXPIRES", "NAME"].map(str::to_owned).to_vec();
-    let rows = tokens.into_iter().map(|token| vec![token.id, token.user, token.expires, token.name]);
+    let heading = ["ID", "USER", "EXPIRES", "PARENT", "LIMITS", "NAME"].map(str::to_owned).to_vec();
+    let rows = tokens.into_iter().map(row);
     for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
         cx.ui.line(line)?;
     }
     Ok(0)
+}
+
+fn row(token: TokenInfo) -> Vec<String> {
+    let limits = match &token.limit {
+        Some(limit) => format!("{}: {}", role_name(limit.role), limits_of(limit)),
+        None => "unlimited".to_owned(),
+    };
+    vec![token.id, token.user, token.expires, token.parent.unwrap_or_else(|| "-".to_owned()), limits, token.name]
 }

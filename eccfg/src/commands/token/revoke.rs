@@ -5,6 +5,8 @@ use crate::context::Context;
 use crate::error::CommandError;
 
 /// Revoke API tokens, with immediate effect
+///
+/// The tokens that they have created end, too.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The ids that `eccfg token list` shows
@@ -15,8 +17,13 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let before = if args.ids.len() > 1 { client.tokens().await? } else { Vec::new() };
     for id in &args.ids {
-        client.revoke_token(id).await?;
+        match client.revoke_token(id).await {
+            // It has just ended with its parent.
+            Err(error) if error.status() == Some(404) && before.iter().any(|token| token.id == *id) => {}
+            revoked => revoked?,
+        }
         cx.ui.progress(format!("Revoked {id}"))?;
     }
     Ok(0)

@@ -2,6 +2,7 @@
 
 use cluster::api::UserRequest;
 
+use super::show::warn_of_groups;
 use super::{Limits, Role};
 use crate::commands::password::new_password;
 use crate::connect::Access;
@@ -51,12 +52,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         full_name: args.full_name.clone(),
         email: args.email.clone(),
         password: Some(password.expose().to_owned()),
+        end_tokens: false,
     };
     let created = client.create_user(&args.name, &request).await?;
     if cx.ui.json() {
         cx.ui.json_document(&created)?;
     } else {
         cx.ui.progress(format!("Created {}", args.name))?;
+    }
+    if !created.groups.is_empty() {
+        warn_of_groups(&client, &args.name, cx).await;
     }
     Ok(0)
 }

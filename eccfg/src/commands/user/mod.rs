@@ -4,6 +4,7 @@ pub mod add;
 pub mod list;
 pub mod remove;
 pub mod set;
+pub mod show;
 
 use cluster::api::{AccountRole, Grant};
 
@@ -22,6 +23,7 @@ enum UserCommand {
     Add(add::Args),
     Set(set::Args),
     List(list::Args),
+    Show(show::Args),
     Remove(remove::Args),
 }
 
@@ -30,6 +32,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         UserCommand::Add(args) => add::run(args, cx).await,
         UserCommand::Set(args) => set::run(args, cx).await,
         UserCommand::List(args) => list::run(args, cx).await,
+        UserCommand::Show(args) => show::run(args, cx).await,
         UserCommand::Remove(args) => remove::run(args, cx).await,
     }
 }

@@ -2,8 +2,9 @@
 
 use cluster::api::UserRequest;
 
+use super::show::warn_of_groups;
 use super::{Limits, Role};
-use crate::commands::password::new_password;
+use crate::commands::password::{TokenChoice, new_password};
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
@@ -13,7 +14,7 @@ use crate::error::CommandError;
 /// What is not named stays as it is. --path, --read and --group replace all former ones; --path '*:**' is everywhere.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(
-    ["role", "paths", "read", "control", "groups", "no_groups", "full_name", "email", "password_stdin"]))]
+    ["role", "paths", "read", "control", "groups", "no_groups", "full_name", "email", "password_stdin", "end_tokens"]))]
 pub struct Args {
     /// The login name
     #[arg(value_name = "NAME")]
@@ -35,17 +36,23 @@ pub struct Args {
     #[arg(long, value_name = "TEXT")]
     full_name: Option<String>,
     /// The mail address in commits
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, alias = "e", value_name = "ADDRESS")]
     email: Option<String>,
     /// Read a new password from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
+    #[command(flatten)]
+    tokens: TokenChoice,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let password = if args.password_stdin { Some(new_password(true, &args.name, cx)?) } else { None };
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let end_tokens = match password {
+        Some(_) => args.tokens.offer(&client, &args.name, cx).await?,
+        None => args.tokens.end_tokens,
+    };
     let given = |list: &Vec<String>| Some(list.clone()).filter(|list| !list.is_empty());
     let request = UserRequest {
         role: args.role.map(Into::into),
@@ -56,12 +63,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         full_name: args.full_name.clone(),
         email: args.email.clone(),
         password: password.map(|password| password.expose().to_owned()),
+        end_tokens,
     };
     let changed = client.change_user(&args.name, &request).await?;
     if cx.ui.json() {
         cx.ui.json_document(&changed)?;
     } else {
         cx.ui.progress(format!("Changed {}", args.name))?;
+    }
+    if !changed.groups.is_empty() {
+        warn_of_groups(&client, &args.name, cx).await;
     }
     Ok(0)
 }

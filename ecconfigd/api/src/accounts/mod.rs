@@ -139,6 +139,11 @@ impl Caller {
         matches!(&self.principal, Principal::Node { name, .. } if name == node)
     }
 
+    /// Whether the caller is root of a machine that runs ecconfigd, and so has all of the cluster's data on its disk.
+    pub fn is_server(&self) -> bool {
+        matches!(self.principal, Principal::Node { role: NodeRole::Voter | NodeRole::Learner, .. })
+    }
+
     /// The author of commits that this caller makes.
     pub fn author(&self, cluster: &str) -> Author {
         match &self.principal {
@@ -178,8 +183,8 @@ impl Caller {
 }
 
 /// The way back for a node that was removed or replaced.
-const ENROL_AGAIN: &str =
-    "to use the machine again, run `eccfg node enroll --replace` on it with a token of `eccfg node token`";
+const ENROL_AGAIN: &str = "to use the machine again, run `eccfg node enroll --replace` on it with a token of \
+     `eccfg node token --client --node NAME`";
 
 /// How long a server may take to catch up with the majority before it rejects a caller that it does not know.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -265,6 +270,14 @@ impl Accounts {
     /// Hashes a new password within the limits that verifications have.
     pub async fn hash_password(&self, password: Secret) -> Result<String, ApiError> {
         self.logins.hash(password).await.map_err(password_error)
+    }
+
+    /// What the audit log says about the name of a failed login. One that is no account's may be a password that was
+    /// typed into the wrong field.
+    pub(crate) fn recordable(&self, claimed: &str) -> String {
+        let is_token = claimed.strip_prefix("token ").is_some_and(token::is_id);
+        let is_known = is_token || matches!(self.core.accounts().user(claimed), Ok(Some(_)));
+        if is_known { claimed.to_owned() } else { "(no account)".to_owned() }
     }
 
     /// Number of argon2 runs since the start.
@@ -368,10 +381,12 @@ impl Accounts {
                 .hint(format!("another machine may have replaced this one; {ENROL_AGAIN}"))
                 .certificate_revoked());
         }
-        let role = match record.kind {
-            NodeKind::Client => NodeRole::Client,
-            NodeKind::Server if peer.role == NodeRole::Voter => NodeRole::Voter,
-            NodeKind::Server => NodeRole::Learner,
+        // A certificate keeps its role when its server is promoted or demoted, so the member's record decides.
+        let role = match self.core.members().get(&name) {
+            _ if record.kind == NodeKind::Client || peer.role == NodeRole::Client => NodeRole::Client,
+            Some(member) if member.voter => NodeRole::Voter,
+            Some(_) => NodeRole::Learner,
+            None => peer.role,
         };
         let principal = Principal::Node { name, subcluster: record.subcluster.clone(), role };
         Ok(Caller {
@@ -393,14 +408,19 @@ impl Accounts {
             _ => None,
         };
         let Some(rights) = self.core.accounts().rights(&record.name, token)? else { return Ok(None) };
-        let or = |text: String, other: String| if text.is_empty() { other } else { text };
-        let author = Author {
-            user: record.name.clone(),
-            name: or(record.full_name, record.name.clone()),
-            email: or(record.email, format!("{}@{}", record.name, self.core.cluster())),
-        };
+        let author = author_of(&record, &self.core.cluster());
         let principal = Principal::User { name: record.name, role: rights.role(), author, rights };
         Ok(Some(Caller { principal, authentication, address }))
+    }
+}
+
+/// The name and address in the commits of an account.
+pub(crate) fn author_of(record: &UserRecord, cluster: &str) -> Author {
+    let or = |text: &str, other: String| if text.is_empty() { other } else { text.to_owned() };
+    Author {
+        user: record.name.clone(),
+        name: or(&record.full_name, record.name.clone()),
+        email: or(&record.email, format!("{}@{cluster}", record.name)),
     }
 }
 
@@ -433,7 +453,7 @@ fn password_error(error: PasswordError) -> ApiError {
     }
 }
 
-/// The account or token that a request claims to be of, for the audit log.
+/// The account or token that a request claims to be of. The audit log gets it through [`Accounts::recordable`].
 pub fn claimed_login(headers: &HeaderMap) -> String {
     let token = |secret: &Secret| token::split(secret.expose()).map(|(id, _)| format!("token {id}"));
     let claimed = match credentials(headers) {

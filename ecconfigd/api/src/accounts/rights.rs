@@ -27,7 +27,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         Action::ReadCluster | Action::Renew => true,
         Action::ReadReports(node) => role != NodeRole::Client || node == name,
         Action::Follow(node) | Action::Report(node) | Action::RetryTarget(node) => node == name,
-        Action::ResetPassword => role != NodeRole::Client,
+        Action::ResetPassword => role == NodeRole::Voter,
         Action::Commit(_)
         | Action::Command(_)
         | Action::WritePath(..)
@@ -127,7 +127,7 @@ mod tests {
             (Action::ManageNodes, [true, false, false, false, false]),
             (Action::OwnAccount, [true, true, true, false, false]),
             (Action::AllAccounts, [true, false, false, false, false]),
-            (Action::ResetPassword, [true, false, false, false, true]),
+            (Action::ResetPassword, [true, false, false, false, false]),
             (Action::ReadAudit, [true, false, false, false, false]),
             (Action::Renew, [false, false, false, true, true]),
             (Action::Backup, [true, false, false, false, false]),
@@ -168,6 +168,7 @@ mod tests {
             (Action::Command(AccountRole::Reader), [true, true, false, false, true, true]),
             (Action::Command(AccountRole::Committer), [false, false, false, false, false, false]),
             (Action::Commit(&default), [true, true, true, false, true, true]),
+            (Action::RetryTarget(&node), [false, false, false, false, false, false]),
             (Action::Commit(&east), [false, false, false, false, false, false]),
             (Action::WritePath(&default, b"web/a"), [true, true, true, false, true, true]),
             (Action::WritePath(&default, b"docs/a"), [false, false, false, false, false, false]),

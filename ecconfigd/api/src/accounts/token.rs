@@ -40,6 +40,11 @@ pub fn split(text: &str) -> Option<(&str, &str)> {
     (id.len() == 12 && secret.len() == 43).then_some((id, secret))
 }
 
+/// Whether this is the id of an API token. Those of sessions begin with another letter.
+pub(crate) fn is_id(id: &str) -> bool {
+    id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Compares the secret with the stored hash in constant time.
 pub fn matches(secret: &str, stored: &[u8; 32]) -> bool {
     sha256(secret).ct_eq(stored).into()

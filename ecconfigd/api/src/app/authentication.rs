@@ -57,7 +57,8 @@ impl App {
             }
             Err(error) if matches!(error.code(), Code::Unauthorized | Code::TooMany) => {
                 let client = Actor::anonymous(address).record();
-                self.events.denied(&client, "login", claimed_login(headers), error.problem().detail.clone());
+                let claimed = self.accounts.recordable(&claimed_login(headers));
+                self.events.denied(&client, "login", claimed, error.problem().detail.clone());
             }
             _ => {}
         }
@@ -82,7 +83,7 @@ impl App {
         match &logged_in {
             Ok(_) => self.events.login(&Actor::user(user, None, address).record()),
             Err(error) if matches!(error.code(), Code::Unauthorized | Code::TooMany) => {
-                let claimed = user.chars().filter(|character| !character.is_control()).take(64).collect();
+                let claimed = self.accounts.recordable(user);
                 self.events.denied(&client, "login", claimed, error.problem().detail.clone());
             }
             Err(_) => {}

@@ -11,24 +11,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster::api::{EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, Problem, RenewResponse};
 use cluster::documents::schema::values::HostPort;
-use cluster::identity::{Ca, CertChain, IdentityError, JoinToken, NodeCert, Peer};
+use cluster::identity::{Ca, CertChain, IdentityError, JoinToken, NodeCert, Peer, TokenScope};
 use cluster::sync::blocking;
 use cluster::version::Feature;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::{certificate_record, public_key_sha256};
-use ecconfigd_replica::core::{Certifier, JoinMember, RegisterNode};
-use ecconfigd_replica::entry::{CertificateRecord, NodeKind, NodeName, NodeRecord, NodeTokenRecord, RepoName};
+use ecconfigd_replica::core::{Certifier, JoinMember};
+use ecconfigd_replica::entry::{CertificateRecord, EnrolmentRecord, NodeKind, NodeName, NodeRecord, RepoName};
 use ecconfigd_replica::environment::now_ms;
+use ecconfigd_replica::node_entries::reachable;
 use ecconfigd_replica::peer::{Refusal, RefusalCode};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::App;
+use super::client_names::{MAX_NAMES, host};
 use crate::problem::{ApiError, Code};
-
-/// Names in one certificate: listen address, host name, and a few more that the node may ask for.
-const MAX_NAMES: usize = 16;
 
 /// A request for a certificate. Sent between nodes as JSON.
 #[derive(Clone, Serialize, Deserialize)]
@@ -43,8 +42,11 @@ pub enum CertificateRequest {
         /// The node that the receiving server has authenticated by its present certificate.
         node: NodeName,
         csr_pem: String,
-        /// Names and addresses of the node, in addition to those that the cluster has on record.
+        /// Names and addresses of a server, in addition to those that the cluster has on record. Clients get none.
         names: Vec<String>,
+        /// The present certificate is a client's. It stays one, although a server may have joined under its name.
+        #[serde(default)]
+        as_client: bool,
     },
 }
 
@@ -63,6 +65,13 @@ pub enum Issued {
 enum CertifyResponse {
     Issued(Issued),
     Refused(Box<Problem>),
+}
+
+/// A one-time token that a node may use.
+struct ValidToken<'a> {
+    id: String,
+    subcluster: RepoName,
+    scope: TokenScope<'a>,
 }
 
 /// Which node has verified the claims in a request.
@@ -112,9 +121,12 @@ impl App {
         match request {
             CertificateRequest::Enroll(request) => self.enroll(actor, ca, &request).await.map(Issued::Enroll),
             CertificateRequest::Join(request) => self.join(actor, ca, &request).await.map(Issued::Join),
-            CertificateRequest::Renew { node, csr_pem, names } => {
-                let contents = self.renewal(&node, &names, &verified_by).await?;
+            CertificateRequest::Renew { node, csr_pem, names, as_client } => {
+                let contents = self.renewal(&node, &names, as_client, &verified_by).await?;
                 let chain = self.sign(ca, &csr_pem, &contents)?;
+                if contents.role != NodeRole::Client {
+                    self.core.nodes().record_server_names(actor, &node, contents.names).await?;
+                }
                 // Committed before the client gets it: a node whose certificate is not on record is refused.
                 self.core.nodes().certificate_issued(actor, &node, issued(&chain)?).await?;
                 Ok(Issued::Renew(RenewResponse { certificate_pem: chain.pem, ca_pem: chain.ca_pem }))
@@ -140,9 +152,10 @@ impl App {
         let name = self.new_node_name(&request.node)?;
         let token = find_token(self, &name, &request.token).await?;
         let existing = self.core.nodes().all().into_iter().find(|node| node.name == name);
-        check_existing(existing.as_deref(), &name, &token.subcluster)?;
-        let address = self.node_address(&name).await;
-        let contents = certificate_for(&name, &token.subcluster, NodeRole::Client, address.as_deref());
+        check_existing(existing.as_deref(), &name, &token)?;
+        let names = self.check_given_names(&name, &request.names).await?;
+        let from = actor.client().and_then(|client| reachable(client.address.parse().ok()?));
+        let contents = self.certificate_with(&name, &token.subcluster, names.clone(), from).await?;
         let chain = self.sign(ca, &request.csr_pem, &contents)?;
         let record = NodeRecord {
             name: name.clone(),
@@ -153,7 +166,8 @@ impl App {
             joined_time_ms: now_ms(),
             certificates: vec![issued(&chain)?],
         };
-        self.core.nodes().register(actor, RegisterNode { record, token: Some(token.id) }).await?;
+        let enrolment = EnrolmentRecord { token: token.id, bound: token.scope.node.is_some(), names };
+        self.core.nodes().enrol(actor, record, enrolment).await?;
         tracing::info!(node = %name, subcluster = %token.subcluster, "a node enrolled");
         Ok(EnrollResponse {
             certificate_pem: chain.pem,
@@ -168,7 +182,12 @@ impl App {
         let name = self.new_node_name(&request.node)?;
         let invalid = |message: String| ApiError::new(Code::Invalid, message);
         let address: HostPort = request.address.parse().map_err(|error| invalid(format!("address: {error}")))?;
-        let (token, subcluster) = find_join_token(self, &name, &request.token).await?;
+        let ValidToken { id: token, subcluster, scope } = find_join_token(self, &name, &request.token).await?;
+        if scope.client_only {
+            let message = "the token was created with --client, and admits no server";
+            return Err(ApiError::new(Code::Forbidden, message).hint("it is still good for `eccfg node enroll`"));
+        }
+        let enrolment = self.enrolment_of_server(&name, &token, scope)?;
         let role = if request.learner { NodeRole::Learner } else { NodeRole::Voter };
         let contents = certificate_for(&name, &subcluster, role, Some(&address.to_string()));
         let contents = reached_at(contents, &self.without_names_of_others(&name, &request.names));
@@ -185,6 +204,15 @@ impl App {
         let key_sha256 = public_key_sha256(&chain.pem).map_err(|error| ApiError::internal(&error))?;
         let member =
             self.core.members().join(actor, JoinMember { record, voter: !request.learner, key_sha256, token }).await?;
+        let nodes = self.core.nodes();
+        if member.token == enrolment.token {
+            nodes.record_join(actor, &name, enrolment).await?;
+        }
+        nodes.record_server_names(actor, &name, contents.names).await?;
+        // `init` and `restore` have issued the first server's certificate, whose names only that server knows so far.
+        if nodes.server_names(self.node_name())?.is_empty() {
+            nodes.record_server_names(actor, self.node_name(), self.identity.current().names()).await?;
+        }
         tracing::info!(node = %name, %subcluster, raft_id = member.raft_id, "a server joined");
         Ok(JoinResponse {
             certificate_pem: chain.pem,
@@ -196,28 +224,48 @@ impl App {
         })
     }
 
-    /// The contents of a node's new certificate: from the replicated state, not from the old certificate.
-    async fn renewal(&self, node: &NodeName, names: &[String], verified_by: &VerifiedBy) -> Result<NodeCert, ApiError> {
-        let record = self.core.nodes().get(node)?;
-        let is_own = match verified_by {
-            VerifiedBy::ThisNode => true,
-            VerifiedBy::Member(peer) => peer.node == node.as_str(),
-        };
-        let role = match record.kind {
-            NodeKind::Client => NodeRole::Client,
-            NodeKind::Server if !is_own => {
-                let message =
-                    format!("the certificate of {node}, which runs ecconfigd, cannot be renewed through another node");
-                return Err(
-                    ApiError::new(Code::Unavailable, message).hint("send the request to that node or to a voter")
-                );
+    /// The record of a join. A client that becomes a server keeps its certificates, and with them what is known about
+    /// their holder.
+    fn enrolment_of_server(
+        &self,
+        name: &NodeName,
+        token: &str,
+        scope: TokenScope<'_>,
+    ) -> Result<EnrolmentRecord, ApiError> {
+        let was_client = self.core.nodes().get(name).is_ok_and(|record| record.kind == NodeKind::Client);
+        let fresh = EnrolmentRecord { token: token.to_owned(), bound: scope.node.is_some(), names: Vec::new() };
+        Ok(match self.core.nodes().enrolment(name)? {
+            Some(repeated) if repeated.token == token => repeated,
+            Some(earlier) if was_client => {
+                EnrolmentRecord { bound: fresh.bound && earlier.bound, names: earlier.names, ..fresh }
             }
-            NodeKind::Server if self.core.members().get(node).is_some_and(|member| member.voter) => NodeRole::Voter,
-            NodeKind::Server => NodeRole::Learner,
-        };
-        let address = self.node_address(node).await;
-        let names = self.without_names_of_others(node, names);
-        Ok(reached_at(certificate_for(node, &record.subcluster, role, address.as_deref()), &names))
+            _ => EnrolmentRecord { bound: fresh.bound && !was_client, ..fresh },
+        })
+    }
+
+    /// The contents of a node's new certificate: from the replicated state, not from the old certificate.
+    async fn renewal(
+        &self,
+        node: &NodeName,
+        names: &[String],
+        as_client: bool,
+        verified_by: &VerifiedBy,
+    ) -> Result<NodeCert, ApiError> {
+        let record = self.core.nodes().get(node)?;
+        if as_client || record.kind == NodeKind::Client {
+            return self.client_certificate(&record).await;
+        }
+        if matches!(verified_by, VerifiedBy::Member(peer) if peer.node != node.as_str()) {
+            let message =
+                format!("the certificate of {node}, which runs ecconfigd, cannot be renewed through another node");
+            return Err(ApiError::new(Code::Unavailable, message).hint("send the request to that node or to a voter"));
+        }
+        let is_voter = self.core.members().get(node).is_some_and(|member| member.voter);
+        let role = if is_voter { NodeRole::Voter } else { NodeRole::Learner };
+        let address = self.certified_address(node, None).await?.filter(|address| !names.contains(address));
+        let names: Vec<String> = names.iter().cloned().chain(address).collect();
+        let names = self.without_names_of_others(node, &names);
+        Ok(reached_at(certificate_for(node, &record.subcluster, role, record.address.as_deref()), &names))
     }
 
     /// Removes names and addresses of other nodes: with those in its certificate this node could impersonate
@@ -272,24 +320,24 @@ impl Certifier for App {
     }
 }
 
-/// The id and subcluster of a join token: a live token, or the one that this member has already joined with,
+/// The token of a join: a live token, or the one that this member has already joined with,
 /// so that a join can be repeated. Whether the key is the member's, too, is checked when the entry is
 /// applied.
-async fn find_join_token(app: &App, name: &NodeName, text: &str) -> Result<(String, RepoName), ApiError> {
+async fn find_join_token<'a>(app: &App, name: &'a NodeName, text: &str) -> Result<ValidToken<'a>, ApiError> {
     if let Some(member) = app.core.members().get(name)
         && let Ok(token) = text.parse::<JoinToken>()
         && token.id() == member.token
-        && token.is_valid_for(name.as_str(), &member.token_sha256)
+        && let Some(scope) = token.scope_for(name.as_str(), &member.token_sha256)
     {
-        return Ok((token.id(), app.core.nodes().get(name)?.subcluster.clone()));
+        return Ok(ValidToken { id: token.id(), subcluster: app.core.nodes().get(name)?.subcluster.clone(), scope });
     }
-    find_token(app, name, text).await.map(|token| (token.id, token.subcluster))
+    find_token(app, name, text).await
 }
 
 /// Finds the live token. Every kind of invalid token gets the same error, so that guessing reveals nothing. A
 /// token that is unknown here may have been created on another node a moment ago, so this node catches up
 /// before it rejects one.
-async fn find_token(app: &App, node: &NodeName, text: &str) -> Result<NodeTokenRecord, ApiError> {
+async fn find_token<'a>(app: &App, node: &'a NodeName, text: &str) -> Result<ValidToken<'a>, ApiError> {
     let wrong = || {
         ApiError::new(Code::Forbidden, "the token is unknown, for another node, was used already, or has expired")
             .hint("eccfg node token makes a fresh one")
@@ -300,10 +348,13 @@ async fn find_token(app: &App, node: &NodeName, text: &str) -> Result<NodeTokenR
         app.core.catch_up().await?;
         record = app.core.nodes().token(&token.id())?;
     }
-    record.filter(|record| token.is_valid_for(node.as_str(), &record.secret_sha256)).ok_or_else(wrong)
+    let record = record.ok_or_else(wrong)?;
+    let scope = token.scope_for(node.as_str(), &record.secret_sha256).ok_or_else(wrong)?;
+    Ok(ValidToken { id: record.id, subcluster: record.subcluster, scope })
 }
 
-fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, subcluster: &RepoName) -> Result<(), ApiError> {
+fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, token: &ValidToken<'_>) -> Result<(), ApiError> {
+    let subcluster = &token.subcluster;
     let Some(existing) = existing else { return Ok(()) };
     let refuse = |message: String, hint: &str| Err(ApiError::new(Code::Exists, message).hint(hint));
     if existing.kind == NodeKind::Server {
@@ -312,6 +363,14 @@ fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, subcluster: &R
     if existing.subcluster != *subcluster {
         let message = format!("{name} belongs to {}, the token is for {subcluster}", existing.subcluster);
         return refuse(message, "to change its subcluster, remove the node first");
+    }
+    if token.scope.node.is_none() {
+        // In the message, because former releases print no hint here.
+        let message = format!(
+            "the node {name} exists, and replacing it needs a token of \
+             `eccfg node token --client --node {name} --subcluster {subcluster}`"
+        );
+        return refuse(message, "this token is still good for a new name");
     }
     Ok(())
 }
@@ -322,12 +381,6 @@ fn certificate_for(name: &NodeName, subcluster: &RepoName, role: NodeRole, addre
         Some(address) => certificate.with_address(address),
         None => certificate,
     }
-}
-
-/// The host part of `host:port`; a host without a port is returned as it is.
-fn host(address: &str) -> String {
-    let host = address.parse::<HostPort>().map(|address| address.host.to_string());
-    host.unwrap_or_else(|_| address.trim_matches(['[', ']']).to_owned()).to_ascii_lowercase()
 }
 
 fn reached_at(certificate: NodeCert, names: &[String]) -> NodeCert {

@@ -1,10 +1,13 @@
 //! The state that all requests share, and what handlers ask of it besides the replica.
 
 mod authentication;
+mod certified_addresses;
 pub(crate) mod certify;
+mod client_names;
 pub mod metrics;
 pub(crate) mod node_repos;
 pub(crate) mod required_daemons;
+mod virtual_addresses;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -53,6 +56,8 @@ pub struct App {
     console_addresses: Vec<String>,
     /// The entries of nodes in `global/cluster.toml`.
     pub(crate) entries: NodeEntries,
+    certified_addresses: Arc<certified_addresses::Cache>,
+    virtual_addresses: Arc<virtual_addresses::Cache>,
     /// For requests to the outside.
     pub outbound: Outbound,
     /// Where alerts are sent.
@@ -85,6 +90,8 @@ impl App {
             identity,
             backups: Arc::new(Schedule::new(config.backup.clone())),
             entries: NodeEntries::default(),
+            certified_addresses: Arc::default(),
+            virtual_addresses: Arc::default(),
             outbound,
             webhook: ArcSwapOption::from_pointee(config.webhook.clone()),
             events: Arc::default(),

@@ -164,7 +164,7 @@ impl Found {
         match (self.kind.topic.audience, node, repo) {
             (Audience::All, ..) => true,
             // Root of a server, whose `eccfg` reads as the node.
-            _ if may(Action::ResetPassword) => true,
+            _ if caller.is_server() => true,
             (Audience::Administrators, ..) => may(Action::ManageNodes),
             (Audience::Readers, Some(node), _) => may(Action::ReadReports(&node)),
             (Audience::Readers, None, Some(repo)) => may(Action::Read(&repo)),

@@ -27,6 +27,7 @@ pub(super) fn summary(grant: &Grant) -> Markup {
     html! {
         (words)
         @if !grant.paths.is_empty() { ": " span.reason { (grant.paths.join(", ")) } }
+        @if !grant.read.is_empty() { ", reading " span.reason { (grant.read.join(", ")) } }
         @if grant.control { ", and what runs commands" }
     }
 }

@@ -1,7 +1,7 @@
 //! The form for an account.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster::api::{AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
+use cluster::api::{AccountRights, AccountRole, Grant, GroupInfo, UserInfo, UserRequest};
 use cluster::client::escape;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
@@ -9,7 +9,7 @@ use http::Method;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::grant;
+use super::{grant, rights};
 use crate::frame::{Page, Section};
 use crate::submission::Submission;
 use crate::visit::Visit;
@@ -18,6 +18,8 @@ use crate::visit::Visit;
 struct User {
     #[serde(flatten)]
     info: UserInfo,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effective: Option<AccountRights>,
     /// Those that there are.
     #[serde(skip)]
     groups: Vec<String>,
@@ -45,11 +47,13 @@ pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Respo
 
 async fn show(visit: &Visit, info: UserInfo, is_new: bool) -> Result<Response, ApiError> {
     let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
-    Ok(visit.show(&User { info, groups: groups.into_iter().map(|group| group.name).collect(), is_new }))
+    let effective = if is_new { None } else { Some(rights::read(visit, &info.name).await?) };
+    Ok(visit.show(&User { info, effective, groups: groups.into_iter().map(|group| group.name).collect(), is_new }))
 }
 
 pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
-    let address = format!("/api/v1/users/{}", escape(fields.get("name").trim()));
+    let name = fields.get("name").trim();
+    let address = format!("/api/v1/users/{}", escape(name));
     if fields.get("step") == "remove" {
         visit.order(Method::DELETE, &address).await?;
         return Ok(Redirect::to("/accounts").into_response());
@@ -65,9 +69,13 @@ pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<R
         full_name: text("full_name"),
         email: text("email"),
         password: text("password").filter(|password| !password.is_empty()),
+        end_tokens: fields.get("end_tokens") == "true",
     };
     let method = if fields.get("step") == "create" { Method::POST } else { Method::PATCH };
     visit.send(method, &address, &request).await?;
+    if rights::read(&visit, name).await.is_ok_and(|rights| !rights.warnings.is_empty()) {
+        return Ok(Redirect::to(&format!("/accounts/users/{}", escape(name))).into_response());
+    }
     Ok(Redirect::to("/accounts").into_response())
 }
 
@@ -85,6 +93,10 @@ impl Page for User {
         html! {
             nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
             h1 { (self.title()) }
+            @if let Some(effective) = &self.effective {
+                @for warning in &effective.warnings { div.note role="alert" { p { b { "Warning: " } (warning) } } }
+                (rights::section("Effective rights", effective))
+            }
             form.fields method="post" action="/accounts/users" {
                 input type="hidden" name="csrf" value=(visit.csrf());
                 label for="name" { "Login name" }
@@ -108,7 +120,10 @@ impl Page for User {
                 label for="password" { @if self.is_new { "Password" } @else { "New password, if the old one is lost" } }
                 input #password name="password" type="password" autocomplete="new-password" required[self.is_new];
                 @if self.is_new { button.primary name="step" value="create" { "Create" } }
-                @else { button.primary name="step" value="change" { "Save" } }
+                @else {
+                    label.check { input type="checkbox" name="end_tokens" value="true"; " End all of its tokens" }
+                    button.primary name="step" value="change" { "Save" }
+                }
             }
             @if !self.is_new { (removal(visit, "/accounts/users", &info.name, "Its tokens and sessions end at once.")) }
         }

@@ -424,7 +424,10 @@ impl BatchBuilder {
             self.keys.insert((key.user.clone(), key.key.clone()));
         }
         self.sealed |= !policies.is_empty() || key.as_ref().is_some_and(|key| rollout::is_announced(&self.view, key));
-        let decision = self.push_change(ChangeSet { updates, unchanged, idempotency: key });
+        let set = ChangeSet { updates, unchanged, idempotency: key };
+        let addresses = self.address_record(&set, None);
+        let decision = self.push_change(set);
+        self.changes.extend(addresses);
         self.changes.append(&mut policies);
         decision
     }

@@ -14,6 +14,7 @@
 //! among all waiting requests.
 
 mod access;
+mod addresses;
 mod build;
 mod dry_run;
 mod gate_check;

@@ -146,7 +146,9 @@ impl BatchBuilder {
         let idempotency = self.announced_key(request, &validated.refs);
         let update = RepoUpdate { repo: request.repo.clone(), refs: validated.refs, revision: validated.revision };
         let set = ChangeSet { updates: vec![update], unchanged: BTreeMap::new(), idempotency };
+        let addresses = self.address_record(&set, request.quarantine.as_ref());
         let decision = self.push_change(set);
+        self.changes.extend(addresses);
         self.changes.extend(self.new_policy.take().filter(|_| moves_main));
         self.sealed = true;
         (decision, Some(validated.outcome))

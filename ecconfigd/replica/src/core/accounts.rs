@@ -10,6 +10,7 @@ use cluster::version::Feature;
 use super::Core;
 use super::replicated::Replicated;
 use crate::actor::Actor;
+use crate::commit::Propose as _;
 use crate::entry::{AccountRecord, GrantRecord, Op, TokenRecord, UserRecord};
 use crate::error::{Error, Result};
 use crate::state::Rights;
@@ -133,6 +134,26 @@ impl Accounts<'_> {
     /// Revokes a token.
     pub async fn delete_token(self, actor: &Actor, id: &str) -> Result<()> {
         self.replicated.propose_simple(actor, Op::DeleteToken { id: id.to_owned() }, "token", id).await
+    }
+
+    /// Revokes all tokens and sessions of a user that this server knows.
+    pub async fn delete_tokens(self, actor: &Actor, user: &str) -> Result<()> {
+        let mut ops = Vec::new();
+        for token in self.tokens(Some(user))? {
+            // The others end with these.
+            if self.token_parent(&token.id)?.is_none() {
+                ops.push(Op::DeleteToken { id: token.id });
+            }
+        }
+        if ops.is_empty() {
+            return Ok(());
+        }
+        self.replicated.writer(actor).propose(ops, Vec::new()).await.map(drop)
+    }
+
+    /// The id of the token with which this one ends.
+    pub fn token_parent(self, id: &str) -> Result<Option<String>> {
+        Ok(self.replicated.state().token_parent(id)?)
     }
 
     /// Incremented whenever an account or token changes: credentials cached under an older value are stale.

@@ -106,6 +106,10 @@ impl Backups<'_> {
             Ok(known) if known.certificates.iter().any(|known| known.issued_time_ms > restore.restored_time_ms) => {
                 return Ok(false);
             }
+            // A later enrolment has ended it. Certificates have whole seconds.
+            Ok(known) if known.kind == NodeKind::Client && issued_ms / 1000 < known.joined_time_ms / 1000 => {
+                return Ok(false);
+            }
             Ok(_) => self.core.nodes().certificate_issued(actor, &name, certificate).await?,
             // Only from then on are removals on record.
             Err(_) if !self.core.supports(Feature::Epochs) || self.core.inner.proposer.state.was_removed(&name)? => {

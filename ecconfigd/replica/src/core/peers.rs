@@ -382,7 +382,7 @@ impl Service for PeerService {
         // The hello (no method) is open to every server of the CA: its calls are refused with a reason then,
         // which a removed node needs to know. It may also still ask about the CA's key, to delete its own
         // copy.
-        if self.is_member(caller.raft_id, node) || (server && matches!(method, None | Some(Method::CA_KEY))) {
+        if server && (self.is_member(caller.raft_id, node) || matches!(method, None | Some(Method::CA_KEY))) {
             return Ok(());
         }
         let of_raft = method.is_none_or(|method| {

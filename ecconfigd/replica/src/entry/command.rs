@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AccountRecord, ActorRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, DiagnosisChange,
     GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, RevertsRecord,
-    RolloutRecord, TargetRecord, TokenRecord, UserRecord, WitnessRecord,
+    RolloutRecord, TargetRecord, TokenRecord, TrustChange, UserRecord, WitnessRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -261,6 +261,8 @@ pub enum Op {
     },
     /// Changes the records of findings or silences.
     Diagnosis(DiagnosisChange),
+    /// Changes the records of enrolments, or of names for certificates.
+    Trust(TrustChange),
 }
 
 impl Op {
@@ -269,6 +271,7 @@ impl Op {
         match self {
             // Its entry is what older servers refuse, with a message that names the version.
             Op::RaiseVersion { version, .. } => *version,
+            Op::Trust(_) => Feature::Trust.version(),
             Op::Alerts(_) => Feature::Alerts.version(),
             Op::RecordCommand(_) => Feature::Commands.version(),
             Op::SetRollout { .. } | Op::SetReverts { .. } => Feature::Rollouts.version(),

@@ -15,6 +15,7 @@ mod names;
 mod paths;
 mod rollout;
 mod snapshot;
+mod trust;
 
 pub use accounts::{AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits};
 pub use alert::{AlertChanges, AlertRecord};
@@ -36,6 +37,8 @@ pub use rollout::{
     WitnessRecord,
 };
 pub use snapshot::SnapshotFile;
+pub(crate) use trust::MAX_CERTIFICATES;
+pub use trust::{AddressAuthor, AddressRecord, EnrolmentRecord, TrustChange};
 
 /// The name of [`ActorRecord`] in released versions.
 #[doc(hidden)]

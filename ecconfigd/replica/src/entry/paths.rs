@@ -15,6 +15,7 @@ use super::RepoName;
 
 /// A longer one is a mistake.
 const MAX_PATTERN_BYTES: usize = 1024;
+const WILDCARDS: [char; 7] = ['*', '?', '[', ']', '{', '}', '\\'];
 
 /// Why a text is no pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,7 +55,7 @@ impl PathSet {
             let name = glob.strip_suffix("/**").unwrap_or(glob).trim_end_matches('/');
             if matches!(name, "*" | "**" | "**/*") {
                 files.all = true;
-            } else if !name.contains(['*', '?', '[', ']', '{', '}', '\\']) {
+            } else if !name.contains(WILDCARDS) {
                 files.names.insert(name.as_bytes().into());
             } else {
                 others.push(pattern);
@@ -79,6 +80,17 @@ impl PathSet {
     /// Whether all files of a repository are in the set, those of the future included.
     pub fn covers(&self, repo: &RepoName) -> bool {
         self.of(repo).any(|files| files.all)
+    }
+
+    /// Whether all files of a pattern are in the set, judged by the pattern's directory before its first wildcard.
+    pub fn includes(&self, pattern: &str) -> bool {
+        let Ok((repo, glob)) = split(pattern) else { return false };
+        let literal = glob.trim_end_matches('/').split('/').take_while(|part| !part.contains(WILDCARDS));
+        let directory = literal.collect::<Vec<_>>().join("/");
+        match repo {
+            Some(repo) => self.contains(&repo, directory.as_bytes()),
+            None => self.everywhere.contains(directory.as_bytes()),
+        }
     }
 
     /// Whether the set has everything there is.

@@ -215,7 +215,7 @@ impl Dialer {
     }
 
     async fn connect(&self, target: &Target, lane: Lane) -> Result<BufStream<TlsStream<TcpStream>>, DialError> {
-        let stream = node_connection::connect(&self.identity, &target.node, &target.address, ALPN).await?;
+        let stream = node_connection::connect_to_server(&self.identity, &target.node, &target.address, ALPN).await?;
         tune(stream.get_ref().0);
         let mut io = BufStream::with_capacity(64 << 10, 64 << 10, TlsStream::from(stream));
         let hello = Hello {

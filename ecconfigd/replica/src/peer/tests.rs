@@ -63,6 +63,12 @@ async fn only_members_of_the_same_version_are_served() {
         let refused = error_message(call(&stranger, &target).await);
         assert!(refused.contains("stranger is not member 5"), "{refused}");
     }
+    // … nor does that of a client which once had a member's name …
+    let dir = tempfile::tempdir().unwrap();
+    let namesake = identity(&group.ca, "n1", NodeRole::Client, dir.path());
+    let namesake = Client::with_version(namesake, 1, None, BTreeMap::new(), super::VERSION);
+    let refused = error_message(call(&namesake, &target).await);
+    assert!(refused.contains("n1 is not member 1"), "{refused}");
     // … and the handshake rejects a certificate of another cluster.
     let dir = tempfile::tempdir().unwrap();
     let elsewhere = Ca::create("elsewhere").unwrap();

@@ -18,6 +18,8 @@ mod diagnosis;
 mod nodes;
 mod rollouts;
 mod subclusters;
+mod token_parents;
+mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
@@ -299,6 +301,7 @@ impl Applying<'_, '_> {
             Op::PutNodeToken(token) => self.put_node_token(token),
             Op::RegisterNode { record, token } => self.register_node(record, token.as_deref()),
             Op::AddCertificate { node, certificate } => self.add_certificate(node, certificate),
+            Op::Trust(change) => self.change_trust(change),
             Op::PutReport(report) => self.put_report(report),
             Op::Tick => self.tick(),
             Op::Freeze { repo, frozen } => self.freeze(repo, *frozen),
@@ -645,6 +648,7 @@ impl Applying<'_, '_> {
                 self.table.remove(&key)?;
             }
         }
+        self.end_orphans()?;
         for (key, upload) in self.table.scan::<Upload>(keys::UPLOADS)? {
             if upload.clock_ms.saturating_add(UPLOAD_TIMEOUT_MS) <= now
                 && let Ok(id) = key[keys::UPLOADS.len()..].try_into()

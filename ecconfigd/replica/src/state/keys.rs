@@ -16,6 +16,10 @@
 //! witness/<subcluster>             the nodes whose plans that rollout changes
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
+//! parent/<id>                      the id of the API token that created this API token or one-time token
+//! enrolment/<node>                 how a node was admitted, and the names that it gave
+//! servernames/<node>               the names in a server's certificate
+//! address/<node>                   its latest addresses in cluster.toml, and whether each was set with `control`
 //! audit/<u64>  auditpart/<u64>     an entry as text; the last entry of the file that begins with this one
 //! member/<node>                    the target record of a member of the Raft group
 //! node/<name>  removed/<node>      a node; one that was removed from a restored cluster
@@ -98,6 +102,7 @@ pub(super) const ACCOUNT_RECORDS: &[u8] = b"account/";
 pub(super) const GROUPS: &[u8] = b"group/";
 /// What tokens are limited to.
 pub(super) const TOKEN_LIMITS: &[u8] = b"tokenlimit/";
+pub(super) const TOKEN_PARENTS: &[u8] = b"parent/";
 /// The older parts of the audit log, which are files.
 pub(super) const AUDIT_PARTS: &[u8] = b"auditpart/";
 
@@ -177,6 +182,22 @@ pub(super) fn group(name: &str) -> Vec<u8> {
 
 pub(super) fn token_limit(id: &str) -> Vec<u8> {
     join(&[TOKEN_LIMITS, id.as_bytes()])
+}
+
+pub(super) fn token_parent(id: &str) -> Vec<u8> {
+    join(&[TOKEN_PARENTS, id.as_bytes()])
+}
+
+pub(super) fn enrolment(node: &NodeName) -> Vec<u8> {
+    join(&[b"enrolment/", node.as_str().as_bytes()])
+}
+
+pub(super) fn server_names(node: &NodeName) -> Vec<u8> {
+    join(&[b"servernames/", node.as_str().as_bytes()])
+}
+
+pub(super) fn addresses(node: &NodeName) -> Vec<u8> {
+    join(&[b"address/", node.as_str().as_bytes()])
 }
 
 /// For a line of the audit log.

@@ -10,8 +10,9 @@ use super::apply::{IdempotentAnswer, Upload};
 use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
-    AccountRecord, AlertRecord, CommandRecord, FindingRecord, GrantRecord, Head, NodeName, NodeTokenRecord, RepoName,
-    ReportRecord, RevisionRecord, SilenceRecord, TokenRecord, UploadId, UserRecord,
+    AccountRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingRecord, GrantRecord, Head,
+    NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SilenceRecord, TokenRecord, UploadId,
+    UserRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -140,6 +141,23 @@ impl State {
 
     pub fn tokens(&self) -> Result<Vec<TokenRecord>, StateError> {
         self.scan(keys::TOKENS)
+    }
+
+    pub(crate) fn token_parent(&self, id: &str) -> Result<Option<String>, StateError> {
+        self.get(&keys::token_parent(id))
+    }
+
+    pub(crate) fn enrolment(&self, node: &NodeName) -> Result<Option<EnrolmentRecord>, StateError> {
+        self.get(&keys::enrolment(node))
+    }
+
+    pub(crate) fn server_names(&self, node: &NodeName) -> Result<Vec<String>, StateError> {
+        Ok(self.get(&keys::server_names(node))?.unwrap_or_default())
+    }
+
+    /// A node's latest addresses in `cluster.toml`, oldest first.
+    pub(crate) fn addresses(&self, node: &NodeName) -> Result<Vec<AddressRecord>, StateError> {
+        Ok(self.get(&keys::addresses(node))?.unwrap_or_default())
     }
 
     /// A one-time token.

@@ -185,6 +185,11 @@ impl View {
         self.version >= Feature::Accounts.version()
     }
 
+    /// Whether the cluster has reached the version with parents of tokens and records of enrolments.
+    pub fn supports_trust(&self) -> bool {
+        self.version >= Feature::Trust.version()
+    }
+
     /// Whether the cluster has reached the version that builds on the plans of nodes.
     pub fn supports_plans(&self) -> bool {
         self.version >= Feature::Plans.version()

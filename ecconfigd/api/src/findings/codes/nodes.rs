@@ -28,7 +28,7 @@ kinds! {
         "Start eccfg-agent or ecconfigd on {NODE}. They renew it when they reach a server.");
     CERTIFICATE_EXPIRED = bad("certificate-expired", topic::CERTIFICATE,
         "A certificate has expired",
-        "A voter renews its own. On another node, run `eccfg node enroll --replace` with a new token.");
+        "A voter renews its own. On another node, run `eccfg node enroll --replace` with a token for its name.");
     UPDATE_FAILED = bad("update-failed", topic::TARGET,
         "A node could not apply a revision",
         "Commit a correction, or run `eccfg revert --commit {REV} --repo {REPO}`. If the cause is on the node, remove \

@@ -1,6 +1,7 @@
-//! Accounts and groups, for administrators; and a lost password, for root of a server machine.
+//! Accounts and groups, for administrators; and a lost password, for root of a voter.
 
 pub(super) mod audit;
+mod effective;
 pub(super) mod login_links;
 pub(super) mod own;
 
@@ -34,6 +35,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(list_users))
         .routes(routes!(create_user, change_user, remove_user))
         .routes(routes!(reset_password))
+        .merge(effective::routes())
         .routes(routes!(list_groups))
         .routes(routes!(put_group, remove_group))
 }
@@ -106,7 +108,9 @@ async fn change_user(
     authorize(&caller, Action::AllAccounts)?;
     let user = find_user(&app, &name)?;
     let password = request.password.clone();
-    let is_only_password = UserRequest { password: None, ..request.clone() } == UserRequest::default();
+    let ends_tokens = request.end_tokens;
+    let is_only_password =
+        UserRequest { password: None, end_tokens: false, ..request.clone() } == UserRequest::default();
     let (user, account) = changed(&app, user, app.core.accounts().account(&name)?, request)?;
     // Before anything is changed: it may be too short.
     let hash = match password {
@@ -118,6 +122,9 @@ async fn change_user(
     }
     if let Some(hash) = hash {
         app.core.accounts().set_password(&caller.actor(), &name, hash).await?;
+    }
+    if ends_tokens {
+        end_tokens(&app, &caller, &name).await?;
     }
     tracing::info!(by = caller.name(), user = name, "an account was changed");
     Ok(JsonBody(info(user, account)))
@@ -142,7 +149,7 @@ async fn remove_user(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Sets a lost password. A server may do this with its certificate, whose key only root of its machine can read.
+/// Sets a lost password. A voter may do this with its certificate, whose key only root of its machine can read.
 #[utoipa::path(put, path = "/api/v1/users/{name}/password", tag = "accounts", operation_id = "resetPassword", params(
     ("name" = String, Path, description = "The login name"),
 ), request_body = PasswordRequest, responses(
@@ -157,8 +164,7 @@ async fn reset_password(
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::ResetPassword)?;
     find_user(&app, &name)?;
-    let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
-    app.core.accounts().set_password(&caller.actor(), &name, hash).await?;
+    set_password(&app, &caller, &name, request).await?;
     tracing::info!(by = caller.name(), user = name, "a password was reset");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -227,6 +233,22 @@ async fn remove_group(
     Ok(StatusCode::NO_CONTENT)
 }
 
+async fn set_password(app: &App, caller: &Caller, user: &str, request: PasswordRequest) -> Result<(), ApiError> {
+    let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
+    app.core.accounts().set_password(&caller.actor(), user, hash).await?;
+    // Afterwards, so that the old password cannot create another token in between.
+    if request.end_tokens {
+        end_tokens(app, caller, user).await?;
+    }
+    Ok(())
+}
+
+async fn end_tokens(app: &App, caller: &Caller, user: &str) -> Result<(), ApiError> {
+    // Another server may have created one a moment ago.
+    app.core.linearize().await?;
+    Ok(app.core.accounts().delete_tokens(&caller.actor(), user).await?)
+}
+
 fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(Code::Invalid, message)
 }
@@ -263,7 +285,7 @@ fn changed(
     mut account: AccountRecord,
     request: UserRequest,
 ) -> Result<(UserRecord, AccountRecord), ApiError> {
-    let UserRequest { role, paths, read, control, groups, full_name, email, password: _ } = request;
+    let UserRequest { role, paths, read, control, groups, full_name, email, password: _, end_tokens: _ } = request;
     let text = |name: &str, value: String| match value.len() <= 200 && !value.contains(is_unsafe_in_signature) {
         true => Ok(value.trim().to_owned()),
         false => Err(invalid(format!("{name}: at most 200 printable characters without '<' and '>'"))),

@@ -9,12 +9,12 @@ use axum::response::{IntoResponse as _, Response};
 use cluster::api::{PasswordRequest, Problem, TokenCreated, TokenInfo, TokenRequest, Whoami};
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role, TokenRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
+use ecconfigd_replica::state::Rights;
 use http::{HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{check_grant, grant, stored_role};
-use crate::accounts::password::Secret;
+use super::{check_grant, grant, set_password, stored_role};
 use crate::accounts::{Action, Authentication, Caller, Principal, authorize, token};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
@@ -60,7 +60,8 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
     tokens.into_iter().map(|token| token_info(&app, token)).collect::<Result<_, _>>().map(JsonBody)
 }
 
-/// Creates an API token for the caller.
+/// Creates an API token for the caller. If the caller is a token other than that of `eccfg login`, the new one ends
+/// with it.
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "account", operation_id = "createToken",
     request_body = TokenRequest, responses(
     (status = 201, description = "The token, shown once", body = TokenCreated),
@@ -81,7 +82,10 @@ async fn create(
     if app.core.accounts().tokens(Some(user))?.len() >= TOKENS_MAX {
         return Err(ApiError::new(Code::TooMany, format!("{user} has {TOKENS_MAX} tokens")).hint("revoke some"));
     }
-    let limit = limit(&request)?;
+    let limit = match (limit(&request)?, &caller.principal) {
+        (Some(limit), Principal::User { rights, .. }) => Some(within(limit, rights)),
+        (limit, _) => limit,
+    };
     let ttl = ttl(request.ttl.as_deref(), TOKEN_TTL, TOKEN_TTL_MAX)?;
     let fresh = token::new().map_err(|error| ApiError::internal(&error))?;
     let ttl_ms = ttl.as_millis() as u64;
@@ -95,18 +99,20 @@ async fn create(
         // Expiry is checked by the cluster clock, which cannot jump; the wall clock above is for display.
         expires_clock_ms: app.core.clock_ms() + ttl_ms,
     };
-    let expires = rfc3339(record.expires_time_ms);
+    let asked_ms = record.expires_time_ms;
     match limit {
         None => app.core.accounts().put_token(&caller.actor(), record).await?,
         Some(limit) => app.core.accounts().put_limited_token(&caller.actor(), record, limit).await?,
     }
     tracing::info!(by = caller.name(), id = fresh.id, "an API token was created");
+    // A parent may have shortened it.
+    let expires = rfc3339(app.core.accounts().token(&fresh.id)?.map_or(asked_ms, |stored| stored.expires_time_ms));
     let body = TokenCreated { id: fresh.id, name: name.to_owned(), token: fresh.text.expose().to_owned(), expires };
     let no_store = [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
     Ok((StatusCode::CREATED, no_store, JsonBody(body)).into_response())
 }
 
-/// Revokes an API token, with immediate effect.
+/// Revokes an API token and all tokens that it has created, with immediate effect.
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", tag = "account", operation_id = "revokeToken", params(
     ("id" = String, Path, description = "The token's id"),
 ), responses(
@@ -144,8 +150,7 @@ async fn password(
             "changing the password needs a login with the old password, not a token",
         ));
     }
-    let hash = app.accounts.hash_password(Secret::new(request.password)).await?;
-    app.core.accounts().set_password(&caller.actor(), user, hash).await?;
+    set_password(&app, &caller, user, request).await?;
     tracing::info!(user, "a password was changed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -158,20 +163,44 @@ fn account_name(caller: &Caller) -> Result<&str, ApiError> {
     }
 }
 
-/// What a new token is limited to. Paths alone limit what it may write.
+/// What a new token is limited to. Paths alone limit what it may write, and `read` alone makes it a reader.
 fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
-    if request.role.is_none() && request.paths.is_empty() {
-        return Ok(None);
-    }
-    let limits = Limits { paths: request.paths.clone(), ..Limits::default() };
-    let record = GrantRecord { role: request.role.map_or(Role::Committer, stored_role), limits };
+    let role = match request.role {
+        Some(role) => stored_role(role),
+        None if !request.paths.is_empty() => Role::Committer,
+        None if !request.read.is_empty() => Role::Reader,
+        None => return Ok(None),
+    };
+    let limits = Limits { paths: request.paths.clone(), read: request.read.clone(), control: false };
+    let record = GrantRecord { role, limits };
     check_grant(&record)?;
     Ok(Some(record))
+}
+
+/// Lowers a limit to the highest role of the account, which changes nothing about what the token may do now. The list
+/// and the audit log then name no role that it lacks, and it does not gain that role when the account does.
+fn within(limit: GrantRecord, account: &Rights) -> GrantRecord {
+    let has = |role| account.grants.iter().any(|grant| grant.role == role);
+    let GrantRecord { role, mut limits } = limit;
+    if role == Role::Reader || has(role) || has(Role::Admin) {
+        return GrantRecord { role, limits };
+    }
+    if has(Role::Committer) {
+        limits.control = account.grants.iter().any(|grant| grant.control);
+        return GrantRecord { role: Role::Committer, limits };
+    }
+    // Alone, they have limited only what it writes.
+    if limits.read.is_empty() {
+        limits.paths.clear();
+    }
+    GrantRecord { role: Role::Reader, limits }
 }
 
 fn token_info(app: &App, record: TokenRecord) -> Result<TokenInfo, ApiError> {
     Ok(TokenInfo {
         limit: app.core.accounts().token_limit(&record.id)?.map(grant),
+        parent: app.core.accounts().token_parent(&record.id)?,
+        session: !token::is_id(&record.id),
         id: record.id,
         name: record.name,
         user: record.user,

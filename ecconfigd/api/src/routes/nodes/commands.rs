@@ -136,6 +136,7 @@ async fn list(
 async fn flush(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::Command(AccountRole::Committer))?;
     app.core.commands().flush().await;
+    app.events.done(caller.actor().event("command.flush", ""));
     tracing::info!(by = caller.name(), "the answers to commands were flushed");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -188,8 +189,13 @@ async fn cancel(
     caller: Caller,
     Path(id): Path<CommandId>,
 ) -> Result<StatusCode, ApiError> {
-    may_see(&caller, &app.core.commands().get(id).await?)?;
+    let command = app.core.commands().get(id).await?;
+    may_see(&caller, &command)?;
     app.core.commands().cancel(id, caller.name()).await?;
+    // The audit log has no commands that only read.
+    if command.role != AccountRole::Reader {
+        app.events.done(caller.actor().event("command.cancel", command.command));
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -180,7 +180,10 @@ async fn retry(
 ) -> Result<StatusCode, ApiError> {
     authorize(&caller, Action::RetryTarget(&node))?;
     match app.core.agents().retry_target(&node).await? {
-        Retried::Asked => Ok(StatusCode::NO_CONTENT),
+        Retried::Asked => {
+            app.events.done(caller.actor().event("node.retry", node.as_str()));
+            Ok(StatusCode::NO_CONTENT)
+        }
         Retried::Unsupported => {
             Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is of a version that cannot be asked"))
                 .hint("restart the agent there; it tries a failed target again at its start"))
@@ -292,16 +295,6 @@ impl App {
         let (contacts, needs) = tokio::join!(self.core.agents().contacts(), self.required_daemons());
         let (group, head) = (self.core.group(), self.core.repos().head(&global)?);
         Ok(NodesView { core: self.core.clone(), caller, group, head, contacts, needs, now: OffsetDateTime::now_utc() })
-    }
-
-    /// The address of a node, from the replicated state or else from `cluster.toml`.
-    pub(crate) async fn node_address(&self, node: &NodeName) -> Option<String> {
-        if let Some(address) = self.core.nodes().get(node).ok().and_then(|record| record.address.clone()) {
-            return Some(address);
-        }
-        let head = self.core.repos().head(&RepoName::global()).ok()?;
-        let named = self.named_nodes(head).await.ok()?;
-        Some(named.nodes.get(node.as_str())?.address.as_ref()?.to_string())
     }
 }
 

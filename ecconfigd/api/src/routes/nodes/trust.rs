@@ -2,8 +2,8 @@
 //!
 //! A token is valid once, for one subcluster, until it expires. The log entry that registers the node also
 //! uses the token up, so two nodes cannot both enrol with it. A registered name can be enrolled again with a
-//! new token (the machine was reinstalled), but not into another subcluster, and never the name of a node
-//! that runs ecconfigd.
+//! token for that name (the machine was reinstalled), but not into another subcluster, and never the name of a
+//! node that runs ecconfigd.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster::api::{
-    EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeTokenRequest, NodeTokenResponse, Problem,
+    EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, NodeTokenRequest, NodeTokenResponse, Problem,
     ReissueRequest, RenewRequest, RenewResponse,
 };
 use cluster::error::Chain;
-use cluster::identity::{self, JoinToken};
+use cluster::identity::{self, JoinToken, TokenScope};
 use cluster::version;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::entry::{NodeName, NodeTokenRecord, RepoName, rfc3339};
@@ -51,6 +51,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(enroll))
         .routes(routes!(join))
         .routes(routes!(renew))
+        .routes(routes!(certificate_names))
         .routes(routes!(reissue))
         .routes(routes!(ca))
 }
@@ -75,26 +76,39 @@ async fn node_token(
     }
     app.core.repos().get_or_catch_up(&subcluster).await?;
     let ttl = ttl(request.ttl.as_deref(), NODE_TOKEN_TTL, NODE_TOKEN_TTL_MAX)?;
-    let (token, mut record) = new_token(&app, &caller, &subcluster, ttl);
     if let Some(node) = &request.node {
         cluster::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
-        record.secret_sha256 = token.secret().sha256_for(node);
     }
+    let scope = TokenScope { node: request.node.as_deref(), client_only: request.client };
+    let (token, record) = new_token(&app, &caller, &subcluster, scope, ttl);
     app.core.nodes().put_token(&caller.actor(), record).await?;
     tracing::info!(by = caller.name(), id = token.id(), %subcluster, "a node token was created");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),
         subcluster: subcluster.to_string(),
-        expires: rfc3339(now_ms() + ttl.as_millis() as u64),
+        expires: expiry(&app, &token, ttl)?,
     };
     Ok((StatusCode::CREATED, no_store(), JsonBody(body)).into_response())
 }
 
-fn new_token(app: &App, caller: &Caller, subcluster: &RepoName, ttl: Duration) -> (JoinToken, NodeTokenRecord) {
+/// When a new token expires: after `ttl`, or earlier with the API token that has created it.
+fn expiry(app: &App, token: &JoinToken, ttl: Duration) -> Result<String, ApiError> {
+    let stored = app.core.nodes().token(&token.id())?;
+    let left_ms = stored.map(|stored| stored.expires_clock_ms.saturating_sub(app.core.clock_ms()));
+    Ok(rfc3339(now_ms() + left_ms.unwrap_or(ttl.as_millis() as u64)))
+}
+
+fn new_token(
+    app: &App,
+    caller: &Caller,
+    subcluster: &RepoName,
+    scope: TokenScope<'_>,
+    ttl: Duration,
+) -> (JoinToken, NodeTokenRecord) {
     let token = JoinToken::generate(app.identity.current().ca_fingerprint());
     let record = NodeTokenRecord {
         id: token.id(),
-        secret_sha256: token.secret().sha256(),
+        secret_sha256: token.secret().sha256_in(scope),
         subcluster: subcluster.clone(),
         created_by: caller.name().to_owned(),
         expires_clock_ms: app.core.clock_ms() + ttl.as_millis() as u64,
@@ -117,13 +131,16 @@ async fn replace(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::ManageNodes)?;
     let subcluster = app.core.nodes().get(&node)?.subcluster.clone();
-    let (token, record) = new_token(&app, &caller, &subcluster, NODE_TOKEN_TTL);
+    // A server of the first release would refuse a bound token.
+    let scope =
+        TokenScope { node: app.core.supports(version::Feature::Trust).then(|| node.as_str()), client_only: false };
+    let (token, record) = new_token(&app, &caller, &subcluster, scope, NODE_TOKEN_TTL);
     app.core.members().allow_replace(&caller.actor(), &node, record).await?;
     tracing::info!(by = caller.name(), id = token.id(), %node, "a node may be replaced");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),
         subcluster: subcluster.to_string(),
-        expires: rfc3339(now_ms() + NODE_TOKEN_TTL.as_millis() as u64),
+        expires: expiry(&app, &token, NODE_TOKEN_TTL)?,
     };
     Ok((StatusCode::CREATED, no_store(), JsonBody(body)).into_response())
 }
@@ -217,11 +234,31 @@ async fn renew(
     caller: Caller,
     Json(request): Json<RenewRequest>,
 ) -> Result<Response, ApiError> {
-    authorize(&caller, Action::Renew)?;
-    let Principal::Node { name, .. } = &caller.principal else {
-        return Err(ApiError::new(Code::Forbidden, "only a node can renew its certificate"));
-    };
-    app.renew(&caller.actor(), name, request.csr_pem, Vec::new()).await
+    app.renew(&caller.actor(), &caller, request.csr_pem, Vec::new()).await
+}
+
+/// Returns the host names and addresses that a renewal would put into the certificate of the calling node, which runs
+/// no server. Needs cluster version 3.
+#[utoipa::path(get, path = "/api/v1/certificate-names", tag = "trust", operation_id = "getCertificateNames", responses(
+    (status = 200, description = "The names", body = Vec<String>),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn certificate_names(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<String>>, ApiError> {
+    let (node, role) = renewing_node(&caller)?;
+    // A voter of a former release would issue other names, and the node would renew again and again.
+    if role != NodeRole::Client || !app.core.supports(version::Feature::Trust) {
+        return Err(ApiError::new(Code::NotPossible, "this needs a node without a server, and cluster version 3"));
+    }
+    let record = app.core.nodes().get(node)?;
+    Ok(JsonBody(app.client_certificate(&record).await?.names))
+}
+
+fn renewing_node(caller: &Caller) -> Result<(&NodeName, NodeRole), ApiError> {
+    authorize(caller, Action::Renew)?;
+    match &caller.principal {
+        Principal::Node { name, role, .. } => Ok((name, *role)),
+        Principal::User { .. } => Err(ApiError::new(Code::Forbidden, "only a node can renew its certificate")),
+    }
 }
 
 /// Issues a new certificate to a node whose present one is not valid yet, because a clock was ahead when it was
@@ -244,19 +281,20 @@ async fn reissue(
         let message = format!("the certificate of {} is valid here since {}", caller.name(), claim.peer.not_before);
         return Err(ApiError::new(Code::Invalid, message).hint("is the clock of that machine behind?"));
     }
-    let Principal::Node { name, .. } = &caller.principal else { return Err(unexpected_certificate()) };
-    app.renew(&Actor::anonymous(from), name, request.csr_pem, claim.names).await
+    app.renew(&Actor::anonymous(from), &caller, request.csr_pem, claim.names).await
 }
 
 impl App {
     async fn renew(
         &self,
         actor: &Actor,
-        node: &NodeName,
+        caller: &Caller,
         csr_pem: String,
         names: Vec<String>,
     ) -> Result<Response, ApiError> {
-        match self.certify(actor, CertificateRequest::Renew { node: node.clone(), csr_pem, names }).await? {
+        let (node, role) = renewing_node(caller)?;
+        let as_client = role == NodeRole::Client;
+        match self.certify(actor, CertificateRequest::Renew { node: node.clone(), csr_pem, names, as_client }).await? {
             Issued::Renew(body) => Ok((no_store(), JsonBody(body)).into_response()),
             _ => Err(unexpected_certificate()),
         }

@@ -70,6 +70,7 @@ impl Applying<'_, '_> {
                 self.remove_token_limit(&token.id)?;
             }
         }
+        self.end_orphans()?;
         self.accounts_changed()?;
         Ok(Outcome::Done)
     }
@@ -105,7 +106,16 @@ impl Applying<'_, '_> {
         if self.table.get::<UserRecord>(&keys::user(&token.user))?.is_none() {
             return Ok(Outcome::NotFound);
         }
-        self.table.put_record(&keys::token(&token.id), token)?;
+        let mut token = token.clone();
+        match self.link_to_parent(&token.id)? {
+            Err(refused) => return Ok(refused),
+            Ok(Some(parent)) if parent.expires_clock_ms < token.expires_clock_ms => {
+                token.expires_clock_ms = parent.expires_clock_ms;
+                token.expires_time_ms = parent.expires_time_ms;
+            }
+            Ok(_) => {}
+        }
+        self.table.put_record(&keys::token(&token.id), &token)?;
         self.accounts_changed()?;
         Ok(Outcome::Done)
     }
@@ -127,6 +137,7 @@ impl Applying<'_, '_> {
             return Ok(Outcome::NotFound);
         }
         self.remove_token_limit(id)?;
+        self.end_orphans()?;
         self.accounts_changed()?;
         Ok(Outcome::Done)
     }

@@ -15,7 +15,9 @@ use redb::ReadableTable as _;
 use serde::{Deserialize, Serialize};
 
 use super::Applying;
-use crate::entry::{ActorRecord, AuditOutcome, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, rfc3339};
+use crate::entry::{
+    ActorRecord, AuditOutcome, Author, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, TrustChange, rfc3339,
+};
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
 
@@ -60,17 +62,20 @@ impl Applying<'_, '_> {
                 ..self.entry(&event.origin, &event.action, event.on.clone())
             },
             op => {
-                let Some(Description { action, on, detail }) = describe(op) else { return Ok(()) };
+                let (cluster, revert) = origin.is_none().then(|| self.own_revert(op)).flatten().unzip();
+                let Some(Description { action, on, detail }) = revert.or_else(|| describe(op)) else { return Ok(()) };
                 // A node that joins or enrols has no login before.
                 let joining = match op {
-                    Op::RegisterNode { record, .. } | Op::Join { record, .. } => {
+                    Op::RegisterNode { record, .. }
+                    | Op::Join { record, .. }
+                    | Op::Trust(TrustChange::Enrol { record, .. }) => {
                         let user = format!("node:{}", record.name);
                         Some(ActorRecord { user, ..origin.cloned().unwrap_or_default() })
                     }
                     _ => None,
                 };
-                // The servers' own operations have none.
-                let Some(origin) = joining.as_ref().or(origin) else { return Ok(()) };
+                // The servers' other operations have none.
+                let Some(origin) = joining.as_ref().or(origin).or(cluster.as_ref()) else { return Ok(()) };
                 let entry = AuditEntry { detail, ..self.entry(origin, action, on) };
                 match outcome {
                     Outcome::Done => entry,
@@ -93,6 +98,21 @@ impl Applying<'_, '_> {
         let line = state.newest.append(&entry);
         self.table.put(&keys::audit(state.newest.number), line.as_bytes())?;
         self.table.put_record(keys::AUDIT, &state)
+    }
+
+    /// The actor and description of a revert: the only commit that the cluster makes on no client's behalf.
+    fn own_revert(&self, op: &Op) -> Option<(ActorRecord, Description)> {
+        let Op::Change(change) = op else { return None };
+        let revision = change.updates.iter().find_map(|update| update.revision.as_ref())?;
+        let cluster = Author::of_cluster(&self.view.cluster);
+        if !self.view.supports_trust() || revision.author != cluster.to_string() {
+            return None;
+        }
+        // The title, and the reason.
+        let lines: Vec<&str> = revision.message.lines().filter(|line| !line.is_empty()).take(2).collect();
+        let description =
+            Description { action: "commit.revert", detail: truncated(lines.join(": ")), ..describe_change(change) };
+        Some((ActorRecord { user: cluster.user, ..ActorRecord::default() }, description))
     }
 
     fn entry(&self, origin: &ActorRecord, action: &str, on: String) -> AuditEntry {
@@ -195,6 +215,11 @@ fn describe(op: &Op) -> Option<Description> {
         Op::DeleteToken { id } => description("token.revoke", id),
         Op::PutNodeToken(token) => description("node.token", &token.subcluster),
         Op::RegisterNode { record, .. } => description("node.enroll", &record.name),
+        Op::Trust(TrustChange::Enrol { record, enrolment }) => {
+            let token = if enrolment.bound { "with a token for this name" } else { "with a token for any name" };
+            let detail = enrolment.names.iter().fold(token.to_owned(), |text, name| text + ", name " + name);
+            Some(Description { action: "node.enroll", on: record.name.to_string(), detail: truncated(detail) })
+        }
         Op::Join { record, .. } => description("node.join", &record.name),
         Op::SetVoter { node, voter: true } => description("node.promote", node),
         Op::SetVoter { node, voter: false } => description("node.demote", node),

@@ -6,7 +6,8 @@ use cluster::version::Feature;
 
 use super::{Applying, check_invariant};
 use crate::entry::{
-    CertificateRecord, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Outcome, RepoName, ReportRecord,
+    CertificateRecord, MAX_CERTIFICATES, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Outcome, RepoName,
+    ReportRecord,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -15,8 +16,6 @@ use crate::state::keys;
 
 /// Programs per node with a report.
 const MAX_PROGRAMS: usize = 32;
-/// Certificates that are kept per node.
-const MAX_CERTIFICATES: usize = 4;
 
 /// Why a one-time token is not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +39,16 @@ impl Applying<'_, '_> {
         if !self.view.targets.contains_key(&token.subcluster) {
             return Ok(Outcome::NotFound);
         }
-        self.table.put_record(&keys::node_token(&token.id), token)?;
+        self.store_node_token(token)
+    }
+
+    fn store_node_token(&mut self, token: &NodeTokenRecord) -> Result<Outcome, StateError> {
+        let expires_clock_ms = match self.link_to_parent(&token.id)? {
+            Err(refused) => return Ok(refused),
+            Ok(Some(parent)) => parent.expires_clock_ms.min(token.expires_clock_ms),
+            Ok(None) => token.expires_clock_ms,
+        };
+        self.table.put_record(&keys::node_token(&token.id), &NodeTokenRecord { expires_clock_ms, ..token.clone() })?;
         Ok(Outcome::Done)
     }
 
@@ -84,7 +92,7 @@ impl Applying<'_, '_> {
         })
     }
 
-    fn put_node(&mut self, mut record: NodeRecord) -> Result<Outcome, StateError> {
+    pub(super) fn put_node(&mut self, mut record: NodeRecord) -> Result<Outcome, StateError> {
         let surplus = record.certificates.len().saturating_sub(MAX_CERTIFICATES);
         record.certificates.drain(..surplus);
         self.table.put_record(&keys::node(&record.name), &record)?;
@@ -217,6 +225,7 @@ impl Applying<'_, '_> {
             self.table.remove(&key)?;
         }
         self.table.remove(&keys::node(node))?;
+        self.forget_enrolment(node)?;
         if self.view.version >= Feature::Epochs.version() && !self.view.restores.is_empty() {
             // Its certificate may be newer than the backup, and must not admit it again.
             self.table.put_record(&keys::removed_node(node), &())?;
@@ -228,7 +237,10 @@ impl Applying<'_, '_> {
 
     pub(super) fn allow_replace(&mut self, node: &NodeName, token: &NodeTokenRecord) -> Result<Outcome, StateError> {
         let Some(member) = self.view.members.get(node).cloned() else { return Ok(Outcome::NotFound) };
-        self.table.put_record(&keys::node_token(&token.id), token)?;
+        let stored = self.store_node_token(token)?;
+        if stored != Outcome::Done {
+            return Ok(stored);
+        }
         self.put_member(MemberRecord { replacement_token: Some(token.id.clone()), ..member.as_ref().clone() })
     }
 

@@ -42,7 +42,7 @@ pub enum Action<'a> {
     Follow(&'a NodeName),
     /// Report for a node.
     Report(&'a NodeName),
-    /// Have a node's agent try a failed target again. A commit would cause the same.
+    /// Have a node's agent try a failed target again, which reloads services of any files.
     RetryTarget(&'a NodeName),
     /// Create join tokens for new nodes.
     IssueNodeToken,
@@ -52,7 +52,7 @@ pub enum Action<'a> {
     OwnAccount,
     /// Manage accounts and groups; list and revoke the API tokens of all users.
     AllAccounts,
-    /// Set a lost password, as root of a machine that runs ecconfigd.
+    /// Set a lost password, as root of a voter.
     ResetPassword,
     /// Read the audit log.
     ReadAudit,
@@ -91,7 +91,8 @@ impl Grant {
             Action::Control(repo, path) => self.control && self.write.contains(repo, path),
             Action::ReadCluster | Action::Follow(_) | Action::OwnAccount => true,
             Action::ReadReports(_) => self.read.is_everything(),
-            Action::RetryTarget(_) => matches!(self.role, Role::Admin | Role::Committer),
+            // As the agent's command `retry`.
+            Action::RetryTarget(_) => self.allows(Action::Command(AccountRole::Committer)),
             // Answers quote any file and log.
             Action::Command(AccountRole::Reader) => self.read.is_everything(),
             Action::Command(needed) => {
@@ -134,7 +135,9 @@ fn describe(action: Action<'_>) -> String {
         Action::ManageNodes => "manage nodes".into(),
         Action::OwnAccount => "manage an account".into(),
         Action::AllAccounts => "manage other accounts".into(),
-        Action::ResetPassword => "set a lost password".into(),
+        Action::ResetPassword => {
+            "set a lost password, which only root of a voting server or an administrator may".into()
+        }
         Action::ReadAudit => "read the audit log".into(),
         Action::Renew => "renew a node's certificate".into(),
         Action::Backup => "take backups".into(),

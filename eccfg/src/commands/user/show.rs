@@ -1,0 +1,48 @@
+//! `eccfg user show`.
+
+use cluster::api::Whoami;
+use cluster::columns::columns;
+
+use crate::client::ConfigClient;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Show an account's effective rights, and where each comes from
+///
+/// An account has the rights of its own role and those of all its groups. Only administrators see other accounts.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// The login name [default: yours]
+    #[arg(value_name = "NAME")]
+    name: Option<String>,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let name = match &args.name {
+        Some(name) => name.clone(),
+        None => client.api().get_json::<Whoami>("/api/v1/whoami").await?.name,
+    };
+    let account = client.user_rights(&name).await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&account)?;
+        return Ok(0);
+    }
+    let heading = ["RIGHT", "FROM", "WHERE"].map(str::to_owned).to_vec();
+    let rows = account.rights.iter().map(|right| vec![right.right.clone(), right.source(), right.scope()]);
+    for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
+        cx.ui.line(line)?;
+    }
+    account.warnings.iter().for_each(|warning| cx.ui.warning(warning));
+    Ok(0)
+}
+
+/// Warns if groups let an account read more than its own limits allow. The change has been made, so it is no failure
+/// if the server cannot answer, as one of a former release.
+pub async fn warn_of_groups(client: &ConfigClient, name: &str, cx: &mut Context<'_>) {
+    if let Ok(account) = client.user_rights(name).await {
+        account.warnings.iter().for_each(|warning| cx.ui.warning(warning));
+    }
+}

@@ -1,0 +1,88 @@
+//! An account's effective rights, and where each comes from.
+
+use std::sync::Arc;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use cluster::api::{AccountRights, EffectiveRight, Problem};
+use ecconfigd_replica::entry::{GrantRecord, Limits, Role};
+use ecconfigd_replica::state::Grant;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::find_user;
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::extract::Path;
+use crate::problem::ApiError;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(account_rights))
+}
+
+/// Returns what an account may do by its own role and by its groups. Every account may read its own.
+#[utoipa::path(get, path = "/api/v1/users/{name}/rights", tag = "accounts", operation_id = "getUserRights", params(
+    ("name" = String, Path, description = "The login name"),
+), responses(
+    (status = 200, description = "The rights", body = AccountRights),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn account_rights(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> Result<JsonBody<AccountRights>, ApiError> {
+    authorize(&caller, if caller.name() == name { Action::OwnAccount } else { Action::AllAccounts })?;
+    let account = app.core.accounts().account(&name)?;
+    let own = GrantRecord { role: find_user(&app, &name)?.role, limits: account.limits };
+    let mut groups = app.core.accounts().groups()?;
+    groups.retain(|(group, _)| account.groups.contains(group));
+    // Thousands of patterns take time to compile.
+    app.blocking(move || explain(name, &own, &groups)).await.map(JsonBody)
+}
+
+fn explain(name: String, own: &GrantRecord, groups: &[(String, GrantRecord)]) -> Result<AccountRights, ApiError> {
+    let compile = |record| Grant::new(record).map_err(|error| ApiError::internal(&error));
+    let own_grant = compile(own)?;
+    let own_patterns = readable(own, &own_grant);
+    let mut rights = rights_of(own, &own_grant, None);
+    let mut warnings = Vec::new();
+    for (group, record) in groups {
+        let grant = compile(record)?;
+        rights.extend(rights_of(record, &grant, Some(group)));
+        let mut further = readable(record, &grant);
+        further.retain(|pattern| !own_grant.read.includes(pattern) && !own_patterns.contains(pattern));
+        if grant.read.is_everything() && !own_grant.read.is_everything() {
+            further.push("all files".to_owned());
+        }
+        if !further.is_empty() {
+            let further = further.join(", ");
+            warnings.push(format!("the group {group} lets {name} read more than its own limits allow: {further}"));
+        }
+    }
+    Ok(AccountRights { name, rights, warnings })
+}
+
+fn rights_of(record: &GrantRecord, grant: &Grant, group: Option<&String>) -> Vec<EffectiveRight> {
+    let writes = record.role != Role::Reader;
+    let writable = if grant.write.is_everything() { Vec::new() } else { record.limits.paths.clone() };
+    let all = [
+        ("read", true, readable(record, grant)),
+        ("write", writes, writable.clone()),
+        ("control", writes && grant.control, writable),
+        ("administer", record.role == Role::Admin, Vec::new()),
+    ];
+    let role = record.role.into();
+    let held = all.into_iter().filter(|(_, is_held, _)| *is_held);
+    held.map(|(right, _, paths)| EffectiveRight { right: right.to_owned(), paths, role, group: group.cloned() })
+        .collect()
+}
+
+/// The patterns of what a grant may read; none if that is everything.
+fn readable(record: &GrantRecord, grant: &Grant) -> Vec<String> {
+    if grant.read.is_everything() {
+        return Vec::new();
+    }
+    let Limits { paths, read, .. } = &record.limits;
+    paths.iter().chain(read.iter().filter(|pattern| !paths.contains(pattern))).cloned().collect()
+}

@@ -1,0 +1,139 @@
+//! API tokens: their parents and limits. The effective rights of accounts.
+
+use reqwest::{Method, RequestBuilder};
+use serde_json::{Value, json};
+
+use crate::audit::find;
+use crate::support::{PASSWORD, TestServer};
+
+const TOKENS: &str = "/api/v1/tokens";
+
+async fn created(request: RequestBuilder, body: Value) -> Value {
+    let response = request.json(&body).send().await.unwrap();
+    assert_eq!(response.status(), 201, "{body}");
+    response.json().await.unwrap()
+}
+
+fn with(server: &TestServer, token: &Value, method: Method, path: &str) -> RequestBuilder {
+    server.anonymous(method, path).bearer_auth(token["token"].as_str().unwrap())
+}
+
+async fn status(server: &TestServer, token: &Value, path: &str) -> u16 {
+    with(server, token, Method::GET, &format!("/api/v1/{path}")).send().await.unwrap().status().as_u16()
+}
+
+async fn revoke(server: &TestServer, token: &Value) {
+    let path = format!("{TOKENS}/{}", token["id"].as_str().unwrap());
+    assert_eq!(server.request(Method::DELETE, &path).send().await.unwrap().status(), 204);
+}
+
+#[tokio::test]
+async fn descendants_end_with_their_parent() {
+    let server = TestServer::start().await;
+    let by = |token, path| with(&server, token, Method::POST, path);
+    let parent = created(server.request(Method::POST, TOKENS), json!({"name": "parent", "ttl": "1h"})).await;
+    let other = created(server.request(Method::POST, TOKENS), json!({"name": "other"})).await;
+    let cousin = created(by(&other, TOKENS), json!({"name": "cousin"})).await;
+    let child = created(by(&parent, TOKENS), json!({"name": "eccfg on laptop", "ttl": "365d"})).await;
+    let grandchild = created(by(&child, TOKENS), json!({"name": "grandchild", "role": "reader"})).await;
+    let join = created(by(&child, "/api/v1/node-tokens"), json!({})).await;
+    assert_eq!(grandchild["expires"], parent["expires"]);
+    assert_eq!(status(&server, &grandchild, "whoami").await, 200);
+
+    revoke(&server, &parent).await;
+    for (token, expected) in [(&child, 401), (&grandchild, 401), (&cousin, 200)] {
+        assert_eq!(status(&server, token, "whoami").await, expected, "{}", token["name"]);
+    }
+    let join: cluster::identity::JoinToken = join["token"].as_str().unwrap().parse().unwrap();
+    assert!(server.server.app().core.nodes().token(&join.id()).unwrap().is_none());
+    let left = server.json(TOKENS).await;
+    let parents: Vec<&Value> = left.as_array().unwrap().iter().filter_map(|token| token.get("parent")).collect();
+    assert_eq!(parents, [&other["id"]]);
+}
+
+#[tokio::test]
+async fn login_is_no_parent() {
+    let server = TestServer::start().await;
+    let login = created(server.request(Method::POST, TOKENS), json!({"name": "eccfg on laptop", "ttl": "1h"})).await;
+    let program = created(with(&server, &login, Method::POST, TOKENS), json!({"name": "ci"})).await;
+    assert!(program["expires"].as_str() > login["expires"].as_str());
+    revoke(&server, &login).await;
+    assert_eq!(status(&server, &program, "whoami").await, 200);
+}
+
+#[tokio::test]
+async fn read_limit_hides_other_files() {
+    let server = TestServer::start().await;
+    let base = server.commit("default", &[("default/web/a", "a"), ("default/db/a", "a")]).await;
+    let request = json!({"name": "web", "read": ["default:default/web"]});
+    let token = created(server.request(Method::POST, TOKENS), request).await;
+    assert_eq!(status(&server, &token, "repos/default/files/default/web/a").await, 200);
+    assert_eq!(status(&server, &token, "repos/default/files/default/db/a").await, 404);
+    let change = json!({"base": base, "message": "m", "changes": [{"path": "default/web/a", "content": "b"}]});
+    let commit = with(&server, &token, Method::POST, "/api/v1/repos/default/commits").json(&change);
+    assert_eq!(commit.send().await.unwrap().status(), 403);
+    assert_eq!(server.post(TOKENS, &json!({"name": "bad", "read": ["web"]})).await.status(), 422);
+}
+
+#[tokio::test]
+async fn token_has_at_most_its_accounts_role() {
+    let server = TestServer::start().await;
+    for (user, account, recorded) in [
+        ("rita", json!({"role": "reader"}), "of rita, role reader"),
+        ("carl", json!({"role": "committer", "control": true}), "of carl, role committer, control"),
+    ] {
+        server.add_account(user, account).await;
+        let request = server.anonymous(Method::POST, TOKENS).basic_auth(user, Some(PASSWORD));
+        created(request, json!({"name": "t", "role": "admin"})).await;
+        assert_eq!(find(&server, "action=token.create", &[user]).await["detail"], recorded);
+    }
+}
+
+#[tokio::test]
+async fn new_password_ends_tokens_on_request() {
+    let server = TestServer::start().await;
+    server.add_account("rita", json!({"role": "reader"})).await;
+    let as_rita = |method, path| server.anonymous(method, path).basic_auth("rita", Some(PASSWORD));
+    let foreign = created(server.request(Method::POST, TOKENS), json!({"name": "t"})).await;
+    for request in [
+        as_rita(Method::PUT, "/api/v1/password"),
+        server.request(Method::PUT, "/api/v1/users/rita/password"),
+        server.request(Method::PATCH, "/api/v1/users/rita"),
+    ] {
+        let token = created(as_rita(Method::POST, TOKENS), json!({"name": "t"})).await;
+        for (end_tokens, expected) in [(false, 200), (true, 401)] {
+            let body = json!({"password": PASSWORD, "end_tokens": end_tokens});
+            assert!(request.try_clone().unwrap().json(&body).send().await.unwrap().status().is_success());
+            assert_eq!(status(&server, &token, "whoami").await, expected);
+        }
+    }
+    assert_eq!(status(&server, &foreign, "whoami").await, 200);
+}
+
+#[tokio::test]
+async fn only_groups_that_widen_reading_warn() {
+    let server = TestServer::start().await;
+    for (name, group) in [
+        ("inner", json!({"role": "reader", "paths": ["default:web/*.html", "default:*/docs"]})),
+        ("wider", json!({"role": "reader", "paths": ["default:web/a", "default:web*", "*:web"]})),
+        ("writers", json!({"role": "committer", "paths": ["default:web"], "control": true})),
+    ] {
+        let stored = server.request(Method::PUT, &format!("/api/v1/groups/{name}")).json(&group);
+        assert_eq!(stored.send().await.unwrap().status(), 204);
+    }
+    let paths = ["default:web/**", "default:*/docs"];
+    server
+        .add_account("rita", json!({"role": "reader", "paths": paths, "groups": ["inner", "wider", "writers"]}))
+        .await;
+    let as_rita = |path| server.anonymous(Method::GET, path).basic_auth("rita", Some(PASSWORD)).send();
+    let own: Value = as_rita("/api/v1/users/rita/rights").await.unwrap().json().await.unwrap();
+    let warnings = [
+        "the group wider lets rita read more than its own limits allow: default:web*, *:web",
+        "the group writers lets rita read more than its own limits allow: all files",
+    ];
+    assert_eq!(own["warnings"], json!(warnings));
+    assert_eq!(own["rights"][0], json!({"right": "read", "paths": paths, "role": "reader"}));
+    let control = json!({"right": "control", "paths": ["default:web"], "role": "committer", "group": "writers"});
+    assert_eq!(own["rights"][5], control);
+    assert_eq!(as_rita("/api/v1/users/admin/rights").await.unwrap().status(), 403);
+}
