@@ -15,6 +15,7 @@
 
 mod access;
 mod authority;
+mod addresses;
 mod build;
 mod dry_run;
 mod floor;
