@@ -7,6 +7,7 @@
 //! | [`logs`] | logd on several loopback addresses | quick |
 //! | [`up`] | the cluster of `eccluster up` | quick |
 //! | [`servers`], [`addresses`] | ecconfigd or duravip, each node in a network namespace | system |
+//! | [`SlowDisk`], [`SlowWire`] | slow syncs, far sites and thin lines for those nodes | system |
 //! | [`machines`] | booted Debian machines | system |
 //!
 //! Invariants: a lab fails the test if the machine lacks something ([`needs`]). It waits for conditions, never for a
@@ -31,6 +32,8 @@ pub mod receiver;
 pub mod released;
 mod server;
 pub mod servers;
+mod slow_disk;
+mod slow_wire;
 mod symptoms;
 mod tmpfs;
 pub mod transcript;
@@ -47,6 +50,8 @@ pub use process::{
 pub use promtool::check_metrics;
 pub use random::Random;
 pub use server::Server;
+pub use slow_disk::SlowDisk;
+pub use slow_wire::{Line, SlowWire};
 pub use symptoms::wait_for_symptoms;
 pub use tiers::{Need, library, needs, node_modules, python, setting};
 pub use tmpfs::Tmpfs;

@@ -42,7 +42,7 @@ pub fn in_own_network(test: impl FnOnce() + Send) {
 }
 
 /// A namespace belongs to a thread, and to the processes that the thread starts.
-fn on_own_thread<T: Send>(act: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn on_own_thread<T: Send>(act: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(act).join().unwrap())
 }
 

@@ -15,9 +15,10 @@ use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
 use crate::network::{self, Cable, Network, ip};
-use crate::{DEADLINE, assert_success, binary, clean, eventually, faketime, git, memory_dir};
+use crate::{DEADLINE, SlowDisk, SlowWire, assert_success, binary, clean, eventually, faketime, git, memory_dir};
 
 const PORT: u16 = 2027;
+const CLIENTS_MAC: [u8; 6] = [2, 0x77, 0, 0, 0, 1];
 
 /// A node.
 pub struct Machine {
@@ -32,6 +33,7 @@ pub struct Machine {
     disk_bytes: Option<u64>,
     /// It runs a former release.
     pub former: Option<Former>,
+    hardware: Option<(SlowDisk, SlowWire)>,
 }
 
 /// The network and its nodes.
@@ -43,6 +45,8 @@ pub struct Lab {
     addresses: u8,
     /// New nodes run a former release.
     former: Option<Former>,
+    /// New nodes get a disk and a line that can be slowed down.
+    is_adjustable: bool,
 }
 
 /// What stands for a former release.
@@ -58,7 +62,14 @@ impl Lab {
     /// A network without nodes.
     #[track_caller]
     pub fn empty() -> Lab {
-        let lab = Lab { dir: memory_dir(), network: Network::new(), machines: Vec::new(), addresses: 0, former: None };
+        let lab = Lab {
+            dir: memory_dir(),
+            network: Network::new(),
+            machines: Vec::new(),
+            addresses: 0,
+            former: None,
+            is_adjustable: false,
+        };
         lab.plug("cl", "clients", Ipv4Addr::new(10, 77, 0, 1));
         lab
     }
@@ -75,7 +86,15 @@ impl Lab {
         lab.with_voters(voters)
     }
 
-    fn with_voters(mut self, voters: usize) -> Lab {
+    /// A network without nodes, whose nodes will have a [`Machine::disk`] and a [`Machine::wire`].
+    pub fn adjustable() -> Lab {
+        let mut lab = Lab::empty();
+        lab.is_adjustable = true;
+        lab
+    }
+
+    /// Adds and starts the voters `n1`, `n2`, ….
+    pub fn with_voters(mut self, voters: usize) -> Lab {
         let lab = &mut self;
         lab.add("n1");
         lab.init("n1");
@@ -88,7 +107,8 @@ impl Lab {
         self
     }
 
-    fn clients(&self) -> String {
+    /// The clients' namespace.
+    pub fn clients(&self) -> String {
         self.network.namespace("cl")
     }
 
@@ -115,6 +135,8 @@ impl Lab {
         let namespace = self.plug(&format!("m{number}"), &format!("p{number}"), address);
         let dir = self.dir.path().join(format!("m{number}"));
         fs::create_dir_all(&dir).unwrap();
+        let wire = || SlowWire::insert(&self.network.switch(), &format!("p{number}"), CLIENTS_MAC);
+        let hardware = self.is_adjustable.then(|| (SlowDisk::default(), wire()));
         self.machines.push(Machine {
             name: name.to_owned(),
             address,
@@ -124,6 +146,7 @@ impl Lab {
             clock_offset: None,
             disk_bytes: None,
             former: self.former.clone(),
+            hardware,
         });
     }
 
@@ -231,8 +254,15 @@ impl Lab {
         let machine = self.machine_mut(name);
         let mut run = machine.command(&["ecconfigd", "run", "--data"]);
         run.arg(machine.data()).args(options);
-        let log = fs::OpenOptions::new().create(true).append(true).open(machine.dir.join("log")).unwrap();
-        machine.child = Some(run.stdout(log.try_clone().unwrap()).stderr(log).stdin(Stdio::null()).spawn().unwrap());
+        machine.spawn(&mut run);
+    }
+
+    /// Starts another server in place of a node's ecconfigd, in the node's directory.
+    pub fn start_other(&mut self, name: &str, program: &Path, args: &[String]) {
+        let machine = self.machine_mut(name);
+        let mut run = in_namespace(&machine.namespace, program, &machine.dir);
+        run.args(args).current_dir(&machine.dir);
+        machine.spawn(&mut run);
     }
 
     pub fn wait_ready(&mut self, name: &str) {
@@ -511,6 +541,24 @@ impl Lab {
 }
 
 impl Machine {
+    fn spawn(&mut self, server: &mut Command) {
+        let log = fs::OpenOptions::new().create(true).append(true).open(self.dir.join("log")).unwrap();
+        server.stdout(log.try_clone().unwrap()).stderr(log).stdin(Stdio::null());
+        self.child = Some(match &self.hardware {
+            Some((disk, _)) => disk.spawn(server),
+            None => server.spawn().unwrap(),
+        });
+    }
+
+    pub fn disk(&self) -> &SlowDisk {
+        &self.hardware.as_ref().expect("an adjustable lab").0
+    }
+
+    /// Its line to the other nodes. Clients do not use it.
+    pub fn wire(&self) -> &SlowWire {
+        &self.hardware.as_ref().expect("an adjustable lab").1
+    }
+
     /// Mounts a file system in memory as the data directory, or changes it.
     fn mount_disk(&self, options: &str) -> bool {
         Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(self.data()).status().unwrap().success()
