@@ -24,6 +24,7 @@ mod prober;
 mod ranking_checks;
 mod saved_ruleset;
 mod services;
+mod slow_disks;
 mod states_and_hooks;
 mod surroundings;
 mod two_members;

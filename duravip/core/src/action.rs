@@ -1,5 +1,5 @@
 //! The core's input and output. The daemon's loop reads the clock once, passes one event, and executes the
-//! returned actions in their order. A `Persist` precedes every message that depends on it.
+//! returned actions in their order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -55,14 +55,16 @@ pub enum Event {
     HookEnded(u64, Result<(), String>),
     /// Planned shutdown: hand all addresses over.
     Leave,
+    /// This state of a `Persist` is on disk.
+    Persisted(Arc<HardState>),
 }
 
 /// What the daemon has to execute.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[allow(clippy::large_enum_variant, reason = "short-lived: built, moved and dropped once")]
 pub enum Action {
-    /// Write the state durably before sending anything. While that fails, no message but `Departed` may be
-    /// sent; to the others, this member has fallen silent.
+    /// Write the state durably in the background, then report `Persisted`. Of several that wait, only the newest
+    /// has to be written.
     Persist(Arc<HardState>),
     /// This member has a new incarnation number. All messages from now on must carry it.
     Incarnation(Incarnation),
@@ -116,4 +118,7 @@ pub struct HardState {
     pub admin: AdminState,
     /// The longest timing by which a promise that may still run was made.
     pub longest_timing: Option<Timing>,
+    /// This voter may have voted in any term up to this one. Unknown to the first two releases; must stay the last field.
+    #[serde(deserialize_with = "crate::message::or_default")]
+    pub reserved_term: u64,
 }

@@ -11,8 +11,8 @@
 //!
 //! # Obligations of the daemon
 //! * Pass one event at a time, with the clock read immediately before.
-//! * Execute the actions in order. A `Persist` must be synced before the next message is sent. While that
-//!   fails, send nothing but `Departed`: to the others, silence is the same as an exit.
+//! * Execute the actions in order. The first `Persist` must be synced before any message is sent, and later ones
+//!   in the background. While a write fails, send nothing but `Departed`: to the others, silence is the same as an exit.
 //! * Remove the addresses of earlier processes before the first packet.
 //! * Report `Removed` only when the address no longer responds.
 //! * Keep the fence open until the end of the newest `Lease`, and no longer.

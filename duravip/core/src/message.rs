@@ -162,6 +162,7 @@ pub struct Ack {
 /// How far a member has followed the ownership table.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Progress {
+    /// The newest version whose voters and timing are on its disk. `applied` may be ahead of it.
     pub table_version: Version,
     /// The newest version to which it conforms: every address that it holds is its own in this version, all
     /// others are removed from the interfaces.
@@ -280,7 +281,9 @@ impl HookStage {
 }
 
 /// Reads the last field of a message, which messages of earlier releases lack.
-fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
+pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 

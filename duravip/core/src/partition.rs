@@ -193,6 +193,7 @@ impl Member {
             electorate_version: Version::ZERO,
             admin: table.header.admin.clone(),
             longest_timing: table.header.longest_timing,
+            reserved_term: 0,
         });
         let id = GroupId::Partition(member_set_hash(&reachable));
         let timing = self.cluster.timing();

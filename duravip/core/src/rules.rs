@@ -30,7 +30,7 @@ pub(crate) enum Rule {
     /// extends a leadership that its vote for another candidate has ended. It reports its higher term
     /// instead, and the leader is elected again in a still higher one.
     RejectStaleTerm,
-    /// A vote is durable before it is sent.
+    /// A restarted voter knows in which terms it may have voted.
     PersistVote,
     /// A restarted voter grants no votes until the promises of its previous incarnation have expired; one
     /// that lost its disk neither sends nor processes any message of the group until then.

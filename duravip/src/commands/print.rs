@@ -47,7 +47,15 @@ pub fn tables(answer: &Overview) -> String {
 }
 
 pub fn members(answer: &Membership) -> String {
-    head(&answer.status, false) + &member_table(&answer.members)
+    head(&answer.status, false) + &member_table(&answer.members) + &measurements(&answer.status)
+}
+
+fn measurements(status: &Status) -> String {
+    let millis = |us: u64| format!("{:.1} ms", us as f64 / 1000.0);
+    let sync = status.sync_us.map(|us| format!("a sync takes {}\n", millis(us)));
+    let trips =
+        status.round_trips_us.iter().map(|(node, us)| format!("a round trip to {node} takes {}\n", millis(*us)));
+    sync.into_iter().chain(trips).collect()
 }
 
 pub fn arp(answer: &Neighbours) -> String {

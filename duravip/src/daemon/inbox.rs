@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use duravip_core::envelope::Key;
 use duravip_core::{AdminCommand, AdminReply, Event, Member, MemberId};
@@ -50,6 +51,8 @@ pub struct Snapshot {
     pub contacts: BTreeMap<MemberId, Contact>,
     /// The state cannot be written to disk, so this member sends nothing.
     pub unsaved: bool,
+    pub sync_time: Option<Duration>,
+    pub round_trips: BTreeMap<MemberId, Duration>,
 }
 
 /// The sending side of the queue.

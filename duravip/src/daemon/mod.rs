@@ -27,6 +27,7 @@ pub mod node_config;
 pub mod peers;
 pub mod status;
 pub mod store;
+pub mod writer;
 
 // The paths that released versions have.
 #[doc(hidden)]
@@ -273,7 +274,9 @@ async fn start(
     let incarnation = Incarnation(wall_clock_ms().max(last_incarnation + 1));
     let seed = config.me.0 ^ incarnation.0 ^ u64::from(std::process::id());
     let startup = Startup { me: config.me, stored, incarnation, config: config.core.clone(), seed };
-    let (member, actions) = Member::with_tenures(sys::now(), startup, unfinished);
+    let (member, mut actions) = Member::with_tenures(sys::now(), startup, unfinished);
+    let duravip_core::Action::Persist(first) = actions.remove(0) else { anyhow::bail!("the core has no first state") };
+    let writer = tokio::task::block_in_place(|| writer::Writer::start(store, first, inbox.clone(), history.clone()))?;
     let local_address = socket.local_addr()?;
     let (key, identity) = match credentials {
         Credentials::Shared(key) => (key, None),
@@ -327,7 +330,7 @@ async fn start(
     let engine = Engine {
         member,
         transport,
-        store,
+        writer,
         inputs,
         workers,
         hooks,

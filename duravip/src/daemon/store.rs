@@ -83,6 +83,13 @@ impl Store {
         Ok(())
     }
 
+    /// Syncs a write that changes no state, to measure the disk.
+    pub fn probe(&self) -> io::Result<()> {
+        let next = self.open_next()?;
+        next.write_all_at(MAGIC, 0)?;
+        next.sync_all()
+    }
+
     fn open_next(&self) -> io::Result<File> {
         OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.next)
     }
@@ -105,6 +112,7 @@ mod tests {
 
     fn state() -> HardState {
         HardState {
+            reserved_term: 23,
             incarnation: Incarnation(7),
             term: 3,
             voted_for: Some(MemberId(9)),

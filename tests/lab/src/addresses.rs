@@ -51,6 +51,8 @@ pub struct Lab {
     wrappers: BTreeMap<String, Vec<String>>,
     /// Whether the configuration names the nodes instead of their addresses.
     pub by_name: bool,
+    /// The disks of daemons that start from now on, by name, where they are not the machine's.
+    pub disks: BTreeMap<String, std::sync::Arc<crate::SlowDisk>>,
     /// Further lines of the IPv4 topology.
     pub topology_lines: &'static str,
     duravip: String,
@@ -82,6 +84,7 @@ impl Lab {
             other_subclusters: BTreeMap::new(),
             wrappers: BTreeMap::new(),
             by_name: false,
+            disks: BTreeMap::new(),
             topology_lines: "",
             duravip: String::new(),
             server: None,
@@ -356,6 +359,7 @@ impl Lab {
         };
         let votes_in: &[&str] =
             if self.other_subclusters.contains_key(name) { &["--votes-in", "default"] } else { &[] };
+        let disk = self.disks.get(name).cloned();
         let wrapper = self.wrappers.get(name).cloned().unwrap_or_default();
         let machine = self.machine_mut(name);
         let identity = machine.dir.join("identity");
@@ -365,7 +369,8 @@ impl Lab {
                 ["--identity", "/nonexistent", "--cluster-key"].map(PathBuf::from).into_iter().chain([key]).collect()
             }
         };
-        let child = Command::new("ip")
+        let mut command = Command::new("ip");
+        command
             .args(["netns", "exec", &machine.namespace])
             .args(wrapper)
             .args([binary(), "duravip", "run", "--node", name])
@@ -377,10 +382,11 @@ impl Lab {
             .env("ECCLUSTER_RUN", machine.dir.join("run"))
             .env("ECCLUSTER_CONFIG", machine.dir.join("etc"))
             .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        machine.child = Some(child);
+            .stderr(log);
+        machine.child = Some(match disk {
+            Some(disk) => disk.spawn(&mut command),
+            None => command.spawn().unwrap(),
+        });
     }
 
     /// Starts all daemons, and waits until every address is on its owner.

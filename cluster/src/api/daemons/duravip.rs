@@ -53,6 +53,12 @@ pub struct Status {
     /// Whether each check passes.
     pub checks: BTreeMap<String, bool>,
     pub warnings: Vec<String>,
+    /// How long a sync of its disk takes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync_us: Option<u64>,
+    /// To each member that has answered lately.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub round_trips_us: BTreeMap<String, u64>,
 }
 
 /// The configuration that the ownership table follows.

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Effect, Group, Leader, Promise, Role};
+use super::durable::VoteRequest;
+use super::{Effect, Group, Leader, Pace, Promise, Role};
 use crate::action::Notice;
 use crate::electorate::Electorate;
 use crate::ids::{Incarnation, MemberId, Term, Version};
@@ -18,7 +19,6 @@ use crate::time::Time;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct PreCandidate {
     pub(super) retry_at: Time,
-    round: u64,
     /// The voters that would grant their vote, with the newest term that each knows.
     granted: BTreeMap<MemberId, u64>,
     /// The newest term known to any of them.
@@ -88,12 +88,13 @@ impl Group {
 
     pub(super) fn start_pre_vote(&mut self, now: Time, effects: &mut Vec<Effect>) {
         self.round += 1;
+        self.pace.begin_round(now, self.round);
         self.following = None;
         // A failed attempt is repeated after a random delay, so that candidates that collided do not collide
         // again.
         let retry_at = now + self.random_fraction(self.timing().promise(), 15, 40);
         let granted = BTreeMap::from([(self.me, self.term)]);
-        self.role = Role::PreCandidate(PreCandidate { retry_at, round: self.round, granted, term: self.term });
+        self.role = Role::PreCandidate(PreCandidate { retry_at, granted, term: self.last_used_term() });
         let request = GroupMessage::PreVote(self.candidacy());
         effects.extend(self.other_voters().map(|member| Effect::Send(member, request.clone())));
         self.start_election_if_granted(now, effects);
@@ -101,7 +102,9 @@ impl Group {
 
     pub(super) fn on_pre_vote(&mut self, now: Time, from: MemberId, candidacy: Candidacy, effects: &mut Vec<Effect>) {
         let round = candidacy.round;
-        let rejection = self.rejection(now, from, &candidacy);
+        // Otherwise the candidate's attempts might use up terms faster than this disk reserves them.
+        let writing = self.durable.awaits_reservation().then_some(VoteRejection::Wait(candidacy.promise));
+        let rejection = self.rejection(now, from, &candidacy).or(writing);
         if self.leader().is_none() {
             self.adopt_electorate(candidacy.electorate, candidacy.electorate_version, effects);
         }
@@ -112,7 +115,8 @@ impl Group {
                 self.start_pre_vote(now, effects);
             }
         }
-        effects.push(Effect::Send(from, GroupMessage::PreVoteReply { round, term: self.term, rejection }));
+        let term = if rejection.is_none() { self.last_used_term() } else { self.term };
+        effects.push(Effect::Send(from, GroupMessage::PreVoteReply { round, term, rejection }));
     }
 
     /// Adopts a newer electorate from another voter. This is equivalent to a late message of the leader that
@@ -162,10 +166,11 @@ impl Group {
     ) {
         // Just after the voter's promise ends, so that the retry is not rejected again.
         let margin = self.timing().heartbeat() / 16;
+        let promise = self.timing().promise();
         let Role::PreCandidate(candidate) = &mut self.role else {
             return;
         };
-        if candidate.round != round {
+        if !self.pace.accept_answer(now, round, promise) {
             return;
         }
         candidate.term = candidate.term.max(term);
@@ -173,6 +178,8 @@ impl Group {
             None => {
                 candidate.granted.insert(from, term);
             }
+            // A later round is on its way already.
+            Some(VoteRejection::Wait(_)) if round != self.round => {}
             Some(VoteRejection::Wait(wait)) => candidate.retry_at = candidate.retry_at.min(now + wait + margin),
             Some(VoteRejection::StaleTable) => {}
             Some(VoteRejection::NewerElectorate(electorate, since)) => {
@@ -185,13 +192,15 @@ impl Group {
         self.start_election_if_granted(now, effects);
     }
 
-    fn start_election_if_granted(&mut self, now: Time, effects: &mut Vec<Effect>) {
+    pub(super) fn start_election_if_granted(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let Role::PreCandidate(candidate) = &self.role else {
             return;
         };
         if self.table.header.electorate.has_quorum(|member| candidate.granted.contains_key(&member)) {
             let term = candidate.term + self.forgotten_terms(candidate.term);
-            self.start_election(now, term, effects);
+            if self.reserve(term + 1, effects) {
+                self.start_election(now, term, effects);
+            }
         }
     }
 
@@ -203,7 +212,7 @@ impl Group {
         if has_forgotten { self.hard_state.incarnation.0 % 65_521 } else { 0 }
     }
 
-    /// Starts an election in the term after `term`.
+    /// Starts an election in the term after `term`, which must be reserved.
     pub(super) fn start_election(&mut self, now: Time, term: u64, effects: &mut Vec<Effect>) {
         let outstanding_leases = self.may_have_outstanding_leases(now);
         let free_since = self.free_since();
@@ -213,7 +222,8 @@ impl Group {
         self.persist(effects);
         let vote = Vote { incarnation: self.hard_state.incarnation, table_version: self.table.version, free_since };
         let promise = self.timing().promise();
-        let retry_at = now + self.random_fraction(promise, 15, 40);
+        let random_delay = self.random_fraction(promise, 15, 40);
+        let retry_at = now + self.pace.begin_election(random_delay);
         let votes = BTreeMap::from([(self.me, vote)]);
         self.role = Role::Candidate(Candidate {
             retry_at,
@@ -236,7 +246,12 @@ impl Group {
         candidacy: Candidacy,
         effects: &mut Vec<Effect>,
     ) {
-        if term <= self.term || self.rejection(now, from, &candidacy).is_some() {
+        let is_open = term > self.last_used_term() || self.yields_to(from, term, &candidacy);
+        if !is_open || self.rejection(now, from, &candidacy).is_some() {
+            return;
+        }
+        if !self.reserve(term, effects) {
+            self.durable.request = Some(VoteRequest { received_at: now, from, term, candidacy });
             return;
         }
         let outstanding_leases = self.may_have_outstanding_leases(now);
@@ -252,6 +267,13 @@ impl Group {
             from,
             GroupMessage::Vote { term, table_version: self.table.version, outstanding_leases, free_for },
         ));
+    }
+
+    /// Whether this candidate withdraws for a rival in the same term. No other member has counted its own vote. Where a
+    /// round trip is longer than the stagger of the timeouts, most elections would otherwise be split.
+    fn yields_to(&self, rival: MemberId, term: u64, candidacy: &Candidacy) -> bool {
+        let runs = matches!(&self.role, Role::Candidate(candidate) if candidate.term == term);
+        runs && (candidacy.table_version > self.table.version || rival < self.me)
     }
 
     /// Whether leases may run that a new leader's default wait does not cover: those of a leader from whose
@@ -306,6 +328,7 @@ impl Group {
         self.table.version = Version { term, step: 0 };
         self.role = Role::Leader(Box::new(leader));
         self.promise = None;
+        self.pace = Pace::default();
         self.yields_until = Time::ZERO;
         effects.push(Effect::Notice(Notice::Leading(term)));
     }
@@ -315,7 +338,7 @@ impl Group {
     /// elect it again at once.
     pub(super) fn on_stale_term(&mut self, now: Time, from: MemberId, term: u64, effects: &mut Vec<Effect>) {
         let behind = self.leader().is_some_and(|leader| leader.term.number < term);
-        if behind && self.table.header.electorate.contains(from) {
+        if behind && self.table.header.electorate.contains(from) && self.reserve(term + 1, effects) {
             self.step_down(effects);
             self.start_election(now, term, effects);
         }

@@ -232,11 +232,11 @@ impl Leader {
     }
 
     /// The newest version of this term that a quorum has.
-    fn committed(&self, me: MemberId, table: &Table) -> Option<Version> {
+    fn committed(&self, me: MemberId, saved_here: Version, table: &Table) -> Option<Version> {
         let steps = |member| {
             let version = match self.peers.get(&member) {
-                Some(peer) => peer.progress.table_version,
-                None if member == me => table.version,
+                Some(peer) => peer.saved,
+                None if member == me => saved_here,
                 None => Version::ZERO,
             };
             if version.term == self.term { version.step + 1 } else { 0 }
@@ -332,11 +332,14 @@ impl Group {
         }
         let before = (peer.progress, peer.alive_since.is_some());
         let tolerance = longest.lease() * DEAF_LEASES;
-        peer.follow_progress(now, ack.progress, self.table.version, tolerance);
+        // A member that waits for its disk is not deaf, and needs no table again.
+        let progress = Progress { table_version: ack.progress.table_version.max(ack.progress.applied), ..ack.progress };
+        peer.saved = ack.progress.table_version;
+        peer.follow_progress(now, progress, self.table.version, tolerance);
         peer.last_ack = Some(ack.number);
         peer.last_heard = Some(now);
         peer.heartbeat = peer.heartbeat.max(ack.heartbeat);
-        peer.progress = ack.progress;
+        peer.progress = progress;
         if peer.is_left_behind(self.commit) {
             // Its lease is not extended from here on, so it has expired by `released_by`.
             leader.extend_leadership(self.me, &self.table);
@@ -466,9 +469,10 @@ impl Group {
 
     /// Advances the commit; returns whether it changed.
     fn advance_commit(&mut self, now: Time) -> bool {
+        let saved_here = self.saved_version();
         let Role::Leader(leader) = &mut self.role else { return false };
         leader.held_back.retain(|(_, until)| now < *until);
-        let Some(mut committed) = leader.committed(self.me, &self.table) else { return false };
+        let Some(mut committed) = leader.committed(self.me, saved_here, &self.table) else { return false };
         if let Some((version, _)) = leader.held_back.first()
             && committed >= *version
             && enforced(Rule::CommitAfterRemoval)

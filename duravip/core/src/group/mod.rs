@@ -10,9 +10,11 @@
 //! * Leases are granted only once a quorum has the leader's table, so every later leader knows every owner.
 
 mod admin;
+mod durable;
 mod election;
 mod handover;
 mod leader;
+mod pace;
 mod peer;
 mod plan;
 
@@ -28,12 +30,18 @@ use crate::rules::{Rule, enforced};
 use crate::table::{Entry, Table};
 use crate::time::Time;
 
+use durable::Durable;
+pub(crate) use durable::TERMS_AHEAD;
 use election::{Candidate, PreCandidate, Vote};
 pub(crate) use leader::Leader;
+use pace::Pace;
 
 /// Number of recent acknowledgements whose send time is kept, to start a lease from. An echo normally returns
 /// within a round trip; one that is further behind is older than any lease.
 const ACKS_REMEMBERED: usize = 128;
+
+/// A follower whose acknowledgements have not counted for a lease and this long takes a new incarnation.
+const IGNORED_TIME: Duration = Duration::from_secs(10);
 
 /// What a group asks of the member: persist, send, extend the lease, or record a notice.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -84,6 +92,8 @@ struct Following {
     report_sent: bool,
     ack_due: bool,
     reported_progress: Progress,
+    /// The acknowledgement that the leader echoes, and how many heartbeats have done so.
+    echo: (Option<u64>, u32),
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -96,9 +106,11 @@ pub(crate) struct Group {
     /// addresses.
     announced_version: Version,
     pub(crate) role: Role,
-    /// The durable state. The group of a partition is volatile and never persists.
+    /// The newest state to be written. The group of a partition is volatile and never persists.
     hard_state: Arc<HardState>,
     persistent: bool,
+    durable: Durable,
+    pace: Pace,
     /// The voter's current term and vote. They differ from `hard_state` only while one event is handled.
     term: u64,
     voted_for: Option<MemberId>,
@@ -153,6 +165,8 @@ impl Group {
             term: hard_state.term,
             voted_for: hard_state.voted_for,
             persistent: id == GroupId::Cluster,
+            durable: Durable::new(hard_state.reserved_term),
+            pace: Pace::default(),
             hard_state,
             following: None,
             promise: None,
@@ -194,8 +208,18 @@ impl Group {
     /// acknowledgement of the previous incarnation, whose addresses the leader considers free.
     pub(crate) fn set_incarnation(&mut self, incarnation: Incarnation) -> Arc<HardState> {
         self.acks.clear();
+        if let Some(following) = &mut self.following {
+            following.echo = (None, 0);
+        }
         self.hard_state = Arc::new(HardState { incarnation, ..(*self.hard_state).clone() });
         self.hard_state.clone()
+    }
+
+    /// Whether the leader has long accepted nothing of this incarnation. A machine that continues from a snapshot of its
+    /// memory repeats old sequence numbers. For the clone of a running member, the echo keeps changing.
+    pub(crate) fn is_ignored(&self) -> bool {
+        let limit = self.longest().release_bound() + IGNORED_TIME;
+        self.following.is_some_and(|following| self.timing().heartbeat() * following.echo.1 > limit)
     }
 
     pub(crate) fn term(&self) -> u64 {
@@ -302,6 +326,7 @@ impl Group {
             Role::Leader(_) => self.finish_as_leader(now, local, effects),
             _ => self.acknowledge(now, local, effects),
         }
+        self.durable.last_version = self.table.version;
     }
 
     pub(crate) fn wake_at(&self) -> Time {
@@ -368,6 +393,7 @@ impl Group {
         }
         let followed = self.following.filter(|following| following.term == heartbeat.term);
         if followed.is_none() {
+            self.pace = Pace::default();
             effects.push(Effect::Notice(Notice::Following(heartbeat.term)));
         }
         self.make_promise(now, from, heartbeat.promise);
@@ -379,7 +405,10 @@ impl Group {
             report_sent: false,
             ack_due: true,
             reported_progress: Progress::NONE,
+            echo: (None, 0),
         }));
+        let repeats = if following.echo.0 == heartbeat.last_ack { following.echo.1.saturating_add(1) } else { 0 };
+        following.echo = (heartbeat.last_ack, repeats);
         following.incarnation = incarnation;
         self.announced_version = self.announced_version.max(heartbeat.table_version);
         following.heartbeat = following.heartbeat.max(heartbeat.number);
@@ -394,6 +423,9 @@ impl Group {
             && !heartbeat.lease.is_zero()
         {
             effects.push(Effect::Lease(*sent_at + heartbeat.lease));
+            if *sent_at >= self.quiet_until {
+                self.durable.used_term = 0;
+            }
         }
     }
 
@@ -436,7 +468,9 @@ impl Group {
                 self.acks.pop_front();
             }
             self.acks.push_back((number, now));
-            let ack = Ack { term: following.term, heartbeat: following.heartbeat, number, progress: local.progress };
+            // A forgotten vote for another candidate may still count, so this voter extends no leadership yet.
+            let heartbeat = if now < self.quiet_until { 0 } else { following.heartbeat };
+            let ack = Ack { term: following.term, heartbeat, number, progress: local.progress };
             effects.push(Effect::Send(following.term.leader, GroupMessage::Ack(ack)));
         }
         if following.report != local.report.number && !following.report_sent {
@@ -444,34 +478,6 @@ impl Group {
             effects
                 .push(Effect::Send(following.term.leader, GroupMessage::Report(following.term, local.report.clone())));
         }
-    }
-
-    /// Emits `Persist` if the durable state changed; it precedes the message that depends on it.
-    fn persist(&mut self, effects: &mut Vec<Effect>) {
-        if !self.persistent {
-            return;
-        }
-        let header = &self.table.header;
-        let same = self.hard_state.term == self.term
-            && self.hard_state.voted_for == self.voted_for
-            && self.hard_state.electorate_version == header.electorate_version
-            && self.hard_state.electorate == header.electorate
-            && self.hard_state.admin == header.admin
-            && self.hard_state.longest_timing == header.longest_timing;
-        if same {
-            return;
-        }
-        let remember = enforced(Rule::PersistVote);
-        self.hard_state = Arc::new(HardState {
-            incarnation: self.hard_state.incarnation,
-            term: if remember { self.term } else { 0 },
-            voted_for: self.voted_for.filter(|_| remember),
-            electorate: header.electorate.clone(),
-            electorate_version: header.electorate_version,
-            admin: header.admin.clone(),
-            longest_timing: header.longest_timing,
-        });
-        effects.push(Effect::Persist(self.hard_state.clone()));
     }
 
     fn other_voters(&self) -> impl Iterator<Item = MemberId> + use<> {

@@ -37,7 +37,10 @@ pub(super) struct Peer {
     pub(super) report_deadline: Option<Time>,
     pub(super) last_ack: Option<u64>,
     pub(super) heartbeat: u64,
+    /// With the newest table that it has received, saved or not.
     pub(super) progress: Progress,
+    /// The newest version for whose commit it counts.
+    pub(super) saved: Version,
     pub(super) report: Option<Arc<Report>>,
     pub(super) sent_table: Option<(Version, Time)>,
     /// Since when it has acknowledged heartbeats without getting a newer table.
@@ -63,6 +66,7 @@ impl Peer {
             last_ack: None,
             heartbeat: 0,
             progress: Progress::NONE,
+            saved: Version::ZERO,
             report: None,
             sent_table: None,
             behind_since: None,
@@ -95,6 +99,7 @@ impl Peer {
     pub(super) fn end_incarnation(&mut self) {
         self.last_ack = None;
         self.progress = Progress::NONE;
+        self.saved = Version::ZERO;
         self.report = None;
         self.accounted_at = Version::ZERO;
         self.alive_since = None;

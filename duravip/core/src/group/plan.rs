@@ -522,9 +522,8 @@ impl Planner<'_> {
         self.remove_unconfigured(may_assign);
     }
 
-    /// Whether the last change of the administrative state is durable on a quorum and on this member.
-    /// Otherwise the new owner would have to sync its disk first, and the address would be unreachable in the
-    /// meantime.
+    /// Whether the last change of the administrative state has reached a quorum and this member. A member of a former
+    /// release syncs its disk then, and the address would be unreachable in the meantime.
     fn has_admin_state(&self, member: MemberId) -> bool {
         let since = self.leader.admin_version;
         self.commit >= since && self.leader.peers.get(&member).is_none_or(|peer| peer.progress.table_version >= since)

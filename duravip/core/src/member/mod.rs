@@ -19,7 +19,7 @@ use crate::action::{Action, Event, HardState, Notice};
 use crate::assign::{ClusterState, Eligibility};
 use crate::config::{CheckRank, Config};
 use crate::explain::{self, Change, Explanation, Problem};
-use crate::group::{Effect, Group, LocalState};
+use crate::group::{Effect, Group, LocalState, TERMS_AHEAD};
 use crate::held::{HeldAddresses, HoldState};
 use crate::hook_spec::Tenure;
 use crate::hooks::Hooks;
@@ -141,11 +141,17 @@ impl Member {
             electorate_version: Version::ZERO,
             admin: crate::table::AdminState::default(),
             longest_timing: None,
+            reserved_term: 0,
         };
         let disk_lost = stored.is_none();
         let mut stored = stored.unwrap_or(new);
         stored.incarnation = Incarnation(incarnation.0.max(stored.incarnation.0 + 1));
-        // Votes are durable and promises are not: this voter waits until a promise of its previous
+        if !enforced(Rule::PersistVote) {
+            (stored.term, stored.voted_for, stored.reserved_term) = (0, None, 0);
+        }
+        let used_term = stored.reserved_term;
+        stored.reserved_term = used_term.max(stored.term.saturating_add(TERMS_AHEAD));
+        // Terms are durable and promises are not: this voter waits until a promise of its previous
         // incarnation must have expired. Without the disk it does not know its vote either, and waits until
         // all consequences of that vote have expired, too.
         let longest = match stored.longest_timing {
@@ -160,8 +166,9 @@ impl Member {
         };
         let stored = Arc::new(stored);
         let incarnation = stored.incarnation;
-        let cluster =
+        let mut cluster =
             Group::new(me, GroupId::Cluster, stored.clone(), config.timing, quiet_until, disk_lost, seed ^ me.0);
+        cluster.skip_terms(used_term);
         let mut member = Self {
             me,
             incarnation,
@@ -269,6 +276,10 @@ impl Member {
                 hooks.ended(id, &result, &situation);
             }
             Event::Leave => self.leaving = true,
+            Event::Persisted(state) => {
+                self.cluster.on_persisted(now, &state, &mut effects);
+                self.execute(now, GroupId::Cluster, effects, &mut out);
+            }
         }
         self.converge(now, &mut out);
         out
@@ -547,7 +558,7 @@ impl Member {
     /// so it must not hold an address any more. It usually has none unless it serves without a quorum, since
     /// no member that rejects its messages grants it a lease.
     fn raise_incarnation(&mut self, now: Time, out: &mut Vec<Action>) {
-        let Some(known) = self.known_as else { return };
+        let Some(known) = self.known_as.or(self.cluster.is_ignored().then_some(self.incarnation)) else { return };
         if !self.held.is_empty() {
             if self.partition.group().is_some() {
                 let all: Vec<IpAddr> = self.held.addresses().collect();
@@ -619,7 +630,7 @@ impl Member {
 
     fn progress(&self) -> Progress {
         Progress {
-            table_version: self.active().table.version,
+            table_version: self.active().saved_version(),
             applied: self.applied,
             installed: self.installed,
             report: self.report.number,

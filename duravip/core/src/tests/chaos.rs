@@ -13,6 +13,8 @@ pub(crate) enum Fault {
     Start(usize),
     Crash(usize),
     LoseDisk(usize),
+    /// The host starts again from the snapshot of its disk.
+    Restore(usize),
     Kill(usize, bool),
     Pause(usize),
     Resume(usize),
@@ -82,6 +84,11 @@ impl World {
             Fault::LoseDisk(node) => {
                 self.crash(node);
                 self.hosts[node].disk = None;
+            }
+            Fault::Restore(node) => {
+                self.crash(node);
+                self.hosts[node].disk = self.hosts[node].drive.snapshot.clone();
+                self.start(node);
             }
             Fault::Kill(node, guard) => self.kill(node, guard),
             Fault::Pause(node) => self.pause(node),
@@ -419,10 +426,15 @@ impl Configs {
 
 /// Runs one seed from start to end.
 pub(crate) fn run(seed: u64, log: bool) -> (World, Result<(), String>) {
-    run_mix(Mix::of(seed), seed, log)
+    run_mix(Mix::of(seed), seed, 0, log)
 }
 
-fn run_mix(mix: Mix, seed: u64, log: bool) -> (World, Result<(), String>) {
+/// The same with disks that are slow while the faults last.
+pub(super) fn run_on_slow_disks(seed: u64, log: bool) -> (World, Result<(), String>) {
+    run_mix(Mix::of(seed), seed, 300_000, log)
+}
+
+fn run_mix(mix: Mix, seed: u64, slowest_sync_us: u64, log: bool) -> (World, Result<(), String>) {
     let mut dice = World::new(seed, 1, Arc::new(config(1, 1, 0, 1, timing(200, 25))));
     let members = [3, 3, 3, 5, 4, 2, 7, 1, 6][dice.range(0, 9) as usize];
     let witnesses = usize::from(members > 1 && dice.percent(20));
@@ -451,7 +463,9 @@ fn run_mix(mix: Mix, seed: u64, log: bool) -> (World, Result<(), String>) {
         for _ in 0..world.range(3, 9) {
             world.mixed_fault(mix, 1_800_000, &mut configs);
         }
+        world.hosts.iter_mut().for_each(|host| host.drive.sync_us = slowest_sync_us >> dice.range(0, 6));
         world.run_ms(2_000);
+        world.hosts.iter_mut().for_each(|host| host.drive.sync_us = 0);
         world.heal(&configs.newest);
         let longest: u64 = 600;
         world.run_ms(longest * 4 + 600);
@@ -528,7 +542,7 @@ fn second_seed_range_keeps_invariants() {
 #[test]
 #[ignore = "system tier"]
 fn faults_of_the_surroundings_keep_invariants() {
-    run_seeds(0, seeds(400), |seed, log| run_mix(Mix::Surroundings, seed, log));
+    run_seeds(0, seeds(400), |seed, log| run_mix(Mix::Surroundings, seed, 0, log));
 }
 
 #[test]

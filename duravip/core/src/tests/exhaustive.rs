@@ -84,6 +84,7 @@ impl State {
         for action in actions {
             match action {
                 Action::Send(to, message) => self.flying.push_back((node, to.0 as usize - 1, message)),
+                Action::Persist(state) => self.event(node, Event::Persisted(state)),
                 Action::Lease(until) => self.hosts[node].fence = until,
                 Action::Install(addresses) => {
                     self.hosts[node].on = true;

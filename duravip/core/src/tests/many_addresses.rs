@@ -52,6 +52,7 @@ impl Cluster {
                     self.handle(node, Event::Installed(addresses));
                 }
                 Action::Remove(addresses) => self.handle(node, Event::Removed(addresses)),
+                Action::Persist(state) => self.handle(node, Event::Persisted(state)),
                 Action::Probe(addresses) => {
                     let free = addresses.into_iter().map(|address| (address, false)).collect();
                     self.handle(node, Event::Probed(free));

@@ -3,6 +3,7 @@
 //! move no more than necessary (`minimal_moves`) and are quick with thousands of addresses
 //! (`many_addresses`), mutation tests of the rules (`mutants`), scenarios as golden scripts (`golden`), and an
 //! exhaustive search of a small state space (`exhaustive`). `hooks` adds slow and failing hooks that call a `provider`.
+//! `hardware` adds slow disks and lines, and asserts progress.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
@@ -11,6 +12,7 @@ mod chaos;
 mod envelope;
 mod exhaustive;
 mod golden;
+mod hardware;
 mod hooks;
 mod invariants;
 mod many_addresses;

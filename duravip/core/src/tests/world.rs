@@ -23,6 +23,7 @@ pub(super) enum WorldEvent {
     Tick { node: usize, generation: u64 },
     Kernel { node: usize, boot: u64, done: Event },
     Guard { node: usize, boot: u64, run: Incarnation },
+    Written { node: usize, boot: u64 },
     Fault(super::chaos::Fault),
     Call(super::provider::CallEvent),
 }
@@ -34,6 +35,7 @@ pub(crate) struct Host {
     pub(crate) paused: bool,
     pub(crate) core: Option<Member>,
     pub(crate) disk: Option<HardState>,
+    pub(super) drive: super::hardware::Disk,
     pub(crate) config: Arc<Config>,
     /// Counts restarts of the host and its daemon. Events scheduled before the last restart are void.
     pub(crate) boot: u64,
@@ -98,6 +100,7 @@ pub(crate) struct World {
     pub(crate) now_us: u64,
     pub(crate) hosts: Vec<Host>,
     pub(crate) net: Net,
+    pub(super) lines: super::hardware::Lines,
     pub(crate) checker: Checker,
     pub(crate) log: Option<Vec<String>>,
     pub(crate) answers: Vec<(u64, AdminReply)>,
@@ -154,6 +157,7 @@ impl World {
             now_us: 1_000_000,
             hosts: Vec::new(),
             net: Net::good(),
+            lines: Default::default(),
             checker: Checker::default(),
             log: None,
             answers: Vec::new(),
@@ -179,6 +183,7 @@ impl World {
                 paused: false,
                 core: None,
                 disk: None,
+                drive: Default::default(),
                 config: config.clone(),
                 boot: 0,
                 on: BTreeSet::new(),
@@ -237,7 +242,11 @@ impl World {
 
     /// Cancels all scheduled faults and repairs.
     pub(crate) fn forget_faults(&mut self) {
-        self.events.retain(|_, event| !matches!(event, WorldEvent::Fault(_)));
+        self.cancel_faults(|_| true);
+    }
+
+    pub(super) fn cancel_faults(&mut self, which: impl Fn(&super::chaos::Fault) -> bool) {
+        self.events.retain(|_, event| !matches!(event, WorldEvent::Fault(fault) if which(fault)));
     }
 
     pub(crate) fn local(&self, node: usize) -> Time {
@@ -298,6 +307,7 @@ impl World {
             }
             WorldEvent::Kernel { node, boot, done } => self.kernel_finished(node, boot, done),
             WorldEvent::Guard { node, boot, run } => self.guard(node, boot, run),
+            WorldEvent::Written { node, boot } => self.finish_write(node, boot),
             WorldEvent::Call(event) => self.on_call(event),
             WorldEvent::Fault(fault) => self.inject(fault),
         }
@@ -322,6 +332,7 @@ impl World {
         host.kernel_free_at = 0;
         host.seen = Version::ZERO;
         host.unsaved = None;
+        (host.drive.writing, host.drive.waiting) = (None, None);
         let now = host.local(now_us);
         let start = Startup { me: host.id, stored: host.disk.clone(), incarnation, config: host.config.clone(), seed };
         let (core, actions) = Member::with_tenures(now, start, self.provider.restart(node));
@@ -398,7 +409,8 @@ impl World {
         let host = &mut self.hosts[node];
         host.disk_full = full;
         if !full && let Some(state) = host.unsaved.take() {
-            host.disk = Some(state);
+            host.disk = Some(state.clone());
+            self.event(node, Event::Persisted(Arc::new(state)));
         }
     }
 
@@ -418,7 +430,7 @@ impl World {
         }
         let now = host.local(now_us);
         if let Some(log) = &mut self.log
-            && !matches!(event, Event::Tick)
+            && !matches!(event, Event::Tick | Event::Persisted(_))
         {
             let text = match &event {
                 Event::Message(from, _, message) => format!("<- {from} {}", short(message)),
@@ -476,7 +488,11 @@ impl World {
                     if host.disk_full {
                         host.unsaved = Some((*stored).clone());
                     } else if !before {
-                        host.disk = Some((*stored).clone());
+                        // The daemon waits for the first write of an incarnation.
+                        if die || host.disk.as_ref().is_none_or(|disk| disk.incarnation != stored.incarnation) {
+                            host.disk = Some((*stored).clone());
+                        }
+                        self.write(node, stored);
                     }
                     if die {
                         self.kill(node, true);
@@ -616,7 +632,8 @@ impl World {
                 self.range(least, most)
             };
             let message = message.clone();
-            self.at(self.now_us + delay, WorldEvent::Deliver { to, run, from, from_run, message });
+            let arrival = self.lines.transmit(self.now_us, (from, to), &message);
+            self.at(arrival + delay, WorldEvent::Deliver { to, run, from, from_run, message });
         }
     }
 

@@ -11,11 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster::error::Chain;
 use cluster::os::service_manager::Pulse;
 use duravip_core::{
-    Action, AdminReply, Event, HardState, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem, Time,
-    Version,
+    Action, AdminReply, Event, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem, Time, Version,
 };
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, ppoll};
@@ -32,20 +30,19 @@ use crate::daemon::addresses::prober::Prober;
 use crate::daemon::addresses::watcher::list;
 use crate::daemon::health::owner_checks::Holdings;
 use crate::daemon::inbox::{Input, Inputs, Snapshot};
+use crate::daemon::peers::round_trips::RoundTrips;
 use crate::daemon::peers::transport::{Incoming, LongMessage, Transport};
 use crate::daemon::status::history::History;
 use crate::daemon::status::metrics::Metrics;
 use crate::daemon::status::reasons::{self, Moves};
 use crate::daemon::status::troubles::{self, Troubles};
-use crate::daemon::store::Store;
+use crate::daemon::writer::Writer;
 use crate::sys;
 
 /// Number of datagrams and inputs that are handled before timers are checked again.
 const BATCH: usize = 64;
 /// Interval of maintenance work without a deadline.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
-/// Pause after a failed attempt to write the state to disk.
-const SAVE_RETRY: Duration = Duration::from_millis(200);
 /// Queries and commands without a reply are dropped after this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -72,7 +69,7 @@ pub struct Workers {
 pub struct Engine {
     pub member: Member,
     pub transport: Transport,
-    pub store: Store,
+    pub writer: Writer,
     pub inputs: Inputs,
     pub workers: Option<Workers>,
     pub hooks: Hooks,
@@ -108,9 +105,7 @@ pub struct Pending {
     /// The problems that this leader has last reported.
     problems: BTreeMap<IpAddr, Problem>,
     known: Option<KnownVersions>,
-    /// The state that is not on disk yet, and when to try again.
-    unsaved: Option<Arc<HardState>>,
-    save_at: Time,
+    round_trips: RoundTrips,
     moves: Moves,
     /// Members whose datagrams have a wrong key, as recorded in the history.
     wrong_keys: BTreeSet<MemberId>,
@@ -192,7 +187,9 @@ impl Engine {
             Input::Snapshot(reply) => drop(reply.send(Snapshot {
                 member: Box::new(self.member.clone()),
                 contacts: self.transport.contacts(),
-                unsaved: self.pending.unsaved.is_some(),
+                unsaved: self.writer.fails(),
+                sync_time: self.writer.sync_time(),
+                round_trips: self.pending.round_trips.all(),
             })),
             Input::Query(to, query, reply) => {
                 let number = self.next_number();
@@ -232,6 +229,12 @@ impl Engine {
                 }
                 Incoming::States(from, lines) if self.is_leader(from) => self.record_all("state", lines),
                 Incoming::Moves(..) | Incoming::States(..) => {}
+                Incoming::Query(from, number, ping) if ping.is_empty() => {
+                    self.send_ping(from, &LongMessage::Reply(number, ping))
+                }
+                Incoming::Reply(from, number, ping) if ping.is_empty() => {
+                    self.pending.round_trips.answered(sys::now(), from, number)
+                }
                 Incoming::Query(from, number, query) => drop(self.queries.try_send((from, number, query))),
                 Incoming::Reply(_, number, reply) => {
                     if let Some((_, waiting)) = self.pending.queries.remove(&number) {
@@ -239,6 +242,13 @@ impl Engine {
                     }
                 }
             }
+        }
+    }
+
+    /// A member that is silent for its disk must not seem to be heard.
+    fn send_ping(&mut self, to: MemberId, message: &LongMessage) {
+        if !self.writer.fails() {
+            self.transport.send_ping(sys::now(), to, message);
         }
     }
 
@@ -264,14 +274,15 @@ impl Engine {
     fn execute(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Persist(state) => self.persist(state),
+                Action::Persist(state) => self.writer.write(state),
                 Action::Send(to, message) => {
-                    if self.pending.unsaved.is_none() || matches!(message, Message::Departed(_)) {
+                    if !self.writer.fails() || matches!(message, Message::Departed(_)) {
                         self.transport.send(sys::now(), to, &message);
                     }
                 }
                 Action::Incarnation(incarnation) => {
-                    let why = "the others know a later start of this node, from a time when its clock was ahead";
+                    let why =
+                        "the others do not accept this start of the node: its clock was ahead, or it has gone back";
                     self.history.record("restart", why);
                     self.transport.set_incarnation(sys::now(), incarnation);
                     self.pending.incarnations.clear();
@@ -302,23 +313,6 @@ impl Engine {
                 }
             }
         }
-    }
-
-    /// Writes the state to disk. No message may depend on a state that is not durable, so while that fails
-    /// this member is silent. An owner keeps its addresses for the rest of its lease, as after a cut link.
-    fn persist(&mut self, state: Arc<HardState>) {
-        let saved = self.store.save(&state);
-        match &saved {
-            Ok(()) if self.pending.unsaved.is_some() => self.history.record("disk", "the state is on disk again"),
-            Err(error) if self.pending.unsaved.is_none() => {
-                tracing::error!(error = %Chain(error), "the state cannot be made durable; silent until it is");
-                let detail = format!("silent, since the state cannot be written: {}", Chain(error));
-                self.history.record("disk", detail);
-            }
-            _ => {}
-        }
-        self.pending.unsaved = saved.is_err().then_some(state);
-        self.pending.save_at = sys::now() + SAVE_RETRY;
     }
 
     fn with_workers(&self, addresses: Vec<IpAddr>, action: impl FnOnce(&Workers, Vec<IpAddr>)) {
@@ -452,10 +446,10 @@ impl Engine {
         self.metrics.dropped.set(self.transport.counts.dropped as f64);
         self.pending.commands.retain(|_, (at, _)| now.since(*at) < REQUEST_TIMEOUT);
         self.pending.queries.retain(|_, (at, _)| now.since(*at) < REQUEST_TIMEOUT);
-        if now >= self.pending.save_at
-            && let Some(state) = self.pending.unsaved.clone()
-        {
-            self.persist(state);
+        if let Some(number) = self.pending.round_trips.due(now) {
+            for member in self.transport.contacts().into_keys() {
+                self.send_ping(member, &LongMessage::Query(number, Vec::new()));
+            }
         }
         let moves = self.pending.moves.overdue(now);
         self.record_all("owner", moves);
@@ -509,6 +503,7 @@ impl Engine {
                 std::mem::forget(workers.guard);
             }
         }
+        self.writer.end();
         self.history.record("end", if clean { "everything was handed over" } else { "stopped without handing over" });
         self.ended.cancel();
     }

@@ -189,8 +189,8 @@ impl KeyExchange {
         })?;
         self.inbox.send(Input::Key(member, key));
         let mut byte = [0];
-        // The client sends a keepalive every second; after three missing ones it counts as dead.
-        while let Ok(Ok(1)) = tokio::time::timeout(KEEPALIVE * 3, stream.read(&mut byte)).await {}
+        // The client sends a keepalive every second; after ten missing ones it counts as dead.
+        while let Ok(Ok(1)) = tokio::time::timeout(KEEPALIVE * 10, stream.read(&mut byte)).await {}
         Ok(())
     }
 

@@ -5,4 +5,5 @@ pub mod fragments;
 pub mod key_exchange;
 pub mod members;
 pub mod resolver;
+pub mod round_trips;
 pub mod transport;

@@ -214,6 +214,13 @@ impl Transport {
         }
     }
 
+    /// Sends a few bytes without interrupting the count of another message's repetitions.
+    pub fn send_ping(&mut self, now: Time, to: MemberId, message: &LongMessage) {
+        let link = self.links.remove(&to).unwrap_or_default();
+        self.send_long(now, to, message);
+        self.links.insert(to, link);
+    }
+
     fn send_compressed(&mut self, now: Time, to: MemberId, message: &Arc<[u8]>) {
         let (number, size) = self.links.entry(to).or_default().record(now, message, &mut self.next_message);
         for fragment in split(message, number, size) {

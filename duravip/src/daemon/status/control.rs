@@ -251,6 +251,7 @@ impl ControlService {
         warnings.extend(unfenced.then(|| self.fallback_warning()));
         warnings.extend(local::warnings(snapshot, &self.config.borrow(), now));
         let fenced = self.lease.is_fenced() && !self.lease.is_fence_missing();
+        let round_trips_us = local::round_trips_us(snapshot, &self.config.borrow());
         let stable = |at: duravip_core::Time| now.since(at).as_secs();
         Status {
             node: self.node.clone(),
@@ -275,6 +276,8 @@ impl ControlService {
             },
             checks: self.checks.lock().unwrap_or_else(PoisonError::into_inner).states(),
             warnings,
+            sync_us: snapshot.sync_time.map(|sync| sync.as_micros() as u64),
+            round_trips_us,
         }
     }
 

@@ -26,6 +26,11 @@ const WRONG_KEY: Duration = Duration::from_secs(30);
 /// Less free space than this is worth a warning.
 const LEAST_BYTES: u64 = 1 << 20;
 
+/// With slower syncs, an election after a restart takes noticeably longer.
+const SLOW_SYNC: Duration = Duration::from_millis(150);
+/// A new leader needs two round trips within half a lease.
+const ROUND_TRIPS_PER_LEASE: u32 = 5;
+
 /// Whether this member should hear from all others: as the leader, and while there is none.
 fn hears_all(snapshot: &Snapshot) -> bool {
     snapshot.member.leadership().is_none_or(|term| term.leader == snapshot.member.id())
@@ -79,6 +84,7 @@ pub fn troubles(snapshot: &Snapshot, config: &NodeConfig, data: &Path) -> Vec<Wa
     if snapshot.unsaved {
         warnings.push(("state".into(), format!("silent, since the state cannot be written to {}", data.display())));
     }
+    warnings.extend(slow_hardware(snapshot, config, data));
     let free = statvfs(data).map(|disk| disk.blocks_available() * disk.fragment_size());
     if free.is_ok_and(|free| free < LEAST_BYTES) {
         warnings.push(("disk".into(), format!("the disk with {} is full", data.display())));
@@ -89,6 +95,38 @@ pub fn troubles(snapshot: &Snapshot, config: &NodeConfig, data: &Path) -> Vec<Wa
         warnings.push(("plumb".into(), warning.into()));
     }
     warnings
+}
+
+/// A slow disk, and members that are too far away for the lease.
+fn slow_hardware(snapshot: &Snapshot, config: &NodeConfig, data: &Path) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    if let Some(sync) = snapshot.sync_time.filter(|sync| *sync >= SLOW_SYNC) {
+        let warning = format!(
+            "the disk with {} is slow: a sync takes {} ms, which delays starts, hooks and changes of the members",
+            data.display(),
+            sync.as_millis()
+        );
+        warnings.push(("slow-disk".into(), warning));
+    }
+    let lease = snapshot.member.table().header.timing.unwrap_or(config.core.timing).lease();
+    for (member, round_trip) in &snapshot.round_trips {
+        let needed = *round_trip * ROUND_TRIPS_PER_LEASE;
+        let Some(name) = config.names.get(member).filter(|_| needed > lease) else { continue };
+        let warning = format!(
+            "a round trip to {name} takes {} ms, so a majority that needs both may have no leader: \
+             set dead_after to more than {}ms",
+            round_trip.as_millis(),
+            needed.as_millis()
+        );
+        warnings.push((format!("far-{name}"), warning));
+    }
+    warnings
+}
+
+/// The round trips in microseconds, by the members' names.
+pub fn round_trips_us(snapshot: &Snapshot, config: &NodeConfig) -> BTreeMap<String, u64> {
+    let measured = snapshot.round_trips.iter();
+    measured.filter_map(|(member, took)| Some((config.names.get(member)?.clone(), took.as_micros() as u64))).collect()
 }
 
 /// The members as this one hears them.

@@ -163,8 +163,10 @@ pub(super) fn obstacles(member: &Member, now: Time, address: IpAddr, state: &str
     }
     let table = member.table();
     let owner = table.owner(address).filter(|_| of_owner);
-    let failed = member.failed_hooks(now).into_iter().find(|(id, of, _)| Some(*id) == owner && *of == address);
-    if let Some((id, _, why)) = failed.filter(|_| is_failing) {
+    if is_failing
+        && let Some((id, _, why)) =
+            member.failed_hooks(now).into_iter().find(|(id, of, _)| Some(*id) == owner && *of == address)
+    {
         return Some(format!("{}: {why}", name(member, id)));
     }
     let nodes = table.spec.members.iter().filter(|(_, spec)| !spec.witness).map(|(id, _)| *id);

@@ -14,8 +14,6 @@ use super::{leads, members, reasons, state_text};
 
 /// A symptom is reported once it has lasted so long.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Limit of the addresses with a symptom. Thousands usually have one cause.
-const MAX_ADDRESSES: usize = 16;
 /// The key of the warning about a refused configuration.
 pub const REFUSED: &str = "configuration-refused";
 
@@ -53,16 +51,12 @@ pub fn current(member: &Member, warnings: Vec<Warning>, now: Time) -> Vec<Sympto
         }
     }
     let problems = member.problems(now).into_iter().flatten();
-    symptoms.extend(
-        problems.filter_map(|(address, problem)| of_address(member, now, address, problem)).take(MAX_ADDRESSES),
-    );
+    symptoms.extend(problems.filter_map(|(address, problem)| of_address(member, now, address, problem)));
     let hooks = &member.report().hooks;
     let is_reported_by_leader = |address| {
         member.holds(address) && hooks.required.get(&address).is_some_and(|hooks| hooks.stage != HookStage::Ready)
     };
-    for (address, why) in
-        hooks.failures.iter().filter(|(address, _)| !is_reported_by_leader(*address)).take(MAX_ADDRESSES)
-    {
+    for (address, why) in hooks.failures.iter().filter(|(address, _)| !is_reported_by_leader(*address)) {
         symptoms.push(Symptom::new(
             "hook-failing",
             address.to_string(),
