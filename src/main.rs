@@ -3,6 +3,7 @@
 
 mod install;
 mod links;
+mod reload;
 mod up;
 
 use std::ffi::OsString;
@@ -48,6 +49,8 @@ enum Command {
     Up(up::Options),
     Install(install::Options),
     InstallLinks(links::Options),
+    #[command(hide = true)]
+    Reload(reload::Options),
     #[command(flatten)]
     Internal(up::Internal),
 }
@@ -71,6 +74,9 @@ fn main() -> ExitCode {
         Command::Up(options) => up::main(options),
         Command::Install(options) => install::main(&options),
         Command::InstallLinks(options) => links::main(&options),
+        Command::Reload(options) => {
+            reload::main(&options).map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
+        }
         Command::Internal(internal) => up::internal(internal),
     }
 }

@@ -56,10 +56,7 @@ fn router(server: &Server, shutdown: &Shutdown) -> Router {
             let info = info(&informed, started);
             async { Ok(info) }
         })
-        .declare(&programs::CONFIG_RELOAD, move |_, _| {
-            shutdown.reload();
-            async { Ok(Value::from("the configuration is read again")) }
-        });
+        .with_reload(shutdown);
     configuration::add_commands(router, move |args, origins| {
         let file = file.clone();
         async move {

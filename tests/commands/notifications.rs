@@ -33,7 +33,23 @@ fn service_manager_follows_a_daemon() {
     wait_for("RELOADING=1");
     wait_for("STATUS=its configuration is refused: default/logd.toml:1");
     wait_for("READY=1");
-    send(Signal::SIGTERM);
-    wait_for("STOPPING=1");
+    let reload = || {
+        let mut command = eccluster(dir.path());
+        command.args(["reload", "logd"]);
+        command
+    };
+    std::thread::scope(|scope| {
+        // The socket's queue is short, so it has to be read meanwhile.
+        scope.spawn(|| wait_for("STOPPING=1"));
+        let refusal = lab::fails(&mut reload());
+        assert!(refusal.contains("default/logd.toml:1"), "{refusal}");
+        std::fs::remove_file(path("conf/default/logd.toml")).unwrap();
+        lab::ok(&mut reload());
+        send(Signal::SIGSTOP);
+        let timeout = lab::fails(reload().args(["--timeout", "100ms"]));
+        send(Signal::SIGCONT);
+        assert!(timeout.contains("has not read its configuration"), "{timeout}");
+        send(Signal::SIGTERM);
+    });
     assert!(daemon.wait().unwrap().success());
 }

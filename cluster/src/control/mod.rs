@@ -14,6 +14,7 @@ mod client;
 pub(crate) mod declaration;
 pub mod probe;
 pub mod programs;
+mod reload;
 mod router;
 mod server;
 

@@ -10,9 +10,11 @@ use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
+
+use tokio::sync::watch;
 
 use crate::sync::locked;
 
@@ -31,6 +33,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 const STATUS_LIMIT: usize = 500;
 
 static IS_READY: AtomicBool = AtomicBool::new(false);
+static RELOADS_BEGUN: AtomicU64 = AtomicU64::new(0);
+/// The number of the last reload that has ended, and why it has failed.
+static RELOAD_ENDED: LazyLock<watch::Sender<(u64, Option<String>)>> = LazyLock::new(|| watch::Sender::new((0, None)));
 /// Loops besides the runtime's whose hang has to end the process.
 static LOOPS: Mutex<Vec<Weak<AtomicBool>>> = Mutex::new(Vec::new());
 
@@ -66,6 +71,8 @@ pub fn set_status(text: &str) {
 #[must_use]
 pub struct Reload {
     is_reported: bool,
+    number: u64,
+    failure: Option<String>,
 }
 
 impl Reload {
@@ -75,7 +82,28 @@ impl Reload {
         if is_reported {
             send("RELOADING=1", Wait::Yes);
         }
-        Self { is_reported }
+        let mut reload = Self { is_reported, number: 0, failure: None };
+        reload.restart();
+        reload
+    }
+
+    /// The program begins to read once more, so this reload also answers the requests since its beginning.
+    pub(crate) fn restart(&mut self) {
+        self.number = RELOADS_BEGUN.fetch_add(1, Ordering::SeqCst) + 1;
+    }
+
+    /// Ends the reload, with the reason if the configuration is not in use.
+    pub fn end(mut self, failure: Option<String>) {
+        self.failure = failure;
+    }
+
+    /// The outcome of a reload that begins after this call.
+    pub(crate) fn next_outcome() -> impl Future<Output = Result<(), String>> {
+        let (begun, mut ended) = (RELOADS_BEGUN.load(Ordering::SeqCst), RELOAD_ENDED.subscribe());
+        async move {
+            let outcome = ended.wait_for(|(number, _)| *number > begun).await;
+            outcome.ok().and_then(|outcome| outcome.1.clone()).map_or(Ok(()), Err)
+        }
     }
 }
 
@@ -84,6 +112,7 @@ impl Drop for Reload {
         if self.is_reported {
             send("READY=1", Wait::Yes);
         }
+        RELOAD_ENDED.send_replace((self.number, self.failure.take()));
     }
 }
 

@@ -26,10 +26,7 @@ impl Subscription {
             let info = shared.info(started);
             async { Ok(info) }
         });
-        let router = router.declare(&programs::CONFIG_RELOAD, move |_, _| {
-            shutdown.reload();
-            async { Ok(Value::from("the configuration is read again")) }
-        });
+        let router = router.with_reload(shutdown);
         let shared = self.shared.clone();
         configuration::add_commands(router, move |args, origins| {
             let answer = shared.describe(&args, origins);

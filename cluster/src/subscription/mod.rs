@@ -176,26 +176,29 @@ impl Subscription {
                 }
             };
             let update = tokio::select! {
-                biased;
-                () = self.stop.cancelled() => return None,
-                Ok(()) = self.reloads.changed() => {
-                    self.shared.forget_refusal();
-                    self.logged_problem.clear();
-                    if self.source.mark_changed() {
-                        self.reload.get_or_insert_with(Reload::begin);
-                    }
-                    continue;
-                }
-                update = self.source.next() => update,
-                () = startup_timeout => {
-                    self.startup_deadline = None;
-                    continue;
-                }
-            };
+                           biased;
+                           () = self.stop.cancelled() => return None,
+                           Ok(()) = self.reloads.changed() => {
+                               self.shared.forget_refusal();
+                               self.logged_problem.clear();
+                               if self.source.mark_changed() {
+                                   self.reload.get_or_insert_with(Reload::begin).restart();
+            } else { Reload::begin().end(Some("no server has sent a configuration yet".into())); }
+                               continue;
+                           }
+                           update = self.source.next() => update,
+                           () = startup_timeout => {
+                               self.startup_deadline = None;
+                               continue;
+                           }
+                       };
             let reload = self.reload.take();
             if let Some(snapshot) = self.handle(update) {
                 self.startup_deadline = None;
                 return Some(snapshot.ending(reload));
+            }
+            if let Some(reload) = reload {
+                reload.end(Some(self.logged_problem.clone()).filter(|problem| !problem.is_empty()));
             }
         }
     }

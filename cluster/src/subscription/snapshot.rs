@@ -94,6 +94,9 @@ impl Drop for Snapshot {
         if !self.has_verdict {
             self.shared.refuse(&self.content, "the program neither applied nor refused it".into());
         }
+        if let Some(reload) = self.reload.take() {
+            reload.end(self.shared.problem());
+        }
     }
 }
 

@@ -164,10 +164,13 @@ impl Agent {
                     scan = Scan::Full;
                 }
                 Wake::Reload | Wake::FilesChanged => {
-                    let _reload = matches!(event, Wake::Reload).then(service_manager::Reload::begin);
+                    let reload = matches!(event, Wake::Reload).then(service_manager::Reload::begin);
                     updater.report_edits(Scan::Full).await;
                     if self.follow_config(&event, &mut updater) {
                         updater.retry_failed();
+                    }
+                    if let Some(reload) = reload {
+                        reload.end(locked(&self.status).settings_error.clone());
                     }
                 }
                 Wake::Retry => updater.retry_failed(),

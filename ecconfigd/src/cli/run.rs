@@ -156,7 +156,7 @@ fn notify_when_ready(server: &Server, shutdown: &Shutdown) {
 /// Reloads `ecconfigd.toml` at every SIGHUP.
 async fn reload_on_sighup(server: &Server, reloads: &mut watch::Receiver<u64>, log: &str) {
     while reloads.changed().await.is_ok() {
-        let _reload = cluster::os::service_manager::Reload::begin();
+        let reload = cluster::os::service_manager::Reload::begin();
         match server.reload() {
             Ok(Reloaded { changed, after_restart }) => {
                 use_filter(server, log);
@@ -167,7 +167,8 @@ async fn reload_on_sighup(server: &Server, reloads: &mut watch::Receiver<u64>, l
             }
             Err(error) => {
                 server.app().refuse_settings();
-                tracing::error!(error = %Chain(&error), "ecconfigd.toml is invalid; the settings in force are kept")
+                tracing::error!(error = %Chain(&error), "ecconfigd.toml is invalid; the settings in force are kept");
+                reload.end(Some(Chain(&error).to_string()));
             }
         }
     }

@@ -72,10 +72,7 @@ impl Commands {
                 let info = configuration::info(PROGRAM, &node, started, json!(configuration), problem);
                 async { Ok(info) }
             })
-            .declare(&programs::CONFIG_RELOAD, move |_, _| {
-                shutdown.reload();
-                async { Ok(Value::from("the configuration is read again")) }
-            });
+            .with_reload(shutdown);
         configuration::add_commands(router, move |args, origins| {
             let (wc, node, subcluster) = (wc.clone(), node.clone(), subcluster.clone());
             async move {
