@@ -4,7 +4,7 @@ Version: %{version}
 Release: 1
 Summary: A git-backed configuration cluster and the daemons that follow it
 License: MIT OR Apache-2.0
-Requires: systemd
+Requires: systemd, ca-certificates, /usr/bin/kill
 # The files are those of the build, as they are.
 %global debug_package %{nil}
 %global __os_install_post %{nil}

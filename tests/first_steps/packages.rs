@@ -80,7 +80,13 @@ pub fn package() -> PathBuf {
     // Tests that run at the same time use the same one.
     let lock = File::create(lab::kept_dir().join("package.lock")).unwrap();
     lock.lock().unwrap();
-    let sources = ["packaging/build", "packaging/debian/postinst", "packaging/debian/prerm", "packaging/debian/postrm"];
+    let sources = [
+        "packaging/build",
+        "packaging/debian/control",
+        "packaging/debian/postinst",
+        "packaging/debian/prerm",
+        "packaging/debian/postrm",
+    ];
     // Situations take samples from the installed pages.
     let pages = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let mut sources = sources.map(|name| root.join(name)).into_iter().chain([binary().into()]).chain(pages);
