@@ -57,6 +57,10 @@ pub use watch::*;
 
 /// The header with the revision (or the target's serial) that a response was read at.
 pub const X_REVISION: &str = "x-revision";
+/// In an authenticated request it asks for the cluster's servers, which the response then lists with commas.
+pub const X_SERVERS: &str = "x-servers";
+/// The length of that list. Voters come first.
+pub const MAX_LISTED_SERVERS: usize = 12;
 /// The header with a request's id, which is taken from the request or generated; every response and log line
 /// has it.
 pub const X_REQUEST_ID: &str = "x-request-id";

@@ -37,6 +37,8 @@ use crate::telemetry::Exposition;
 const MAX_SCRAPES: usize = 16;
 /// The timeout of a request's head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// On a thin line, a ping waits behind the megabytes of a response.
+const PING_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Why a request was not served.
 #[derive(Debug)]
@@ -220,6 +222,7 @@ pub async fn serve_gracefully(
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(http2.keep_alive)
+        .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(http2.stream_window_bytes)
         .initial_connection_window_size(http2.connection_window_bytes);
     let connection = builder.serve_connection(TokioIo::new(stream), WithClient { router, client });

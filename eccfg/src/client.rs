@@ -19,8 +19,8 @@ use cluster::client::{ApiClient, Call, EventStream, Method, Payload, Reply, Stat
 use cluster::units::HumanDuration;
 use cluster::version::Feature;
 
-/// A commit may carry megabytes, and may have to wait for the election of a leader.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(180);
+/// A server says nothing while it replicates a commit, which takes minutes on a thin line. Pings detect a dead one.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The backoff between attempts to commit; in total longer than an election.
 const COMMIT_PAUSES: [Duration; 4] =
     [Duration::from_millis(200), Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
@@ -187,7 +187,7 @@ impl ConfigClient {
     /// than their own limit allows.
     pub async fn file_at(&self, repo: &str, path: &str, revision: &RevisionSpec) -> Result<Option<Bytes>, ClientError> {
         let path = format!("/api/v1/repos/{}/files/{}", escape(repo), escape_path(path.as_bytes()));
-        let call = Call::get(&path).query("revision", spec(revision)).timeout(COMMIT_TIMEOUT);
+        let call = Call::get(&path).query("revision", spec(revision));
         match found(self.client.send(call).await)? {
             Some(reply) => reply.bytes(u64::MAX).await.map(Some),
             None => Ok(None),

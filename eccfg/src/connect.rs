@@ -52,7 +52,8 @@ impl Context<'_> {
             if known_ca(&settings, wc, None)?.is_some_and(|known| !is_issued_by(identity, &known)) {
                 return Err(wrong_cluster(&self.environment));
             }
-            let client = ApiClient::as_node(servers, identity.clone())?;
+            let client =
+                learning(ApiClient::as_node(servers, identity.clone())?, &settings, &self.environment, &ca_pem);
             return Ok(ConfigClient::new(client, ca_pem));
         }
         let known = known_ca(&settings, wc, identity.as_deref())?;
@@ -66,7 +67,8 @@ impl Context<'_> {
         let identity = identity.filter(|identity| is_issued_by(identity, &ca_pem));
         let credentials = self.credentials(&settings, &metadata, identity, access, &ca_pem)?;
         tracing::debug!(?servers, ?credentials, "connecting");
-        Ok(ConfigClient::new(ApiClient::new(servers, &ca_pem, credentials)?, ca_pem))
+        let client = learning(ApiClient::new(servers, &ca_pem, credentials)?, &settings, &self.environment, &ca_pem);
+        Ok(ConfigClient::new(client, ca_pem))
     }
 
     fn credentials(
@@ -128,6 +130,18 @@ impl Context<'_> {
         let certified = certified_peer(&self.environment).map(|peer| peer.node);
         Ok(certified.unwrap_or_else(|| self.environment.short_host_name().to_owned()))
     }
+}
+
+/// Makes a client learn the other servers, unless `--server` asks for certain ones. The list is kept for the user, and
+/// on a node of this cluster also beside its identity, where the agent renews it.
+fn learning(client: ApiClient, settings: &Settings, environment: &Environment, ca_pem: &str) -> ApiClient {
+    let authorities = Fingerprint::of_pem_bundle(ca_pem);
+    let Some(ca) = authorities.first().filter(|_| !settings.has_server_option) else { return client };
+    let of_user = environment.user_state().map(|dir| dir.join(format!("servers-{:.16}.json", ca.to_string())));
+    let identity = environment.identity();
+    let is_node = read_ca(&identity.join("ca.pem")).is_ok_and(|pem| Fingerprint::of_pem_bundle(&pem).contains(ca));
+    let of_node = is_node.then(|| identity.join(cluster::client::SERVERS_FILE));
+    client.learning_servers(of_user.into_iter().chain(of_node).collect())
 }
 
 fn unknown_ca() -> CommandError {

@@ -81,6 +81,12 @@ impl Environment {
         out
     }
 
+    /// What eccfg remembers for the user, in `~/.local/state/eccluster` (or under `XDG_STATE_HOME`).
+    pub(crate) fn user_state(&self) -> Option<PathBuf> {
+        let in_home = || Some(Path::new(self.variable("HOME")?).join(".local/state"));
+        Some(self.variable("XDG_STATE_HOME").map(PathBuf::from).or_else(in_home)?.join("eccluster"))
+    }
+
     /// The user's configuration file, `~/.config/eccluster/eccfg.toml` (or under `XDG_CONFIG_HOME`).
     pub fn user_config(&self) -> Option<PathBuf> {
         let base = match self.variable("XDG_CONFIG_HOME") {

@@ -17,7 +17,7 @@ use crate::connect::Access;
 use crate::context::Context;
 
 /// A command that can do without a server does not wait longer for one.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Context<'_> {
     /// The nodes as a server knows them; `None` if none answers soon. Asks nothing on a terminal.

@@ -61,6 +61,8 @@ pub struct Source {
 pub struct Settings {
     /// In the order to try.
     pub servers: Vec<ServerUrl>,
+    /// They come from `--server`, so no others are tried.
+    pub has_server_option: bool,
     /// The file with the CA's certificate.
     pub ca: Option<PathBuf>,
     pub username: Option<String>,
@@ -124,6 +126,7 @@ impl Settings {
         }
         let mut settings = combine(sources)?;
         settings.wc_default = wc_default;
+        settings.has_server_option = !options.server.is_empty();
         settings.warnings = warnings;
         Ok(settings)
     }

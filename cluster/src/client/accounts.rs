@@ -46,7 +46,7 @@ impl Accounts {
         }
         // Without this node's certificate, which would authenticate the node instead of its client.
         let ca = self.identity.current().ca_pem().to_owned();
-        let client = ApiClient::new(self.servers.servers().to_vec(), &ca, Credentials::None)?;
+        let client = ApiClient::new(self.servers.servers_in_turn(), &ca, Credentials::None)?;
         let call = Call::get("/api/v1/whoami").header("authorization", authorization).timeout(REQUEST_TIMEOUT);
         let whoami = match client.send(call).await {
             Ok(reply) => reply.json::<Whoami>().await.ok(),

@@ -1,6 +1,7 @@
 //! Request and response bodies: read whole up to a limit, streamed, or connected to blocking code.
 
 use std::io::Read;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
@@ -19,11 +20,13 @@ const JSON_LIMIT_BYTES: u64 = 64 << 20;
 pub struct Reply {
     server: ServerUrl,
     response: reqwest::Response,
+    /// The longest pause within the body.
+    silence: Duration,
 }
 
 impl Reply {
-    pub(super) fn new(server: ServerUrl, response: reqwest::Response) -> Self {
-        Self { server, response }
+    pub(super) fn new(server: ServerUrl, response: reqwest::Response, silence: Duration) -> Self {
+        Self { server, response, silence }
     }
 
     /// 2xx or 304.
@@ -68,14 +71,17 @@ impl Reply {
     }
 
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
-        self.response.chunk().await.map_err(|error| ClientError::transport(&self.server, error))
+        let chunk = tokio::time::timeout(self.silence, self.response.chunk()).await;
+        let chunk = chunk.map_err(|_| ClientError::TimedOut { server: self.server.clone(), after: self.silence })?;
+        chunk.map_err(|error| ClientError::transport(&self.server, error))
     }
 
     pub fn into_stream(self) -> impl Stream<Item = std::io::Result<Bytes>> + Send + Unpin + 'static {
-        self.response
-            .bytes_stream()
-            .map(|piece| piece.map_err(|error| std::io::Error::other(error.without_url())))
-            .boxed()
+        let next = |mut reply: Self| async move {
+            let piece = reply.chunk().await.map_err(std::io::Error::other)?;
+            Ok::<_, std::io::Error>(piece.map(|piece| (piece, reply)))
+        };
+        futures::stream::try_unfold(self, next).boxed()
     }
 
     /// The body as a blocking reader. Must be called on the runtime, and read on a thread that may block

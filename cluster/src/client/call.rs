@@ -9,6 +9,7 @@ use reqwest::Body;
 use serde::Serialize;
 
 use super::REQUEST_TIMEOUT;
+use super::silence::{Activity, PIECE_BYTES};
 use crate::api::{ClientError, IDEMPOTENCY_KEY};
 
 /// The body of a request.
@@ -22,19 +23,15 @@ pub enum Payload {
     Stream(Option<Body>),
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Timeout {
-    Whole(Duration),
-    HeadOnly(Duration),
-}
-
 /// A request that is not bound to a server.
 #[derive(Debug)]
 pub struct Call {
     pub(super) method: Method,
     pub(super) path: String,
     pub(super) headers: HeaderMap,
-    pub(super) timeout: Timeout,
+    pub(super) silence: Duration,
+    /// The response's body may be silent for any time.
+    pub(super) is_stream: bool,
     payload: Payload,
 }
 
@@ -45,7 +42,8 @@ impl Call {
             method,
             path: path.into(),
             headers: HeaderMap::new(),
-            timeout: Timeout::Whole(REQUEST_TIMEOUT),
+            silence: REQUEST_TIMEOUT,
+            is_stream: false,
             payload: Payload::Empty,
         }
     }
@@ -103,15 +101,15 @@ impl Call {
         self.header(IDEMPOTENCY_KEY, key)
     }
 
-    /// Sets the timeout for the whole response.
+    /// Sets for how long nothing may move, before the response and within it.
     pub fn timeout(mut self, limit: Duration) -> Self {
-        self.timeout = Timeout::Whole(limit);
+        (self.silence, self.is_stream) = (limit, false);
         self
     }
 
     /// Sets a timeout that ends with the response's head: for streamed bodies.
     pub fn streaming(mut self, head_limit: Duration) -> Self {
-        self.timeout = Timeout::HeadOnly(head_limit);
+        (self.silence, self.is_stream) = (head_limit, true);
         self
     }
 
@@ -127,12 +125,22 @@ impl Call {
         wants_events || self.headers.contains_key(CONNECTION)
     }
 
+    /// The length of the body, if there is one and it is known.
+    pub(super) fn length(&self) -> Option<usize> {
+        if let Payload::Bytes(bytes) = &self.payload { Some(bytes.len()) } else { None }
+    }
+
+    /// True when the body may keep a thin line busy for seconds.
+    pub(super) fn is_upload(&self) -> bool {
+        matches!(self.payload, Payload::Stream(_)) || self.length() > Some(8 * PIECE_BYTES)
+    }
+
     /// The body for one attempt; `None` for a stream that an earlier attempt has consumed.
-    pub(super) fn take_body(&mut self) -> Option<Option<Body>> {
+    pub(super) fn take_body(&mut self, activity: &Activity) -> Option<Option<Body>> {
         match &mut self.payload {
             Payload::Empty => Some(None),
-            Payload::Bytes(bytes) => Some(Some(bytes.clone().into())),
-            Payload::Stream(body) => body.take().map(Some),
+            Payload::Bytes(bytes) => Some(Some(activity.upload(bytes.clone()))),
+            Payload::Stream(body) => body.take().map(|body| Some(activity.watch_body(body))),
         }
     }
 }

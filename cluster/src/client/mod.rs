@@ -4,6 +4,7 @@
 //! * Servers are tried in order, beginning with the one that answered last. A request that a server may have
 //!   executed is not sent to another one, unless it is idempotent (GET, HEAD, or with an `Idempotency-Key`)
 //!   or the server's response says that it was not executed.
+//! * A request times out on silence, never on its duration.
 //! * Only the cluster's own CA is trusted. Proxies of the environment and redirects are ignored, because both
 //!   would send credentials to other hosts.
 //! * A node that was removed from the cluster asks only once an hour: after a server has refused its
@@ -14,16 +15,19 @@
 pub mod accounts;
 mod body;
 mod call;
+mod learned;
 pub mod node_connection;
+pub mod silence;
 mod sse;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http::HeaderValue;
-use http::header::{AUTHORIZATION, RETRY_AFTER};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, RETRY_AFTER};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -31,6 +35,7 @@ use zeroize::Zeroizing;
 
 pub use body::{Reply, UploadWriter, upload_pipe};
 pub use call::{Call, Payload};
+pub use learned::SERVERS_FILE;
 pub use reqwest::{Body, Method, StatusCode};
 pub use sse::{EventStream, Incoming, SseEvent, SseParser};
 
@@ -39,18 +44,24 @@ pub use crate::api::{ApiError, Attempt, ClientError, ServerUrl};
 #[doc(hidden)]
 pub use crate::backoff::Backoff;
 
-use crate::api::{Problem, X_REQUEST_ID};
+use self::learned::Learned;
+use self::silence::Activity;
+use crate::api::{Problem, X_REQUEST_ID, X_SERVERS};
 use crate::identity::tls::{self, PinnedCa};
 use crate::identity::{Fingerprint, ReloadingIdentity};
 use crate::text::printable_with;
 
 /// The time to connect to a server before the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The default timeout of a request, from its first byte to the last byte of the response.
+/// The same once no server has answered in that time: on a busy thin line, each packet of a handshake waits in a queue.
+const PATIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default limit of silence, before a response and within it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// HTTP/2 pings on connections with open requests, which detect a dead server even if no packet is due.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// On a thin line, a ping waits behind the megabytes of an upload.
+const PATIENT_PING_TIMEOUT: Duration = Duration::from_secs(90);
 /// The kernel's probes on idle connections: a stream has no pings, and a server without power does not close it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// When a connection ends on which the server's machine acknowledges nothing. Agents have to find another server
@@ -126,8 +137,9 @@ struct Inner {
     connections: ArcSwap<Connections>,
     tls: rustls::ClientConfig,
     servers: ArcSwap<Vec<ServerUrl>>,
-    /// The index of the server that answered last, which is tried first.
-    preferred: AtomicUsize,
+    learned: OnceLock<Learned>,
+    /// The server that answered last, which is tried first.
+    preferred: ArcSwapOption<ServerUrl>,
     credentials: Credentials,
     authorization: Option<HeaderValue>,
     revoked: ArcSwapOption<Revoked>,
@@ -143,12 +155,18 @@ struct Revoked {
 
 /// Connection pools for one client certificate.
 struct Connections {
+    prompt: Pools,
+    /// For uploads, and for a second attempt to connect.
+    patient: Pools,
+    /// The client certificate of these connections.
+    certificate: Option<Fingerprint>,
+}
+
+struct Pools {
     http: reqwest::Client,
     /// Over HTTP/1.1, for event streams: each has a connection of its own, which needs almost no memory in the
     /// server while no events arrive. And for requests that close theirs.
     streams: reqwest::Client,
-    /// The client certificate of these connections.
-    certificate: Option<Fingerprint>,
 }
 
 impl ApiClient {
@@ -192,9 +210,9 @@ impl ApiClient {
         let connections = ArcSwap::from_pointee(connections(&tls, credentials.certificate())?);
         let authorization = credentials.header()?;
         let servers = ArcSwap::from_pointee(servers);
-        let preferred = AtomicUsize::new(0);
+        let (learned, preferred) = (OnceLock::new(), ArcSwapOption::empty());
         let revoked = ArcSwapOption::empty();
-        let inner = Inner { connections, tls, servers, preferred, credentials, authorization, revoked };
+        let inner = Inner { connections, tls, servers, learned, preferred, credentials, authorization, revoked };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -216,6 +234,27 @@ impl ApiClient {
         self.inner.servers.load_full()
     }
 
+    /// Makes all clones learn the cluster's other servers from its responses, and keep them in these files.
+    pub fn learning_servers(self, files: Vec<PathBuf>) -> Self {
+        self.inner.learned.get_or_init(|| Learned::open(files));
+        self
+    }
+
+    /// The configured servers, and then the learned ones.
+    pub fn known_servers(&self) -> Vec<ServerUrl> {
+        let configured = self.servers();
+        let learned = self.inner.learned.get().map(|learned| learned.beyond(&configured));
+        configured.iter().cloned().chain(learned.unwrap_or_default()).collect()
+    }
+
+    /// The known servers, beginning with the one that answered last.
+    fn servers_in_turn(&self) -> Vec<ServerUrl> {
+        let (mut servers, preferred) = (self.known_servers(), self.inner.preferred.load_full());
+        let first = servers.iter().position(|server| Some(server) == preferred.as_deref());
+        servers.rotate_left(first.unwrap_or(0));
+        servers
+    }
+
     /// Replaces the servers for all clones, beginning with the next request. Open streams keep their
     /// connection until they reconnect.
     pub fn set_servers(&self, servers: Vec<ServerUrl>) -> Result<(), ClientError> {
@@ -223,15 +262,14 @@ impl ApiClient {
             return Err(no_server());
         }
         self.inner.servers.store(Arc::new(servers));
-        self.inner.preferred.store(0, Ordering::Relaxed);
+        self.inner.preferred.store(None);
         self.inner.revoked.store(None);
         Ok(())
     }
 
     /// The server that the next request is sent to first.
     pub fn preferred_server(&self) -> ServerUrl {
-        let servers = self.servers();
-        servers[self.inner.preferred.load(Ordering::Relaxed) % servers.len()].clone()
+        self.servers_in_turn().swap_remove(0)
     }
 
     pub fn credentials(&self) -> &Credentials {
@@ -283,21 +321,33 @@ impl ApiClient {
     /// Sends a request and returns the response with its body unread. Redirects and statuses from 400 are
     /// errors.
     pub async fn send(&self, mut call: Call) -> Result<Reply, ClientError> {
-        let servers = self.servers();
-        let count = servers.len();
-        let first = self.inner.preferred.load(Ordering::Relaxed) % count;
+        let mut queue: VecDeque<_> =
+            self.servers_in_turn().into_iter().map(|server| (server, call.is_upload())).collect();
+        let mut may_repeat = !call.is_upload();
         let mut attempts: Vec<Attempt> = Vec::new();
         // Each iteration may go on to the next server only if this one has certainly not executed the
         // request, or if executing it twice does no harm.
-        for index in (0..count).map(|offset| (first + offset) % count) {
-            let Some(body) = call.take_body() else { break };
-            match self.try_server(&servers[index], &call, body).await {
+        while let Some((server, is_patient)) = queue.pop_front() {
+            let activity = Activity::default();
+            let Some(body) = call.take_body(&activity) else { break };
+            match self.try_server(&server, &call, body, &activity, is_patient).await {
                 Ok(reply) => {
-                    self.inner.preferred.store(index, Ordering::Relaxed);
+                    self.inner.preferred.store(Some(Arc::new(server)));
+                    if let Some((learned, list)) = self.inner.learned.get().zip(reply.header(X_SERVERS)) {
+                        learned.update(&self.servers(), list).await;
+                    }
                     return Ok(reply);
                 }
                 Err(error) if error.may_try_next(call.is_idempotent()) => {
-                    attempts.push(Attempt { server: servers[index].clone(), error: Box::new(error) });
+                    if is_slow_to_connect(&error) && std::mem::take(&mut may_repeat) {
+                        queue.push_back((server.clone(), true));
+                    }
+                    attempts.retain(|attempt| attempt.server != server || !is_slow_to_connect(&attempt.error));
+                    attempts.push(Attempt { server, error: Box::new(error) });
+                    // Where any server was reached in time, the line is not the cause.
+                    if attempts.iter().any(|attempt| attempt.error.api().is_some()) {
+                        queue.retain(|(_, is_patient)| *is_patient == call.is_upload());
+                    }
                 }
                 Err(ClientError::Api(mut error)) => {
                     // An earlier server may have executed the request although its response was lost. A
@@ -314,7 +364,14 @@ impl ApiClient {
         })
     }
 
-    async fn try_server(&self, server: &ServerUrl, call: &Call, body: Option<Body>) -> Result<Reply, ClientError> {
+    async fn try_server(
+        &self,
+        server: &ServerUrl,
+        call: &Call,
+        body: Option<Body>,
+        activity: &Activity,
+        is_patient: bool,
+    ) -> Result<Reply, ClientError> {
         let connections = self.connections()?;
         if let Some(revoked) = self.inner.revoked.load().as_deref()
             && connections.certificate == Some(revoked.certificate)
@@ -322,7 +379,8 @@ impl ApiClient {
         {
             return Err(ClientError::Api(Box::new(revoked.error.clone())));
         }
-        let http = if call.wants_own_connection() { &connections.streams } else { &connections.http };
+        let pools = if is_patient { &connections.patient } else { &connections.prompt };
+        let http = if call.wants_own_connection() { &pools.streams } else { &pools.http };
         let mut request = http.request(call.method.clone(), server.join(&call.path)?);
         request = request.headers(call.headers.clone());
         if let Some(authorization) = &self.inner.authorization {
@@ -331,19 +389,20 @@ impl ApiClient {
         if let Some(body) = body {
             request = request.body(body);
         }
-        let sent = match call.timeout {
-            // A stream may last forever, so the timeout applies only until the response's head.
-            call::Timeout::HeadOnly(limit) => tokio::time::timeout(limit, request.send())
-                .await
-                .map_err(|_| ClientError::TimedOut { server: server.clone(), after: limit })?,
-            call::Timeout::Whole(limit) => request.timeout(limit).send().await,
-        };
+        if let Some(length) = call.length() {
+            request = request.header(CONTENT_LENGTH, length);
+        }
+        if self.inner.learned.get().is_some() {
+            request = request.header(X_SERVERS, "?1");
+        }
+        let sent = activity.limit(call.silence, request.send()).await;
+        let sent = sent.map_err(|_| ClientError::TimedOut { server: server.clone(), after: call.silence })?;
         let response = sent.map_err(|error| ClientError::transport(server, error))?;
         let status = response.status();
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
-            return Ok(Reply::new(server.clone(), response));
+            return Ok(Reply::new(server.clone(), response, if call.is_stream { Duration::MAX } else { call.silence }));
         }
-        let error = api_error(server.clone(), response).await;
+        let error = api_error(server.clone(), response, call.silence).await;
         if let Some(certificate) = connections.certificate.filter(|_| error.problem.certificate_revoked) {
             self.stop_asking(certificate, &error);
         }
@@ -371,6 +430,10 @@ impl std::fmt::Debug for ApiClient {
     }
 }
 
+fn is_slow_to_connect(error: &ClientError) -> bool {
+    matches!(error, ClientError::Connect { cause, .. } if cause.is_timeout())
+}
+
 fn no_server() -> ClientError {
     ClientError::Setup { what: "servers", why: "no server is configured".into() }
 }
@@ -378,19 +441,28 @@ fn no_server() -> ClientError {
 fn connections(tls: &rustls::ClientConfig, certificate: Option<Fingerprint>) -> Result<Connections, ClientError> {
     let mut http1 = tls.clone();
     http1.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let (http, streams) = (http_over(tls.clone(), LOST_AFTER)?, http_over(http1, STREAM_LOST_AFTER)?);
-    Ok(Connections { http, streams, certificate })
+    let pools = |connect, ping| -> Result<Pools, ClientError> {
+        let http = http_over(tls.clone(), connect, ping, LOST_AFTER)?;
+        Ok(Pools { http, streams: http_over(http1.clone(), connect, ping, STREAM_LOST_AFTER)? })
+    };
+    let prompt = pools(CONNECT_TIMEOUT, PING_TIMEOUT)?;
+    Ok(Connections { prompt, patient: pools(PATIENT_CONNECT_TIMEOUT, PATIENT_PING_TIMEOUT)?, certificate })
 }
 
-fn http_over(tls: rustls::ClientConfig, lost_after: Duration) -> Result<reqwest::Client, ClientError> {
+fn http_over(
+    tls: rustls::ClientConfig,
+    connect: Duration,
+    ping: Duration,
+    lost_after: Duration,
+) -> Result<reqwest::Client, ClientError> {
     reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .no_proxy()
         .https_only(true)
         .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(connect)
         .http2_keep_alive_interval(PING_INTERVAL)
-        .http2_keep_alive_timeout(PING_TIMEOUT)
+        .http2_keep_alive_timeout(ping)
         .tcp_keepalive(PROBE_INTERVAL)
         .tcp_keepalive_interval(PROBE_INTERVAL)
         .tcp_user_timeout(lost_after)
@@ -400,12 +472,12 @@ fn http_over(tls: rustls::ClientConfig, lost_after: Duration) -> Result<reqwest:
         .map_err(|error| ClientError::Setup { what: "HTTP", why: crate::error::root_cause(&error) })
 }
 
-async fn api_error(server: ServerUrl, response: reqwest::Response) -> ApiError {
+async fn api_error(server: ServerUrl, response: reqwest::Response, silence: Duration) -> ApiError {
     let status = response.status();
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let request_id = header(X_REQUEST_ID);
     let retry_after = header(RETRY_AFTER.as_str()).and_then(|text| text.parse().ok()).map(Duration::from_secs);
-    let body = Reply::new(server.clone(), response).bytes(PROBLEM_LIMIT_BYTES).await.unwrap_or_default();
+    let body = Reply::new(server.clone(), response, silence).bytes(PROBLEM_LIMIT_BYTES).await.unwrap_or_default();
     let mut problem: Problem = serde_json::from_slice(&body).unwrap_or_else(|_| Problem {
         title: status.canonical_reason().unwrap_or("HTTP error").into(),
         detail: excerpt(&body),

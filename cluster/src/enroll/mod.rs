@@ -94,7 +94,7 @@ impl Renewer {
             let client = client.clone();
             async move {
                 if current.peer().is_of_the_future() {
-                    return reissue(client.servers().to_vec(), &current).await;
+                    return reissue(client.known_servers(), &current).await;
                 }
                 renew(&client, &current).await
             }

@@ -7,7 +7,7 @@ use clap::Args;
 
 use super::{Settings, Subscription, Wanted};
 use crate::api::{ClientError, ServerUrl};
-use crate::client::ApiClient;
+use crate::client::{ApiClient, SERVERS_FILE};
 use crate::documents::SearchPath;
 use crate::documents::search_path::SearchPathError;
 use crate::enroll::Renewer;
@@ -120,6 +120,7 @@ impl DaemonOptions {
             stop: shutdown.token(),
         };
         let client = self.client(identity.clone())?;
+        let client = client.map(|client| client.learning_servers(vec![data.join(SERVERS_FILE)]));
         let subscription = match (&self.conf, &client) {
             (Some(conf), _) => Subscription::conf_dir(conf, settings),
             (None, Some(client)) => Subscription::server(client.clone(), settings),

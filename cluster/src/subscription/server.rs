@@ -175,18 +175,29 @@ impl ServerSource {
         Ok(self.settings.wanted.layers(search_path, &conf))
     }
 
+    /// After a failure, the next attempt continues with the files that are still missing.
     async fn fetch_all(
-        &self,
+        &mut self,
         target: &Target,
         paths: impl IntoIterator<Item = String>,
     ) -> Result<BTreeMap<String, Blob>, FetchError> {
+        let source = &*self;
         let fetches = paths.into_iter().map(|path| async move {
-            let blob = self.fetch_file(target, &path).await?;
+            let blob = source.fetch_file(target, &path).await?;
             Ok::<_, FetchError>(blob.map(|blob| (path, blob)))
         });
-        let found: Vec<_> =
-            futures::stream::iter(fetches).buffer_unordered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
-        Ok(found.into_iter().flatten().collect())
+        let mut found = BTreeMap::new();
+        let fetches = futures::stream::iter(fetches).buffer_unordered(MAX_CONCURRENT_REQUESTS);
+        let result = fetches
+            .try_for_each(|file| {
+                found.extend(file);
+                std::future::ready(Ok(()))
+            })
+            .await;
+        if result.is_err() {
+            self.cached.append(&mut found);
+        }
+        result.map(|()| found)
     }
 
     /// Fetches a file of the working copy and follows links; `None` when it does not exist.

@@ -136,6 +136,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let installer = Arc::new(Mutex::new(installer));
     let client = ApiClient::as_node(config.servers(&options.servers, &options.config)?, Arc::clone(&identity))
         .map_err(AgentError::Client)?;
+    // The second file is for `eccfg` on this machine.
+    let client =
+        client.learning_servers([&data, &options.identity].map(|dir| dir.join(cluster::client::SERVERS_FILE)).into());
 
     let stop = shutdown.token();
     config.template_limits().apply();

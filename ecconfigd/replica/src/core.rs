@@ -198,6 +198,14 @@ impl Core {
         self.view().cluster.clone()
     }
 
+    /// The addresses of all members, those of voters first.
+    pub fn member_addresses(&self) -> Vec<String> {
+        let view = self.view();
+        let mut members: Vec<_> = view.members.values().collect();
+        members.sort_by_key(|member| !member.voter);
+        members.iter().map(|member| member.address.clone()).collect()
+    }
+
     /// The Raft group as this node sees it.
     pub fn group(&self) -> Group {
         let metrics = self.inner.proposer.raft.metrics().borrow_watched().clone();

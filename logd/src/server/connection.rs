@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::client::silence::Activity;
 use cluster::error::Chain;
 use cluster::sync::blocking;
 use logd_journal::JournalError;
@@ -79,7 +80,9 @@ pub async fn serve(
     let (reader, writer) = tokio::io::split(stream);
     let (responses, queue) = Responses::channel();
     let ended = stop.child_token();
-    let writing = tokio::spawn(responses::write(writer, queue, ended.clone()));
+    // A manager asks for nothing while blocks are still on their way to it.
+    let activity = Activity::default();
+    let writing = tokio::spawn(responses::write(activity.watch(writer), queue, ended.clone()));
     let (node, subcluster) = (service.node.clone(), service.subcluster.clone());
     let mut connection = Connection {
         service,
@@ -91,7 +94,7 @@ pub async fn serve(
         tasks: TaskTracker::new(),
     };
     connection.responses.send(hello, &Response::Welcome { version: VERSION, node, subcluster }).await;
-    connection.read(reader).await;
+    connection.read(reader, &activity).await;
     ended.cancel();
     let Connection { tasks, streams, responses, .. } = connection;
     // Closing their request queues ends the streams.
@@ -102,9 +105,9 @@ pub async fn serve(
 }
 
 impl Connection {
-    async fn read(&mut self, mut reader: impl AsyncRead + Unpin) {
+    async fn read(&mut self, mut reader: impl AsyncRead + Unpin, activity: &Activity) {
         loop {
-            let read = tokio::time::timeout(IDLE_TIMEOUT, protocol::read::<Request>(&mut reader));
+            let read = activity.limit(IDLE_TIMEOUT, protocol::read::<Request>(&mut reader));
             match self.ended.run_until_cancelled(read).await {
                 Some(Ok(Ok(Some((number, request))))) => self.handle(number, request).await,
                 Some(Ok(Err(error))) => return tracing::debug!(%error, node = self.caller.node, "a connection ended"),

@@ -2,26 +2,19 @@
 //! the sink has a CA of its own, and the node's certificate is not presented.
 
 use std::io::Write as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster::client::silence::Activity;
 use cluster::documents::schema::logd::HttpUrl;
-use cluster::sync::locked;
 use http::header::{CONTENT_LENGTH, RETRY_AFTER};
 use http::{HeaderMap, StatusCode};
 use rustls_platform_verifier::Verifier;
-use tokio::time::Instant;
 
 use super::SinkError;
 use super::connect::{CONNECT_TIMEOUT, Connector};
 
-/// The pieces in which a body is handed to the connection. Each one that it takes is progress.
-const PIECE_BYTES: usize = 32 << 10;
-/// What the buffers of both kernels may hold of a body, …
-const BUFFERED_BYTES: usize = 8 << 20;
-/// … and the rate at which they are assumed to drain, which cannot be observed.
-const DRAIN_BYTES_PER_S: f64 = 64_000.0;
 /// The part of a response that is read.
 const ANSWER_BYTES: usize = 1 << 20;
 /// A longer `Retry-After` is taken for a mistake of the receiver or its clock.
@@ -76,31 +69,21 @@ pub(super) async fn send(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Answer, SinkError> {
-    let (length, deadline) = (body.len(), Arc::new(Mutex::new(Instant::now() + timeout)));
-    let progress = Arc::clone(&deadline);
-    let pieces = (0..length).step_by(PIECE_BYTES).map(move |start| {
-        let draining = Duration::from_secs_f64(start.min(BUFFERED_BYTES) as f64 / DRAIN_BYTES_PER_S);
-        *locked(&progress) = Instant::now() + timeout + draining;
-        Ok::<_, std::convert::Infallible>(body.slice(start..length.min(start + PIECE_BYTES)))
-    });
-    let body = reqwest::Body::wrap_stream(futures::stream::iter(pieces));
-    let mut sending = std::pin::pin!(request.header(CONTENT_LENGTH, length).body(body).send());
-    let mut response = loop {
-        let until = *locked(&deadline);
-        match tokio::time::timeout_at(until, &mut sending).await {
-            Ok(response) => break response.map_err(SinkError::request)?,
-            Err(_) if *locked(&deadline) <= until => return Err(SinkError::Timeout),
-            Err(_) => {}
-        }
-    };
+    let activity = Activity::default();
+    let sending = request.header(CONTENT_LENGTH, body.len()).body(activity.upload(body)).send();
+    let sent = activity.limit(timeout, sending).await.map_err(|_| SinkError::Timeout)?;
+    let mut response = sent.map_err(SinkError::request)?;
+    // The body has arrived, so no time is left for it to drain.
+    let activity = Activity::default();
     let (status, headers, mut body) = (response.status(), response.headers().clone(), Vec::new());
     let reading = async {
         while let Some(piece) = response.chunk().await?.filter(|_| body.len() < ANSWER_BYTES) {
+            activity.received();
             body.extend_from_slice(&piece);
         }
         Ok(())
     };
-    let read = tokio::time::timeout(timeout, reading).await;
+    let read = activity.limit(timeout, reading).await;
     // The status of a refusal counts without its message.
     if status.is_success() {
         read.map_err(|_| SinkError::Timeout)?.map_err(SinkError::request)?;

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use cluster::client::silence::Activity;
 use cluster::documents::schema::logd::Sink as Settings;
 use cluster::documents::schema::values::HostPort;
 use futures::FutureExt as _;
@@ -147,14 +148,15 @@ impl Nats {
         }
         // Send and receive concurrently: otherwise both sides could block on full socket buffers.
         let Self { reader, writer, line, max_payload, .. } = self;
+        let activity = Activity::default();
         let sending = async {
-            writer.write_all(&out).await?;
+            activity.watch(&mut *writer).write_all(&out).await?;
             Ok::<_, SinkError>(writer.flush().await?)
         };
         let receiving = async {
             let (mut waiting, mut pings) = (sent, 0);
             while waiting > 0 {
-                let reply = tokio::time::timeout(CONNECT_TIMEOUT, reply(reader, line));
+                let reply = activity.limit(CONNECT_TIMEOUT, reply(reader, line));
                 match reply.await.map_err(|_| SinkError::Timeout)?? {
                     Reply::Stored => waiting -= 1,
                     Reply::TooLarge { index, reason } => {

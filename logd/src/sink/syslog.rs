@@ -15,6 +15,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use cluster::client::silence::Activity;
 use cluster::documents::schema::values::HostPort;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -51,6 +52,7 @@ pub(super) struct Syslog {
     out: Vec<u8>,
     /// Closed in order; the next records need another connection.
     ended: bool,
+    activity: Activity,
     tls_ends: Arc<TlsEnds>,
 }
 
@@ -62,7 +64,14 @@ impl Syslog {
         tls_ends: Arc<TlsEnds>,
     ) -> Result<Self, SinkError> {
         let stream = connector.secure(connector.plain(address).await?, address).await?;
-        Ok(Self { stream, names: names.clone(), out: Vec::new(), ended: false, tls_ends })
+        Ok(Self {
+            stream,
+            names: names.clone(),
+            out: Vec::new(),
+            ended: false,
+            activity: Activity::default(),
+            tls_ends,
+        })
     }
 
     async fn send_all(&mut self, messages: &[Message]) -> Result<(), SinkError> {
@@ -71,10 +80,10 @@ impl Syslog {
             frame(message, &self.names, &mut self.out);
         }
         let sending = async {
-            self.stream.write_all(&self.out).await?;
+            self.activity.watch(&mut self.stream).write_all(&self.out).await?;
             self.stream.flush().await
         };
-        Ok(tokio::time::timeout(TIMEOUT, sending).await.map_err(|_| SinkError::Timeout)??)
+        Ok(self.activity.limit(TIMEOUT, sending).await.map_err(|_| SinkError::Timeout)??)
     }
 
     /// Closes this side and waits until the receiver closes the other, after the last byte.
@@ -91,7 +100,7 @@ impl Syslog {
                 }
             }
         };
-        let has_tls_end = tokio::time::timeout(TIMEOUT, ending).await.map_err(|_| SinkError::Timeout)??;
+        let has_tls_end = self.activity.limit(TIMEOUT, ending).await.map_err(|_| SinkError::Timeout)??;
         if self.tls_ends.is_orderly(has_tls_end) { Ok(()) } else { Err(SinkError::NoTlsEnd) }
     }
 }

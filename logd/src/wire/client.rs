@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster::client::silence::Activity;
 use cluster::sync::locked;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{mpsc, oneshot};
@@ -13,8 +14,8 @@ use super::credentials::{Credentials, CredentialsError};
 use super::protocol::{self, FrameError, Request, Response, VERSION};
 
 /// The timeout of a connection attempt.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of a response, in addition to the time that the request itself asks the node to wait.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the node may send nothing before a response, in addition to the time that the request itself asks the node to wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Capacity of the send queue. Each stream has at most two requests in flight, and sending is fast.
 const QUEUE_REQUESTS: usize = 64;
@@ -45,6 +46,8 @@ pub struct Client {
     subcluster: String,
     requests: mpsc::Sender<(Request, oneshot::Sender<Response>)>,
     ended: CancellationToken,
+    /// Of the whole connection: on a thin line, a response waits behind the blocks of other logs.
+    activity: Activity,
     _stop: DropGuard,
 }
 
@@ -67,9 +70,10 @@ impl Client {
         let (ended, stop) = (CancellationToken::new(), CancellationToken::new());
         let pending = Pending::default();
         tokio::spawn(send(writer, queue, pending.clone(), stop.clone(), ended.clone()));
-        tokio::spawn(receive(reader, pending, stop.clone(), ended.clone()));
+        let activity = Activity::default();
+        tokio::spawn(receive(activity.watch(reader), pending, stop.clone(), ended.clone()));
         let mut client =
-            Self { node: node.into(), subcluster: String::new(), requests, ended, _stop: stop.drop_guard() };
+            Self { node: node.into(), subcluster: String::new(), requests, ended, activity, _stop: stop.drop_guard() };
         // TLS has authenticated the node, or with a cluster key only its membership. The name in the response
         // rules out a wrong address.
         let hello = Request::Hello { version: VERSION, node: own_name.into() };
@@ -103,7 +107,7 @@ impl Client {
         let disconnected = || ClientError::Disconnected { node: self.node.clone() };
         let (sender, response) = oneshot::channel();
         self.requests.send((request, sender)).await.map_err(|_| disconnected())?;
-        match tokio::time::timeout(requested_wait + RESPONSE_TIMEOUT, response).await {
+        match self.activity.limit(requested_wait + RESPONSE_TIMEOUT, response).await {
             Ok(Ok(Response::Refused { message })) => Err(ClientError::Refused { node: self.node.clone(), message }),
             Ok(Ok(response)) => Ok(response),
             Ok(Err(_)) => Err(disconnected()),

@@ -33,8 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between attempts that are refused at once.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// For a request on a new connection, in which a server may connect to this node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// For a request on a new connection, in which a server may connect to this node, or ask a far leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// How much longer than a service's timeout another server needs to take a bad change of it back.
 const ROLLBACK_TIME: Duration = Duration::from_secs(10);
 
@@ -76,7 +76,7 @@ impl Uplink {
         if let Some(reached) = stored.filter(|reached| reached.serial == serial) {
             return reached;
         }
-        let (begun, servers) = (Instant::now(), reachable(&self.client.servers()).await);
+        let (begun, servers) = (Instant::now(), reachable(&self.client.known_servers()).await);
         let (peers, majority) = self.peers().await;
         let mut connected = self.connected(&peers, majority).await;
         while connected < majority && !timeout.is_zero() && begun.elapsed() < timeout + ROLLBACK_TIME {
@@ -115,7 +115,7 @@ impl Uplink {
     /// Whether a server that has a leader answers on a new connection.
     pub(crate) async fn hears_leader(&self) -> bool {
         let path = format!("/api/v1/nodes/{}/target?fresh=true", escape(&self.node().unwrap_or_default()));
-        self.count(&self.client.servers(), &path, |answer: Result<Target, _>| answer.is_ok(), 1).await > 0
+        self.count(&self.client.known_servers(), &path, |answer: Result<Target, _>| answer.is_ok(), 1).await > 0
     }
 
     /// Asks servers concurrently, each on a new connection, and counts the good answers up to `enough`.

@@ -5,6 +5,7 @@ pub(crate) mod certify;
 pub mod metrics;
 pub(crate) mod node_repos;
 pub(crate) mod required_daemons;
+mod server_list;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -35,7 +35,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(list)).routes(routes!(export))
 }
 
-/// Serves a request, and records it if it is denied.
+/// Serves a request, and records it if it is denied. Only here is it known whether the client may learn the servers.
 pub(crate) async fn record_denial(app: &App, mut request: Request, next: Next) -> Response {
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let sender = match extract::connection(request.extensions()) {
@@ -43,7 +43,14 @@ pub(crate) async fn record_denial(app: &App, mut request: Request, next: Next) -
         Err(error) => return error.into_response(),
     };
     request.extensions_mut().insert(sender.clone());
-    let response = next.run(request).await;
+    let wants_servers = request.headers().contains_key(cluster::api::X_SERVERS);
+    let mut response = next.run(request).await;
+    if wants_servers
+        && !sender.record().user.is_empty()
+        && let Some(servers) = app.server_list()
+    {
+        response.headers_mut().insert(cluster::api::X_SERVERS, servers);
+    }
     let problem = response.extensions().get::<ProblemBody>().filter(|_| response.status() == StatusCode::FORBIDDEN);
     if let Some(ProblemBody(problem)) = problem {
         // Clients choose the path, and it may have 64 KiB.
