@@ -299,7 +299,7 @@ pub fn merge(store: &Store, now: Timestamp, node: &str, delivery: &Delivery) -> 
 }
 
 /// The name under which the store keeps the last merged number of a node's journal.
-fn origin_name(node: &str, journal: &[u8; 16]) -> String {
+pub fn origin_name(node: &str, journal: &[u8; 16]) -> String {
     let mut name: String = journal[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     name.push('.');
     name.extend(node.chars().take(40));

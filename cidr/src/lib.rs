@@ -25,6 +25,7 @@ mod block_lists;
 mod cli;
 mod clock;
 mod counters;
+mod coverage;
 mod daemon;
 mod delivery;
 mod export;

@@ -183,6 +183,16 @@ impl Deliveries {
         Ok(next.map(|next| Delivery { journal: self.journal.uuid().0, next, records }))
     }
 
+    /// A delivery without records, whose `next` is what the server has acknowledged.
+    pub fn acknowledged(&self) -> Result<Delivery, JournalError> {
+        let server = self.journal.subscribers()?.into_iter().find(|server| server.name == self.server);
+        Ok(Delivery {
+            journal: self.journal.uuid().0,
+            next: server.map_or(0, |server| server.next),
+            records: Vec::new(),
+        })
+    }
+
     /// Notes that the server has all records below this number, so that they can be removed here.
     pub fn acknowledge(&self, next: u64) -> Result<(), JournalError> {
         self.journal.checkpoint(&self.server, next).map(drop)

@@ -9,20 +9,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cidr_engine::{Address, Block};
-use cluster::client::{escape, node_connection};
+use cluster::client::silence::Activity;
+use cluster::client::{Body, escape, node_connection};
 use cluster::documents::schema::values::HostPort;
 use cluster::error::Chain;
 use cluster::identity::ReloadingIdentity;
 use cluster::sync::locked;
 use futures::future::join_all;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 
 use crate::alarms::BlockedEntry;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because a mail server may delay a message until it has the count.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The server writes and syncs files before it responds.
@@ -71,7 +72,7 @@ struct PeerClient {
     node: String,
     address: HostPort,
     identity: Arc<ReloadingIdentity>,
-    connection: tokio::sync::Mutex<Option<http2::SendRequest<Full<Bytes>>>>,
+    connection: Arc<tokio::sync::Mutex<Option<http2::SendRequest<Body>>>>,
 }
 
 impl Peers {
@@ -91,7 +92,7 @@ impl Peers {
                     node: node.clone(),
                     address: address.clone(),
                     identity: identity.clone(),
-                    connection: tokio::sync::Mutex::default(),
+                    connection: Arc::default(),
                 })
             });
             (node.clone(), client)
@@ -108,9 +109,12 @@ impl Peers {
 
     /// Sends an encoded [`Delivery`](crate::delivery::Delivery) to a server, which has merged it durably when
     /// this returns.
-    pub async fn deliver(&self, server: &str, delivery: Bytes) -> Result<(), PeerError> {
+    pub async fn deliver(&self, server: &str, delivery: Bytes, acknowledged: u64) -> Result<(), PeerError> {
         let client = self.client(server)?;
-        client.send(Method::POST, "/cluster/windows".into(), delivery, DELIVERY_TIMEOUT).await.map(drop)
+        client
+            .send(Method::POST, format!("/cluster/windows?acknowledged={acknowledged}"), delivery, DELIVERY_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     pub async fn count(&self, series: &str, block: &Block, last_s: u64) -> PeerCounts {
@@ -170,22 +174,23 @@ impl Peers {
 }
 
 impl PeerClient {
-    /// Sends a request and returns the whole response. The timeout includes connecting.
+    /// Sends a request and returns the whole response. The timeout counts silence, and includes connecting.
     async fn send(
-        &self,
+        self: &Arc<Self>,
         method: Method,
         path: String,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, PeerError> {
-        let response = tokio::time::timeout(timeout, self.exchange(method, path, body)).await;
+        let activity = Activity::default();
+        let response = activity.limit(timeout, self.exchange(method, path, body, &activity)).await;
         response.unwrap_or_else(|_| Err(self.unreachable(format!("no response within {} s", timeout.as_secs()))))
     }
 
     /// [`PeerClient::send`] for a request that is repeated. After a failure the next one connects anew: TCP retries
     /// ever more rarely on a connection that was cut off.
     async fn send_anew(
-        &self,
+        self: &Arc<Self>,
         method: Method,
         path: String,
         body: Bytes,
@@ -198,14 +203,26 @@ impl PeerClient {
         response
     }
 
-    async fn exchange(&self, method: Method, path: String, body: Bytes) -> Result<Response<Bytes>, PeerError> {
+    async fn exchange(
+        self: &Arc<Self>,
+        method: Method,
+        path: String,
+        body: Bytes,
+        activity: &Activity,
+    ) -> Result<Response<Bytes>, PeerError> {
         let mut connection = self.connection().await?;
+        activity.received();
         let uri = format!("https://{}{path}", self.node);
-        let request = Request::builder().method(method).uri(uri).body(Full::new(body));
+        let request = Request::builder().method(method).uri(uri).body(activity.upload(body));
         let request = request.map_err(|error| self.unreachable(error))?;
         let response = connection.send_request(request).await.map_err(|error| self.unreachable(error))?;
         let (head, body) = response.into_parts();
         let status = head.status;
+        let progress = activity.clone();
+        let body = body.map_frame(move |frame| {
+            progress.received();
+            frame
+        });
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| self.unreachable(error))?.to_bytes();
         if !status.is_success() {
@@ -220,28 +237,34 @@ impl PeerClient {
     }
 
     /// The open connection, or a new one. Concurrent callers wait for the same one.
-    async fn connection(&self) -> Result<http2::SendRequest<Full<Bytes>>, PeerError> {
-        let mut current = self.connection.lock().await;
+    async fn connection(self: &Arc<Self>) -> Result<http2::SendRequest<Body>, PeerError> {
+        let mut current = self.connection.clone().lock_owned().await;
         if let Some(connection) = current.as_ref().filter(|connection| !connection.is_closed()) {
             return Ok(connection.clone());
         }
         *current = None;
-        let connection = tokio::time::timeout(CONNECT_TIMEOUT, self.connect()).await;
-        let connection = connection.unwrap_or_else(|_| Err(self.unreachable("it does not accept connections")))?;
-        *current = Some(connection.clone());
-        Ok(connection)
+        // The attempt outlives its caller: connecting to a far node takes longer than a query may wait.
+        let client = self.clone();
+        let attempt = tokio::spawn(async move {
+            let connection = tokio::time::timeout(CONNECT_TIMEOUT, client.connect()).await;
+            let connection = connection.unwrap_or_else(|_| Err(client.unreachable("it does not accept connections")));
+            *current = connection.as_ref().ok().cloned();
+            connection
+        });
+        attempt.await.map_err(|error| self.unreachable(error))?
     }
 
-    async fn connect(&self) -> Result<http2::SendRequest<Full<Bytes>>, PeerError> {
+    async fn connect(&self) -> Result<http2::SendRequest<Body>, PeerError> {
         let stream = node_connection::connect(&self.identity, &self.node, &self.address.to_string(), b"h2").await;
         let stream = stream.map_err(|error| self.unreachable(error))?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
-            // Detects a vanished machine while a delivery waits for its response.
+            // Detects a vanished machine while a delivery waits for its response. On a thin line, the ping waits
+            // behind the delivery.
             .keep_alive_interval(Duration::from_secs(15))
-            .keep_alive_timeout(Duration::from_secs(10))
+            .keep_alive_timeout(DELIVERY_TIMEOUT)
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| self.unreachable(error))?;

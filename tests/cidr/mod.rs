@@ -10,6 +10,7 @@ mod member;
 mod networks;
 mod own_address;
 mod real_programs;
+mod replaced_server;
 mod shell;
 mod store_dir;
 mod symptoms;

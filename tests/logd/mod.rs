@@ -22,6 +22,7 @@ mod programs;
 mod random_faults;
 mod random_kills;
 mod reload;
+mod replaced_manager;
 mod restored_journals;
 mod rotation_model;
 mod rsyslog_sink;

@@ -1,5 +1,6 @@
 //! The client of a daemon: of this machine's through its control socket, or of another one over HTTPS.
 
+use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
+use crate::coverage;
 use crate::daemon::control::{CountArgs, LookupArgs, PUBLIC, QueryArgs, RemoveArgs};
 use crate::service::Count;
 
@@ -109,6 +111,12 @@ fn failure(error: &ClientError) -> Failure {
     if error.status() == Some(400) { failure.usage() } else { failure }
 }
 
+fn note_incomplete(since: Option<&str>) {
+    if let Some(since) = since {
+        let _ = writeln!(std::io::stderr(), "note: {}", coverage::note(since));
+    }
+}
+
 impl Client {
     /// Runs a query and passes each part of the response to `write`. An error of `write` cancels the query.
     pub async fn query(
@@ -133,7 +141,9 @@ impl Client {
                 tokio::select! {
                     biased;
                     Ok(failure) = &mut cancelled => return Err(failure),
-                    result = control::call_streaming(socket, "query", args, write_part) => drop(result?),
+                    result = control::call_streaming(socket, "query", args, write_part) => {
+                        note_incomplete(result?["complete_since"].as_str());
+                    }
                 }
                 // The last part may have failed to be written.
                 cancelled.try_recv().map_or(Ok(()), Err)
@@ -145,6 +155,7 @@ impl Client {
                 };
                 let call = call.query("format", format).streaming(HEAD_TIMEOUT);
                 let mut reply = client.send(call).await.map_err(|error| failure(&error))?;
+                note_incomplete(reply.header(coverage::HEADER));
                 let mut received = Vec::new();
                 while let Some(chunk) = reply.chunk().await.map_err(|error| failure(&error))? {
                     received.extend_from_slice(&chunk);

@@ -201,6 +201,7 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<T, 
 
 async fn query(service: Arc<Service>, args: Value, parts: Parts) -> Result<Value, Failure> {
     let QueryArgs { query, format } = parse_args(args)?;
+    let complete_since = queries::complete_since(&service, &query).await;
     let response = queries::start(&service, query, parse_format(&format)?).await;
     let mut chunks = response.map_err(|failure| failure.failure())?;
     loop {
@@ -209,7 +210,7 @@ async fn query(service: Arc<Service>, args: Value, parts: Parts) -> Result<Value
             () = parts.closed() => return Ok(Value::Null),
         };
         match chunk {
-            None => return Ok(Value::Null),
+            None => return Ok(complete_since.map_or(Value::Null, |since| json!({ "complete_since": since }))),
             // A chunk consists of whole rows.
             Some(Ok(bytes)) => parts.send(String::from_utf8_lossy(&bytes)).await?,
             Some(Err(failure)) => return Err(failure.failure()),

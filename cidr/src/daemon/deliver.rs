@@ -14,7 +14,8 @@ use logd_journal::JournalError;
 use tokio_util::sync::CancellationToken;
 
 use super::maintenance;
-use crate::delivery::{Delivery, Merged, merge};
+use crate::coverage;
+use crate::delivery::{Delivery, Merged, merge, origin_name};
 use crate::metrics::ServerLabel;
 use crate::outbox::{Deliveries, is_full};
 use crate::peers::PeerError;
@@ -23,6 +24,9 @@ use crate::service::findings::UNDELIVERED;
 
 /// How often the metric of waiting records is updated.
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often an idle node repeats what a server has acknowledged, so that a replaced one notices what it lacks.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A node delivers few past windows, except during an import and after an outage.
 const MANY_WINDOWS: u64 = 256;
@@ -51,6 +55,8 @@ pub enum ReceiveError {
     NewerVersion { node: String, version: u8, server: String },
     #[error(transparent)]
     Merge(#[from] cidr_engine::Error),
+    #[error(transparent)]
+    Coverage(#[from] cluster::os::files::FileError),
 }
 
 /// Runs one delivery task for every server in the settings.
@@ -129,7 +135,9 @@ async fn deliver_until_error(
 ) -> Result<(), DeliverError> {
     let mut appended = service.outbox.watch();
     let (source, name) = (service.clone(), server.to_owned());
-    let mut deliveries = blocking(move || source.outbox.deliveries(&name)).await??;
+    let deliveries = blocking(move || source.outbox.deliveries(&name)).await??;
+    let (mut reminder, mut deliveries) =
+        blocking(move || deliveries.acknowledged().map(|empty| (empty, deliveries))).await??;
     loop {
         // Marked as seen before reading, so that a window appended meanwhile wakes the wait below.
         appended.borrow_and_update();
@@ -139,13 +147,15 @@ async fn deliver_until_error(
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 _ = appended.changed() => continue,
+                () = remind(service, server, &reminder) => continue,
             }
         };
         let next = delivery.next;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            sent = send(service, server, delivery) => sent?,
+            sent = send(service, server, delivery, reminder.next) => sent?,
         }
+        reminder.next = next;
         if std::mem::take(has_failed) {
             tracing::info!(server, "windows are delivered again");
             service.problems.set(UNDELIVERED, server, None);
@@ -156,29 +166,37 @@ async fn deliver_until_error(
     }
 }
 
+async fn remind(service: &Arc<Service>, server: &str, reminder: &Delivery) {
+    tokio::time::sleep(REMINDER_INTERVAL).await;
+    // No counts wait for this server, so a failure is no problem of this node.
+    let _ = send(service, server, reminder.clone(), reminder.next).await;
+}
+
 fn next(mut deliveries: Deliveries) -> (Deliveries, Result<Option<Delivery>, JournalError>) {
     let delivery = deliveries.next();
     (deliveries, delivery)
 }
 
 /// Sends a delivery to a server, which may be this node. The server has merged it when this returns.
-async fn send(service: &Arc<Service>, server: &str, delivery: Delivery) -> Result<(), DeliverError> {
+async fn send(service: &Arc<Service>, server: &str, delivery: Delivery, acknowledged: u64) -> Result<(), DeliverError> {
     if server == service.node {
         let service = service.clone();
-        blocking(move || receive(&service, &service.node, &delivery)).await??;
+        blocking(move || receive(&service, &service.node, &delivery, acknowledged)).await??;
     } else {
         let bytes = blocking(move || delivery.encode()).await?;
-        service.peers.deliver(server, bytes.into()).await?;
+        service.peers.deliver(server, bytes.into(), acknowledged).await?;
     }
     Ok(())
 }
 
-/// Merges a delivery from `node` into this server's store. Blocks on the disk.
-pub fn receive(service: &Service, node: &str, delivery: &Delivery) -> Result<Merged, ReceiveError> {
+/// Merges a delivery from `node` into this server's store, which should have the records below `acknowledged`.
+/// Blocks on the disk.
+pub fn receive(service: &Service, node: &str, delivery: &Delivery, acknowledged: u64) -> Result<Merged, ReceiveError> {
     let store = service.require_store().map_err(|failure| ReceiveError::NoStore(failure.message))?;
     if let Some(version) = delivery.newer_version() {
         return Err(ReceiveError::NewerVersion { node: node.into(), version, server: service.node.clone() });
     }
+    coverage::check(&store, &origin_name(node, &delivery.journal), acknowledged, service.wall_clock())?;
     let merged = merge(&store, service.wall_clock(), node, delivery)?;
     service.metrics.merged.inc_by(merged.records);
     service.metrics.repeated.inc_by(merged.repeated);

@@ -1,12 +1,12 @@
 //! Runs queries on the blocking pool and streams their responses.
 //!
 //! A query is limited in time, rows and memory, and the number of concurrent queries is limited, too. It ends
-//! as soon as its client disconnects. The timeout includes the time in which the client reads the response:
-//! clients that stop reading would otherwise keep all permits.
+//! as soon as its client disconnects. The time in which the client reads does not count, since its line may be
+//! thin. A client that reads nothing for the rest of the time limit loses its query, or such clients would keep all permits.
 
 use std::io::{self, Write};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use cidr_engine::language::{Statement, parse};
 use cidr_engine::{Format, Networks, QueryError, QueryOptions, Store};
 use cluster::control::Failure;
 use cluster::error::Chain;
+use cluster::sync::locked;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -83,7 +84,7 @@ pub async fn start(
             lists: Some(&lists),
             networks: networks.as_ref().map(|networks| networks as &dyn Networks),
         };
-        let mut output = ChunkWriter { sender: &sender, deadline: deadline.at, runtime: &runtime };
+        let mut output = ChunkWriter { sender: &sender, deadline: &deadline.at, runtime: &runtime };
         let mut result = store.query(&text, &options, &mut output);
         // Such an error precedes the first row.
         if matches!(result, Err(QueryError::Parse(_))) && store_new_series(&service, &store, &text) {
@@ -95,7 +96,14 @@ pub async fn start(
             Ok(_) => drop(service.metrics.queries.inc()),
             Err(error) => {
                 service.metrics.queries_failed.inc();
-                if let Some(failure) = deadline.classify(&error, &text) {
+                if let Some(mut failure) = deadline.classify(&error, &text) {
+                    // A series may be unknown only because its counts are missing.
+                    if let QueryFailure::Invalid(invalid) = &mut failure
+                        && parse(&text).is_ok()
+                        && let Some(since) = crate::coverage::complete_since(&store, &text, options.now)
+                    {
+                        invalid.message = format!("{}\nnote: {}", invalid.message, crate::coverage::note(&since));
+                    }
                     // The channel may be full. The client must learn that the response is incomplete whenever
                     // it reads again, but no thread waits for that.
                     runtime.spawn(async move { sender.send(Err(failure)).await });
@@ -104,6 +112,12 @@ pub async fn start(
         }
     });
     Ok(receiver)
+}
+
+/// From when on this server has all counts, if the query begins before that.
+pub async fn complete_since(service: &Service, text: &str) -> Option<String> {
+    let (store, text, now) = (service.store()?, text.to_owned(), service.wall_clock());
+    cluster::sync::blocking(move || crate::coverage::complete_since(&store, &text, now)).await.ok()?
 }
 
 /// How long a query waits for the first window of a new series.
@@ -132,7 +146,7 @@ fn store_new_series(service: &Service, store: &Store, text: &str) -> bool {
 /// Ends a query that timed out or whose client has disconnected.
 struct Deadline<'a> {
     sender: &'a mpsc::Sender<Chunk>,
-    at: Instant,
+    at: Mutex<Instant>,
     seconds: u64,
     checks: AtomicU32,
 }
@@ -140,7 +154,12 @@ struct Deadline<'a> {
 impl<'a> Deadline<'a> {
     fn new(service: &Service, sender: &'a mpsc::Sender<Chunk>) -> Self {
         let seconds = service.limits.query_seconds;
-        Self { sender, at: Instant::now() + Duration::from_secs(seconds), seconds, checks: AtomicU32::new(0) }
+        Self {
+            sender,
+            at: Mutex::new(Instant::now() + Duration::from_secs(seconds)),
+            seconds,
+            checks: AtomicU32::new(0),
+        }
     }
 
     fn is_over(&self) -> bool {
@@ -148,7 +167,7 @@ impl<'a> Deadline<'a> {
             return true;
         }
         let checks = self.checks.fetch_add(1, Ordering::Relaxed);
-        checks % CHECKS_PER_CLOCK_READ == CHECKS_PER_CLOCK_READ - 1 && Instant::now() >= self.at
+        checks % CHECKS_PER_CLOCK_READ == CHECKS_PER_CLOCK_READ - 1 && Instant::now() >= *locked(&self.at)
     }
 
     /// The failure for the client, or `None` if it has disconnected.
@@ -181,15 +200,17 @@ impl<'a> Deadline<'a> {
 /// Sends the engine's output to the client, and blocks while the client is slow.
 struct ChunkWriter<'a> {
     sender: &'a mpsc::Sender<Chunk>,
-    deadline: Instant,
+    deadline: &'a Mutex<Instant>,
     runtime: &'a Handle,
 }
 
 impl Write for ChunkWriter<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let slot = tokio::time::timeout_at(self.deadline.into(), self.sender.reserve());
+        let (begun, deadline) = (Instant::now(), *locked(self.deadline));
+        let slot = tokio::time::timeout_at(deadline.into(), self.sender.reserve());
         match self.runtime.block_on(slot) {
             Ok(Ok(slot)) => {
+                *locked(self.deadline) = deadline + begun.elapsed();
                 slot.send(Ok(Bytes::copy_from_slice(data)));
                 Ok(data.len())
             }

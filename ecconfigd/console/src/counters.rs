@@ -43,6 +43,9 @@ struct Counters {
     trend: Vec<Row>,
     #[serde(skip_serializing_if = "Option::is_none")]
     address: Option<Known>,
+    /// The server lacks what is older than this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    complete_since: Option<String>,
     #[serde(skip)]
     stores: Stores,
     #[serde(skip)]
@@ -97,10 +100,11 @@ pub(super) async fn page(visit: Visit, Query(wanted): Query<Wanted>) -> Result<R
     Ok(visit.show(&page))
 }
 
-/// Runs a query on one of the servers.
-async fn count(visit: &Visit, servers: &[String], query: &str) -> Result<Counts, ApiError> {
+/// Runs a query on one of the servers. If that lacks earlier counts, also returns since when it has all.
+async fn count(visit: &Visit, servers: &[String], query: &str) -> Result<(Counts, Option<String>), ApiError> {
     let told = visit.ask_any(servers, &format!("cidr query --format=json -- {}", shell_word(query))).await?;
-    serde_json::from_str(&told.text()).map_err(|error| ApiError::internal(&error))
+    let counts = serde_json::from_str(&told.text()).map_err(|error| ApiError::internal(&error))?;
+    Ok((counts, told.value["complete_since"].as_str().map(str::to_owned)))
 }
 
 impl Counters {
@@ -135,7 +139,9 @@ impl Counters {
         if stored.contains(&&*wanted.series) {
             let (rows, trend) = (wanted.rows_query(self.block), wanted.trend_query(self.block));
             let (rows, trend) = tokio::join!(count(visit, servers, &rows), count(visit, servers, &trend));
-            (self.blocks, self.trend) = (rows?.rows, trend?.rows);
+            let ((rows, rows_since), (trend, trend_since)) = (rows?, trend?);
+            (self.blocks, self.trend) = (rows.rows, trend.rows);
+            self.complete_since = rows_since.max(trend_since);
         }
         Ok(())
     }
@@ -152,7 +158,7 @@ async fn known(
     let lookup: Lookup = serde_json::from_str(told.text().trim()).map_err(|error| ApiError::internal(&error))?;
     let mut counts = Vec::new();
     if !series.is_empty() {
-        let Counts { columns, rows } = count(visit, servers, &wanted.everywhere_query(address, series)).await?;
+        let (Counts { columns, rows }, _) = count(visit, servers, &wanted.everywhere_query(address, series)).await?;
         let of_rows = |column: usize| rows.iter().filter_map(|row| row.counts.get(column)).sum::<i64>();
         counts = columns.into_iter().enumerate().map(|(column, series)| (series, of_rows(column))).collect();
         counts.retain(|(_, count)| *count > 0);
@@ -189,6 +195,9 @@ impl Page for Counters {
                 // A window of counts ends every minute.
                 div #live data-live="timed" data-every="20" {
                     (self.notices.show())
+                    @if let Some(time) = &self.complete_since {
+                        p.note { "The server that has answered has all counts only since " (time) " UTC." }
+                    }
                     @if let Some(problem) = self.problem.as_ref().filter(|_| self.notices.nothing().is_none()) {
                         p.problem role="alert" { (problem.problem().detail) }
                     }

@@ -150,6 +150,12 @@ pub(super) fn make_visible(text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
+/// Says on standard error from when on a manager has all lines of a log.
+pub(super) fn note_incomplete(manager: &str, log: &str, since: &str) {
+    let note = format!("note: {manager} has all lines of {log} only since {since}; --manager asks another one\n");
+    let _ = std::io::Write::write_all(&mut std::io::stderr(), note.as_bytes());
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -16,6 +16,7 @@ use cluster::command_line::Failure;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::print_lines::note_incomplete;
 use crate::control::messages::PROGRAM;
 use crate::path::rfc3339_local;
 use crate::read::known::hint;
@@ -24,8 +25,9 @@ use crate::read::page::PAGE_LINES;
 use crate::read::times::Moment;
 use crate::read::{Filter, Line};
 
-/// How long a manager may take for a page. It ends one by itself after ten seconds.
-const PAGE_TIMEOUT: &str = "60s";
+/// How long a manager may take for a page. It ends one by itself after ten seconds, and its megabytes may
+/// have to cross two thin lines.
+const PAGE_TIMEOUT: &str = "180s";
 
 /// A manager on another machine.
 pub(super) struct Remote {
@@ -47,6 +49,8 @@ struct Pages<'a> {
     since: Option<String>,
     /// Each with its time.
     rows: VecDeque<(u64, Row)>,
+    /// The user knows that the manager lacks earlier lines.
+    is_noted: bool,
 }
 
 impl Remote {
@@ -100,7 +104,7 @@ impl Remote {
             words.extend(filter.until_us.map(|until| format!("--until={}", rfc3339_local(until))));
             words.extend(matcher.is_some_and(Matcher::is_inverted).then(|| "--invert".into()));
             let since = Some(filter.since_us.map(rfc3339_local).unwrap_or_default());
-            streams.push(Pages { log, words, since, rows: VecDeque::new() });
+            streams.push(Pages { log, words, since, rows: VecDeque::new(), is_noted: false });
         }
         let (mut unread, mut last) = (BTreeSet::new(), None);
         loop {
@@ -139,6 +143,10 @@ impl Remote {
         if remainder.more_since.as_ref() == Some(&since) {
             let failure = Failure::new(format!("{} cannot continue behind the lines of {since}", self.manager));
             return Err(failure.hint("it runs a former release: upgrade it, or search there"));
+        }
+        if let Some(since) = remainder.complete_since.filter(|_| !stream.is_noted) {
+            note_incomplete(&self.manager, stream.log, &since);
+            stream.is_noted = true;
         }
         stream.since = remainder.more_since;
         Ok(remainder.unread)

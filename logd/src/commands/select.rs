@@ -9,9 +9,10 @@ use cluster::control::{ControlError, call};
 use cluster::documents::schema::logd::{PathPattern, PathPiece};
 use serde_json::Value;
 
-use super::print_lines::{Color, LineFormat};
+use super::print_lines::{Color, LineFormat, note_incomplete};
 use super::remote::Remote;
 use crate::control::messages::{Files, PROGRAM};
+use crate::manager::coverage::complete_since;
 use crate::read::context::{Context, Print};
 use crate::read::known::check_names;
 use crate::read::matcher::Matcher;
@@ -126,6 +127,9 @@ impl Select {
         self.known_logs.get_or_init(|| configured.logs.clone());
         for log in logs {
             check_names(&pattern, &self.filter(log), configured).map_err(ControlError::Refused)?;
+            if let Some(since) = complete_since(&pattern, log, self.since.map(|since| since.us)) {
+                note_incomplete("this manager", log, &since);
+            }
         }
         Ok(pattern)
     }

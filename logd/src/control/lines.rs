@@ -128,7 +128,12 @@ impl Control {
         if page.more.is_none() && !page.has_earlier && page.unread.is_empty() {
             return Ok(Value::Null);
         }
-        to_json(Remainder { more_since: page.more, has_earlier: page.has_earlier, unread: page.unread })
+        to_json(Remainder {
+            more_since: page.more,
+            has_earlier: page.has_earlier,
+            unread: page.unread,
+            complete_since: page.complete_since,
+        })
     }
 
     /// The pattern of this manager's files, once the names of the filter are known to exist. Tells it the other logs.

@@ -6,6 +6,7 @@
 
 pub mod archive;
 pub mod catalog;
+pub mod coverage;
 pub mod files;
 pub mod index;
 pub mod janitor;
@@ -104,7 +105,9 @@ impl Manager {
         let tasks = TaskTracker::new();
         tasks.spawn(janitor::run(rules_changes, claims, ownership.clone(), stop.clone()));
         let blocks = Arc::new(Semaphore::new(MAX_BLOCKS));
-        let shared = Shared { own_name: home.node.clone(), credentials: home.credentials.clone(), writer, blocks };
+        let begun_us = writer.positions.borrow().is_empty().then(path::now_us);
+        let shared =
+            Shared { own_name: home.node.clone(), credentials: home.credentials.clone(), writer, blocks, begun_us };
         Ok(Self {
             shared,
             output,

@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::coverage;
 use super::ownership::OwnershipError;
 use super::state::SourceKey;
 use super::writer::{Work, WriterHandle, about_files};
@@ -62,6 +63,8 @@ pub struct Shared {
     pub writer: WriterHandle,
     /// Permits for blocks in memory; see [`MAX_BLOCKS`].
     pub blocks: Arc<Semaphore>,
+    /// When this manager started, if it had no state then.
+    pub begun_us: Option<u64>,
 }
 
 impl Shared {
@@ -279,6 +282,10 @@ impl Stream {
                 "the journal was replaced: reading from the position of the subscriber"
             );
         }
+        if committed.is_none() && position.next > 1 {
+            self.record_gap(true).await;
+        }
+        let mut is_first_block = true;
         let mut jump = moved.is_some();
         let mut position = position;
         // The node may have missed the checkpoint of an earlier commit.
@@ -310,6 +317,9 @@ impl Stream {
             let response = self.client.request(Request::Pull { stream: self.number, max_bytes, wait_ms }).await?;
             let Response::Records(block) = response else { return Err(self.client.unexpected(&response)) };
             more = block.more;
+            if std::mem::take(&mut is_first_block) && !block.gaps.is_empty() {
+                self.record_gap(false).await;
+            }
             let to = JournalPosition { next: block.next, segment_created_us: block.segment_created_us, ..position };
             if block.records > 0 || to.next != position.next {
                 let Some(receipt) = self.submit(block, position, jump, permit).await? else { return Ok(()) };
@@ -320,6 +330,25 @@ impl Stream {
                     return Ok(());
                 }
             }
+        }
+    }
+
+    /// Records that the node no longer sends lines which this manager has not written.
+    async fn record_gap(&self, is_new_source: bool) {
+        let (source, writer) = (self.source.clone(), self.shared.writer.clone());
+        let begun_us = self.shared.begun_us.filter(|_| is_new_source);
+        let recorded = blocking(move || {
+            let (pattern, dir_mode) = {
+                let output = writer.output.borrow();
+                (output.pattern.clone(), output.options.dir)
+            };
+            if is_new_source && coverage::has_files(&pattern, &source) {
+                return Ok(());
+            }
+            coverage::record_gap(&pattern, &source.log, begun_us, dir_mode)
+        });
+        if let Ok(Err(error)) = recorded.await {
+            tracing::error!(log = self.source.log, error = %Chain(&error), "searches will not say that earlier lines are missing");
         }
     }
 

@@ -12,6 +12,7 @@ use super::context::{Context, Print};
 use super::matcher::{Matcher, Options};
 use super::position::{Cursor, Position};
 use super::{Filter, Line, Scan, files};
+use crate::manager::coverage::complete_since;
 use crate::path::rfc3339_local;
 
 /// The default and the maximum number of lines of a page.
@@ -63,6 +64,9 @@ pub struct Page {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_earlier: bool,
     pub unread: Vec<String>,
+    /// The manager lacks lines of the range that are older than this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub complete_since: Option<String>,
 }
 
 impl Row {
@@ -113,7 +117,9 @@ impl Selection {
     /// Reads the selected lines in time order, up to the limits of a page. Blocks.
     pub fn page(&self, pattern: &PathPattern) -> std::io::Result<Page> {
         let (started, mut bytes) = (Instant::now(), 0);
-        let mut page = Page { lines: VecDeque::new(), more: None, has_earlier: false, unread: Vec::new() };
+        let complete_since = complete_since(pattern, &self.filter.log, self.filter.since_us);
+        let mut page =
+            Page { lines: VecDeque::new(), more: None, has_earlier: false, unread: Vec::new(), complete_since };
         let (lines, more, unread) = (&mut page.lines, &mut page.more, &mut page.unread);
         let mut dropped = None;
         let mut context = Context::new(self.context, self.context);

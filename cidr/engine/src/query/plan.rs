@@ -21,6 +21,13 @@ pub(crate) struct Period {
     pub(crate) until: Timestamp,
 }
 
+impl CountQuery {
+    /// The time at which its range begins.
+    pub fn start(&self, now: Timestamp) -> Timestamp {
+        Period::of(self.range.as_ref(), now).after
+    }
+}
+
 impl Period {
     pub(crate) fn of(range: Option<&DateRange>, now: Timestamp) -> Self {
         let start = |moment: &Moment| match *moment {

@@ -23,13 +23,25 @@ use crate::delivery::Delivery;
 use crate::peers::KNOWN_SERIES;
 use crate::service::Service;
 
+#[derive(serde::Deserialize)]
+pub(super) struct WindowsParameters {
+    /// This server has acknowledged the records below this number. Former releases do not say it.
+    #[serde(default)]
+    acknowledged: u64,
+}
+
 /// Merges a delivery. The windows are durable when this responds.
-pub(super) async fn windows(State(app): State<App>, extensions: Extensions, body: Bytes) -> Result<String, HttpError> {
+pub(super) async fn windows(
+    State(app): State<App>,
+    Query(parameters): Query<WindowsParameters>,
+    extensions: Extensions,
+    body: Bytes,
+) -> Result<String, HttpError> {
     let peer = peer_of(&extensions).ok_or_else(|| HttpError::forbidden("only nodes deliver windows"))?;
     let (service, node) = (app.service.clone(), peer.node.clone());
     let next = blocking(move || {
         let delivery = Delivery::decode(&body).map_err(|error| HttpError::bad_request(error.to_string()))?;
-        deliver::receive(&service, &node, &delivery).map_err(|error| unavailable(&error))?;
+        deliver::receive(&service, &node, &delivery, parameters.acknowledged).map_err(|error| unavailable(&error))?;
         Ok(delivery.next)
     });
     let next: u64 = next.await.unwrap_or_else(|error| Err(unavailable(&error)))?;

@@ -75,6 +75,7 @@ async fn run(app: &App, query: String, format: Option<String>, headers: &HeaderM
         }
         None => accepted_format(headers),
     };
+    let complete_since = queries::complete_since(&app.service, &query).await;
     let mut chunks = queries::start(&app.service, query, format).await?;
     // The status depends on the first chunk.
     let first = match chunks.recv().await {
@@ -84,7 +85,8 @@ async fn run(app: &App, query: String, format: Option<String>, headers: &HeaderM
     };
     let rest = ReceiverStream::new(chunks).map(|chunk: Chunk| chunk.map_err(|failure| failure.failure()));
     let body = Body::from_stream(futures::stream::once(async { Ok(first) }).chain(rest));
-    Ok(([(CONTENT_TYPE, media_type(format))], body).into_response())
+    let coverage = complete_since.map(|since| [(crate::coverage::HEADER, since)]);
+    Ok(([(CONTENT_TYPE, media_type(format))], coverage, body).into_response())
 }
 
 fn accepted_format(headers: &HeaderMap) -> Format {

@@ -129,4 +129,7 @@ pub struct Remainder {
     pub has_earlier: bool,
     /// What could not be read.
     pub unread: Vec<String>,
+    /// The manager lacks lines of the range that are older than this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_since: Option<String>,
 }

@@ -122,6 +122,9 @@ struct Lines {
     has_earlier: bool,
     /// The time that a search got to within its time limit, if it did not get to the end.
     searched_until: Option<String>,
+    /// The manager lacks what is older than this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    complete_since: Option<String>,
     #[serde(skip)]
     nodes: Vec<String>,
     /// The nodes that have lines in files. Each may have other ones.
@@ -176,6 +179,9 @@ impl Page for Lines {
             h1 { (self.log) }
             (self.form())
             @if let Some(problem) = &self.problem { p.problem role="alert" { (problem.problem().detail) } }
+            @if let Some(time) = &self.complete_since {
+                p.note { "This manager has all lines only since " (time) ". Another one may have the earlier ones." }
+            }
             @if let Some(time) = &self.searched_until {
                 p.note { "The search took too long and ended at " (short(time)) ". Name a shorter time." }
             }
@@ -220,6 +226,7 @@ impl Lines {
         let remainder = told.read::<Option<Remainder>>()?.unwrap_or_default();
         self.has_earlier = remainder.has_earlier || is_cut;
         self.searched_until = remainder.more_since;
+        self.complete_since = remainder.complete_since;
         self.manager.clone_from(&told.node);
         Ok(())
     }
