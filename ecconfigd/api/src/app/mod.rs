@@ -8,6 +8,7 @@ pub mod metrics;
 pub(crate) mod node_repos;
 pub(crate) mod required_daemons;
 mod virtual_addresses;
+mod server_list;
 
 use std::path::Path;
 use std::sync::Arc;
