@@ -56,6 +56,8 @@ pub enum Feature {
     Plans,
     /// The conditions that nodes report, the records of findings and silences, and their routes.
     Diagnosis,
+    /// Between servers: pulses, measured sync times and round trips, and transfers that report progress and resume.
+    Pulses,
     /// In `duravip.toml`: required and named hooks, and checks that rank. Also the messages between members that these
     /// need.
     RequiredHooks,
@@ -85,7 +87,12 @@ impl Feature {
             | Self::Epochs
             | Self::BackupSchedule
             | Self::DeleteSubcluster => 2,
-            Self::Plans | Self::Diagnosis | Self::RequiredHooks | Self::LogRetention | Self::ClusterBlocks => 3,
+            Self::Plans
+            | Self::Diagnosis
+            | Self::Pulses
+            | Self::RequiredHooks
+            | Self::LogRetention
+            | Self::ClusterBlocks => 3,
         }
     }
 }

@@ -298,6 +298,7 @@ fn core_limits(settings: &Settings) -> CoreLimits {
         commit_queue: settings.commit_queue as usize,
         max_watchers: settings.watchers as usize,
         gate: settings.into(),
+        timing: settings.into(),
         compact_entries: settings.log_entries.into(),
         compact_bytes: settings.log_size.bytes(),
         min_free_bytes: Some(settings.min_free_bytes.bytes().into()),

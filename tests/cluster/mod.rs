@@ -8,6 +8,7 @@ mod chaos;
 mod client_failover;
 mod commits;
 mod full_disk;
+mod hardware;
 mod leadership;
 mod load;
 mod membership;

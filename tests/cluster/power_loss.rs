@@ -18,7 +18,7 @@ impl Drop for Agent {
 }
 
 /// Enrolls the machine `web1`. Returns its agent, which is not started.
-fn enroll(lab: &Lab, servers: &[&str]) -> Command {
+pub(super) fn enroll(lab: &Lab, servers: &[&str]) -> Command {
     let (token, identity) = (lab.join_token(), lab.path("web1-identity"));
     let urls: Vec<String> = servers.iter().map(|name| lab.machine(name).url()).collect();
     let web1 = lab.machine("web1");

@@ -119,7 +119,7 @@ impl Events {
             let is_flood = events.iter().any(|event| event.detail == FURTHER);
             wait = if is_flood { COLLECT_FLOOD } else { COLLECT };
             // A server that stops without a leader does not wait for one.
-            let recorded = tokio::time::timeout(RECORD_TIMEOUT, core.audit().record(events.clone())).await;
+            let recorded = core.timing().within(RECORD_TIMEOUT, core.audit().record(events.clone())).await;
             let failure = match recorded {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(Chain(&error).to_string()),

@@ -26,7 +26,9 @@ mod effects;
 pub(crate) mod forward;
 pub(crate) mod health;
 mod idempotency;
+mod keeping_up;
 mod large_commit;
+mod last_heard;
 mod leadership;
 mod lifecycle;
 mod maintenance;
@@ -42,6 +44,7 @@ mod replicated;
 mod reports;
 mod repositories;
 mod restore;
+mod resumption;
 mod rollout_task;
 mod rollouts;
 mod subclusters;
@@ -73,7 +76,7 @@ pub use self::delegation::{Commands, CoreUplink, Order};
 pub use self::diagnosis::DiagnosisRecords;
 pub use self::disk::{has_free_space, reports_full_disk};
 pub use self::effects::Effects;
-use self::forward::{LEADER_TIMEOUT, RETRY_INTERVAL, WriteNode as _};
+use self::forward::{RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
 pub use self::idempotency::RequestKey;
 pub use self::lifecycle::FIRST_RAFT_ID;
@@ -97,6 +100,7 @@ use crate::peer;
 use crate::peer::Target;
 use crate::raft::log::LogStore;
 use crate::state::{StateError, View};
+use crate::timing::Timing;
 
 /// A handle on the core. Clones share the core.
 #[derive(Clone)]
@@ -130,6 +134,7 @@ struct Inner {
     leader_contact: Arc<connectivity::LeaderContact>,
     /// Whether this node is isolated from the quorum or was removed from the group.
     connectivity: connectivity::Connectivity,
+    keeping_up: keeping_up::KeepingUp,
     /// When the nodes' agents were last heard.
     contacts: contacts::ContactBook,
     /// Commands to nodes.
@@ -181,7 +186,7 @@ impl Core {
     pub async fn wait_ready(&self, timeout: Duration) -> Result<()> {
         let mut readiness = self.watch_readiness();
         let decided = |now: &Readiness| !matches!(now, Readiness::Starting(_));
-        let _ = tokio::time::timeout(timeout, readiness.wait_for(decided)).await;
+        let _ = self.timing().within(timeout, readiness.wait_for(decided)).await;
         match self.readiness() {
             Readiness::Ready => Ok(()),
             Readiness::Starting(why)
@@ -283,6 +288,12 @@ impl Core {
     /// Applies the limits that may change while the core runs: the [`Adjustable`](options::Adjustable) ones.
     pub fn adjust(&self, fresh: &CoreLimits) {
         self.inner.options.limits.adjust(fresh);
+        self.timing().configure(fresh.timing);
+    }
+
+    /// The timeouts for work that involves other servers.
+    pub fn timing(&self) -> &Timing {
+        self.inner.proposer.timing()
     }
 
     /// Why this node refuses writes, if its disk is full.
@@ -293,9 +304,12 @@ impl Core {
         }
     }
 
-    /// An error if this node is out of service or its disk is full.
+    /// An error if this node is out of service or its disk is full or hangs.
     pub fn ensure_writable(&self) -> Result<()> {
-        self.out_of_service().or_else(|| self.read_only()).map_or(Ok(()), |why| Err(Error::NotDone(why)))
+        self.out_of_service()
+            .or_else(|| self.read_only())
+            .or_else(|| self.stuck())
+            .map_or(Ok(()), |why| Err(Error::NotDone(why)))
     }
 
     /// Serves connections of other members; TLS has negotiated their protocol.
@@ -307,10 +321,11 @@ impl Core {
     /// ReadIndex). For linearizable reads without `min_revision`, such as git's ref advertisement. Continues
     /// at the next leader if the present one stops.
     pub async fn linearize(&self) -> Result<()> {
+        self.stuck().map_or(Ok(()), |why| Err(Error::Unavailable(why)))?;
         let begun = tokio::time::Instant::now();
         loop {
             match peers::linearize(&self.inner.proposer, self.inner.raft_id, self.inner.client.as_ref()).await {
-                Err(Error::Unavailable(_)) if begun.elapsed() < LEADER_TIMEOUT && !self.is_stopping() => {
+                Err(Error::Unavailable(_)) if begun.elapsed() < self.retry_timeout() && !self.is_stopping() => {
                     self.sleep(RETRY_INTERVAL).await;
                 }
                 done => return done,
@@ -320,7 +335,7 @@ impl Core {
 
     /// [`Core::linearize`] with a short timeout, for requests that have done nothing yet.
     pub async fn catch_up(&self) -> Result<()> {
-        match tokio::time::timeout(CATCH_UP_TIMEOUT, self.linearize()).await {
+        match self.timing().within(CATCH_UP_TIMEOUT, self.linearize()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(Error::Unavailable(why))) => Err(Error::NotDone(why)),
             Ok(Err(error)) => Err(error),

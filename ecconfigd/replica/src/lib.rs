@@ -5,8 +5,8 @@
 //!
 //! Non-goals: HTTP, which is the business of the API; parsing git objects, which is that of crate `repos`.
 
-// The futures of the tests that push through a whole group nest deeper than the default allows.
-#![cfg_attr(test, recursion_limit = "256")]
+// The futures of a push nest deeper than the default allows.
+#![recursion_limit = "256"]
 
 pub mod actor;
 pub mod applied;
@@ -28,5 +28,6 @@ pub mod rollout;
 #[cfg(test)]
 mod sim;
 pub mod state;
+pub mod timing;
 pub mod tree_files;
 pub mod watch;

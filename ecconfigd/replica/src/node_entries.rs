@@ -74,7 +74,7 @@ impl NodeEntries {
         let actor = &Actor::node(node.as_str(), from);
         let address = reachable(from);
         locked(&self.waiting).insert(node.clone(), address);
-        let added = in_time(self.add_in_turn(core, actor, node, address)).await;
+        let added = in_time(core, self.add_in_turn(core, actor, node, address)).await;
         locked(&self.waiting).remove(node);
         let why = reason(&added.err()?);
         tracing::warn!(%node, "the node has no entry in global/cluster.toml: {why}");
@@ -119,7 +119,7 @@ impl NodeEntries {
             let text = text::without_entry(&document.text, &name);
             Ok(text.map(|text| Edit { text, message: format!("Remove {name} from {FILE}") }))
         };
-        let removed = in_time(async {
+        let removed = in_time(core, async {
             let _turn = self.turn.lock().await;
             commit(core, actor, edit).await
         });
@@ -142,8 +142,8 @@ impl NodeEntries {
 }
 
 /// The result of a commit, unless that takes longer than [`TIMEOUT`].
-async fn in_time(committed: impl Future<Output = Result<()>>) -> Result<()> {
-    match tokio::time::timeout(TIMEOUT, committed).await {
+async fn in_time(core: &Core, committed: impl Future<Output = Result<()>> + Send) -> Result<()> {
+    match core.timing().within(TIMEOUT, committed).await {
         Ok(result) => result,
         Err(_) => Err(Error::Unavailable("the commit has timed out, and may still happen".into())),
     }
@@ -270,7 +270,7 @@ where
             // Tried again on the newest text, which also shows whether an attempt without an answer was
             // executed.
             Err(Error::Conflict { .. } | Error::Unavailable(_) | Error::NotDone(_) | Error::Overloaded { .. })
-                if begun.elapsed() < RETRY_TIMEOUT =>
+                if begun.elapsed() < core.timing().stretch(RETRY_TIMEOUT) =>
             {
                 tokio::time::sleep(RETRY_INTERVAL).await
             }

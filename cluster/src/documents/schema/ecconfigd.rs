@@ -208,9 +208,17 @@ limits! {
     /// which may have to compress a large file first.
     stall_timeout: HumanDuration = HumanDuration::from_secs(30), at least HumanDuration::from_millis(100);
     /// The total time for a clone, fetch or push.
-    transfer_timeout: HumanDuration = HumanDuration::from_secs(3_600), at least HumanDuration::from_secs(1);
+    transfer_timeout: HumanDuration = HumanDuration::from_days(1), at least HumanDuration::from_secs(1);
     /// The time for processing a request; does not apply to transfers and watches.
     request_timeout: HumanDuration = HumanDuration::from_secs(30), at least HumanDuration::from_secs(1);
+    /// How often a leader shows the other servers that it is alive.
+    heartbeat_interval: HumanDuration = HumanDuration::from_millis(50), at least HumanDuration::from_millis(10);
+    /// The silence of a leader after which this server seeks an election. The measured round trip is added.
+    election_timeout: HumanDuration = HumanDuration::from_millis(450), at least HumanDuration::from_millis(100);
+    /// The time for a sync after which the disk counts as hung. Four usual syncs are added.
+    disk_timeout: HumanDuration = HumanDuration::from_secs(3), at least HumanDuration::from_millis(500);
+    /// How far this server may be behind the leader and still be ready. Ten syncs and round trips are added.
+    lag_timeout: HumanDuration = HumanDuration::from_secs(10), at least HumanDuration::from_secs(1);
     /// The longest wait that a long poll may request.
     wait: HumanDuration = HumanDuration::from_secs(300), at least HumanDuration::from_secs(1);
     /// The rate at which this server sends objects to another one that is too far behind the log, in bytes
@@ -237,6 +245,23 @@ limits! {
     shutdown_timeout: HumanDuration = HumanDuration::from_secs(10), at least HumanDuration::from_millis(10);
 }
 
+/// Refuses a timing with which no leader would last, or a lost one would not be replaced.
+fn check_timing(raw: &RawLimits, check: &mut Checker<'_>) {
+    let key = |name: &str| KeyPath::keys(["limits", name]);
+    let heartbeat = raw.heartbeat_interval.unwrap_or(Limits::default().heartbeat_interval);
+    let election = raw.election_timeout.unwrap_or(Limits::default().election_timeout);
+    if heartbeat > HumanDuration::from_secs(1) {
+        check.refuse(&key("heartbeat_interval"), "heartbeat_interval must be at most 1s");
+    } else if election > HumanDuration::from_secs(60) {
+        check.refuse(&key("election_timeout"), "election_timeout must be at most 1m");
+    } else if election.get() < 4 * heartbeat.get() {
+        let written = if raw.election_timeout.is_some() { "election_timeout" } else { "heartbeat_interval" };
+        let message =
+            format!("election_timeout ({election}) must be at least four times heartbeat_interval ({heartbeat})");
+        check.refuse(&key(written), message);
+    }
+}
+
 impl Schema for Ecconfigd {
     const KIND: DocumentKind = DocumentKind::Ecconfigd;
     type Raw = RawEcconfigd;
@@ -248,6 +273,9 @@ impl Schema for Ecconfigd {
         }
         if let Some(Err(error)) = raw.log.as_deref().map(crate::telemetry::check_filter) {
             check.refuse(&KeyPath::keys(["log"]), error.to_string());
+        }
+        if let Some(limits) = &raw.limits {
+            check_timing(limits, check);
         }
         let outbound = Outbound::resolve(raw.outbound.unwrap_or_default(), check);
         Self {

@@ -226,7 +226,7 @@ impl Accounts {
     /// have just started or lag behind. So no credentials are rejected before this has succeeded; where it
     /// cannot, the response is 503.
     async fn catch_up(&self) -> Result<(), ApiError> {
-        let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.core.linearize()).await;
+        let caught_up = self.core.timing().within(CATCH_UP_TIMEOUT, self.core.linearize()).await;
         caught_up.map_err(|_| ()).and_then(|done| done.map_err(drop)).map_err(|()| {
             let message = "credentials cannot be checked: this server has not caught up with the majority";
             ApiError::new(Code::Unavailable, message).hint("try again, or ask another server").not_done()

@@ -128,7 +128,7 @@ impl Accounts {
                 let _turn = self.sessions.catching_up.lock().await;
                 self.core.linearize().await
             };
-            drop(tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await);
+            drop(self.core.timing().within(CATCH_UP_TIMEOUT, caught_up).await);
             record = self.session_record(id)?;
         }
         let Some((record, user)) = record.map(|record| self.with_user(record)).transpose()?.flatten() else {
@@ -208,9 +208,12 @@ impl Accounts {
     async fn begin_session(&self, actor: &Actor, user: &str, generation: u64) -> Result<Secret, ApiError> {
         let (record, text) = self.new_record(Purpose::Session, user, generation, SESSION_TTL)?;
         let recorded = match self.core.quorum().ensure_connected() {
-            Ok(()) => {
-                tokio::time::timeout(RECORD_TIMEOUT, self.core.accounts().put_token(actor, record.clone())).await.ok()
-            }
+            Ok(()) => self
+                .core
+                .timing()
+                .within(RECORD_TIMEOUT, self.core.accounts().put_token(actor, record.clone()))
+                .await
+                .ok(),
             Err(_) => None,
         };
         match recorded {

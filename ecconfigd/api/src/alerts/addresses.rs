@@ -67,7 +67,7 @@ impl Survey {
 }
 
 async fn ask(core: &Core, member: &NodeName) -> Option<Owners> {
-    match core.commands().ask_node("duravip show", member, TIMEOUT).await {
+    match core.commands().ask_node("duravip show", member, core.timing().stretch(TIMEOUT)).await {
         Ok(answer) => parse(answer),
         Err(error) => {
             tracing::debug!(%member, "the owners of virtual addresses are not known: {error}");

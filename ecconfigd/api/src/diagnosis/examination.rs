@@ -43,7 +43,10 @@ async fn run(app: &Arc<App>, deep: bool, events: &mpsc::Sender<DoctorEvent>) {
     if deep {
         verdicts = read_objects(app, events).await;
     } else {
-        drop(timeout(survey::CHECKUP_TIMEOUT, survey::check_up(app, false, |_, _| async {})).await);
+        drop(
+            timeout(app.core.timing().stretch(survey::CHECKUP_TIMEOUT), survey::check_up(app, false, |_, _| async {}))
+                .await,
+        );
     }
     // Needs a digest of all members at one index, which no server's own report can contain.
     let (compared, ()) = tokio::join!(app.core.self_check().compare_replicas(deep), survey::check_audit(app));

@@ -19,8 +19,9 @@ pub(super) const CHECKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const QUEUE: usize = 32;
 
 pub(super) async fn ask_members(app: &App) {
-    let members = app.core.member_states().await;
+    let (members, measured): (Vec<_>, Vec<_>) = app.core.measured_member_states().await.into_iter().unzip();
     let mut survey = locked(&app.findings.survey);
+    survey.measured = members.iter().zip(measured).filter_map(|(of, own)| Some((of.node.clone(), own?))).collect();
     survey.checkups.retain(|node, _| members.iter().any(|member| member.node == *node));
     survey.members = members;
 }
@@ -28,7 +29,7 @@ pub(super) async fn ask_members(app: &App) {
 pub(super) async fn repeat_checkups(app: &App) {
     loop {
         let asked = async { tokio::join!(check_up(app, false, |_, _| async {}), check_audit(app)) };
-        drop(timeout(CHECKUP_TIMEOUT, asked).await);
+        drop(timeout(app.core.timing().stretch(CHECKUP_TIMEOUT), asked).await);
         sleep(CHECKUP_INTERVAL).await;
     }
 }

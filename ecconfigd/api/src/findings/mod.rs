@@ -42,6 +42,8 @@ pub(crate) struct Board {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Survey {
     pub members: Vec<MemberState>,
+    /// The sync times and round trips of those that have answered.
+    pub measured: BTreeMap<String, ecconfigd_replica::timing::Measurements>,
     /// The verdicts on the disk, clock and replica of each.
     pub checkups: BTreeMap<String, Verdicts>,
     /// The parts of the audit log that no server has.

@@ -10,6 +10,7 @@ mod nodes;
 mod openapi;
 mod operations;
 mod repos;
+mod time_limit;
 
 use std::sync::Arc;
 
@@ -92,9 +93,9 @@ async fn limit_requests(State(app): State<Arc<App>>, request: Request, next: Nex
         Ok(permit) => permit,
         Err(error) => return error.into_response(),
     };
-    match tokio::time::timeout(app.limits.current().request_timeout, next.run(request)).await {
-        Ok(response) => response,
-        Err(_) => ApiError::new(Code::TimedOut, "the request exceeded its time limit")
+    match time_limit::run(&app, request, next).await {
+        Some(response) => response,
+        None => ApiError::new(Code::TimedOut, "the request exceeded its time limit")
             .hint("a write may have been committed; repeat it with the same Idempotency-Key")
             .into_response(),
     }

@@ -9,8 +9,10 @@ use repos::Store;
 use super::CHUNK_BYTES;
 use crate::entry::{Applied, Op, Outcome, Proposal, UploadId};
 use crate::error::{Error, Result};
+use crate::raft::election::Election;
 use crate::raft::{RaftNode, RaftTypes, TypeConfig};
 use crate::state::{Raft, State};
+use crate::timing::Timing;
 
 /// A chunk whose answer is lost is sent at most this many times.
 const CHUNK_ATTEMPTS: u32 = 5;
@@ -20,9 +22,14 @@ const CHUNK_ATTEMPTS: u32 = 5;
 pub(crate) struct Proposer<C: RaftTypes = TypeConfig> {
     pub(crate) raft: Raft<C>,
     pub(crate) state: Arc<State>,
+    pub(crate) election: Arc<Election>,
 }
 
 impl<C: RaftTypes> Proposer<C> {
+    pub(crate) fn timing(&self) -> &Timing {
+        &self.election.timing
+    }
+
     /// The wall clock. It is recorded for people; nothing is decided by it.
     pub(crate) fn wall_ms(&self) -> u64 {
         self.state.environment().wall_ms()
@@ -30,6 +37,9 @@ impl<C: RaftTypes> Proposer<C> {
 
     /// Proposes operations with a given wall-clock time: that of the commits in the entry.
     pub(crate) async fn propose_at(&self, time_ms: u64, ops: Vec<Op>, attachments: Vec<Bytes>) -> Result<Vec<Outcome>> {
+        if let Some(why) = self.election.obstacle() {
+            return Err(Error::NotDone(why.into()));
+        }
         let expected = ops.len();
         let proposal = Proposal { clock_ms: self.state.view().clock_now_ms(), time_ms, ops, attachments };
         let Applied(outcomes) = match self.raft.client_write(proposal.encode()).await {

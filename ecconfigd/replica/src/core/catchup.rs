@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use cluster::error::Chain;
@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinError;
 
 use super::rate::RateLimit;
+use super::resumption::{Position, Prefix};
 use crate::entry::RepoName;
 use crate::peer::{BulkStream, Client, Method, PeerError, Refusal, RefusalCode, Target};
 use crate::state::{NeededObjects, State, StateError};
@@ -37,6 +38,9 @@ const PIECE_BYTES: usize = 128 << 10;
 /// How many commits are offered as present. The tips of the branches matter most; a repository with more of
 /// them gets a larger pack.
 const MAX_HAVES: usize = 10_000;
+/// A broken transfer waits for its sender as long as it has taken, up to this time. Then the next member is asked.
+const MAX_RESUME_WAIT: Duration = Duration::from_secs(600);
+const RESUME_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why objects could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +90,8 @@ struct ObjectsRequest {
     repo: String,
     wants: Vec<String>,
     haves: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    received: Option<Prefix>,
 }
 
 /// Fetches the objects that a snapshot's refs need and this node lacks. Tries the members in order.
@@ -203,9 +209,7 @@ async fn fetch_from(
     haves: &[Oid],
 ) -> Result<(), FetchError> {
     let text = |ids: &[Oid]| ids.iter().map(ToString::to_string).collect();
-    let request = ObjectsRequest { repo: repo.to_string(), wants: text(wants), haves: text(haves) };
-    let head = serde_json::to_vec(&request).expect("strings are JSON");
-    let mut stream = client.open(target, Method::OBJECTS, head.into()).await?;
+    let request = ObjectsRequest { repo: repo.to_string(), wants: text(wants), haves: text(haves), received: None };
     let (pieces, incoming) = mpsc::channel(QUEUED_PIECES);
     let store = store.clone();
     let installing = tokio::task::spawn_blocking(move || {
@@ -213,15 +217,49 @@ async fn fetch_from(
         read_fetch_response(&mut input, &store, &PackLimits::unlimited(), &mut |_| {})?;
         Ok::<_, FetchError>(store.sync()?)
     });
-    let received = receive(&mut stream, pieces).await;
+    let received = receive_resuming(client, target, request, pieces).await;
     let installed = installing.await?;
     // If both failed, the sender's refusal explains why the pack is incomplete.
     received?;
     installed
 }
 
-async fn receive(stream: &mut BulkStream, pieces: mpsc::Sender<Bytes>) -> Result<(), PeerError> {
+async fn receive_resuming(
+    client: &Client,
+    target: &Target,
+    mut request: ObjectsRequest,
+    pieces: mpsc::Sender<Bytes>,
+) -> Result<(), PeerError> {
+    let (begun, mut position) = (Instant::now(), Position::default());
+    let mut deadline = begun;
+    loop {
+        let error = match receive(client, target, &request, &pieces, &mut position).await {
+            Err(error @ (PeerError::Lost { .. } | PeerError::Unreachable { .. })) => error,
+            done => return done,
+        };
+        if position.prefix() != request.received {
+            request.received = position.prefix();
+            deadline = Instant::now() + begun.elapsed().min(MAX_RESUME_WAIT);
+        }
+        if Instant::now() + RESUME_INTERVAL > deadline || !client.timing().has_had_pulses() {
+            return Err(error);
+        }
+        tracing::info!(repo = request.repo, %error, "resuming a transfer of objects");
+        tokio::time::sleep(RESUME_INTERVAL).await;
+    }
+}
+
+async fn receive(
+    client: &Client,
+    target: &Target,
+    request: &ObjectsRequest,
+    pieces: &mpsc::Sender<Bytes>,
+    position: &mut Position,
+) -> Result<(), PeerError> {
+    let head = serde_json::to_vec(request).expect("strings and numbers are JSON");
+    let mut stream = client.open(target, Method::OBJECTS, head.into()).await?;
     while let Some(piece) = stream.next().await? {
+        position.advance(&piece);
         if pieces.send(piece).await.is_err() {
             // The installing thread has failed and returns the reason.
             break;
@@ -270,7 +308,9 @@ pub(super) async fn serve_objects(
         out.flush().map_err(Refusal::failed)
     });
     let mut rate = RateLimit::new(bytes_per_s);
+    let mut position = Position::default();
     while let Some(piece) = outgoing.recv().await {
+        let piece = position.skip(request.received, piece)?;
         if let Some(ahead) = rate.spend(piece.len() as u64) {
             tokio::time::sleep(ahead).await;
         }

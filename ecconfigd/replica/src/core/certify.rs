@@ -45,7 +45,10 @@ impl Core {
         voters.sort_by_key(|id| metrics.current_leader != Some(*id));
         for id in voters {
             let Some(node) = members.membership().get_node(&id) else { continue };
-            match client.call(&peers::target(id, node), Method::CERTIFY, request.clone(), CALL_TIMEOUT).await {
+            match client
+                .call(&peers::target(id, node), Method::CERTIFY, request.clone(), self.timing().stretch(CALL_TIMEOUT))
+                .await
+            {
                 Ok(response) => return Ok(response),
                 Err(error) if error.may_have_happened() && !idempotent => {
                     return Err(Error::Unavailable(format!("{error}; it may have happened")));

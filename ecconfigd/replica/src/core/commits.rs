@@ -10,8 +10,8 @@ use super::Core;
 use super::forward::{ForwardedPush, Write};
 use crate::actor::Actor;
 use crate::commit::{
-    BatchBuilder, CommitAnswer, CommitRequest, Job, Propose as _, PushJob, PushOutcome, PushPack, PushRequest, Verdict,
-    dry_run, open_pack,
+    BatchBuilder, CHUNK_BYTES, CommitAnswer, CommitRequest, Job, Propose as _, PushJob, PushOutcome, PushPack,
+    PushRequest, Verdict, dry_run, open_pack,
 };
 use crate::entry::{NodeName, UploadId};
 use crate::error::{Error, Result};
@@ -54,14 +54,18 @@ impl Core {
             Some(path) => {
                 let opened = blocking(move || open_pack(&path)).await.map_err(Error::internal)?;
                 match opened.map_err(Error::internal)? {
-                    (_, Some(bytes)) => PushPack::Inline(bytes),
-                    (file, None) => {
+                    (_, Some(bytes)) if bytes.len() <= CHUNK_BYTES => PushPack::Inline(bytes),
+                    // On a thin line, other commits pass between chunks, and a broken connection costs only one.
+                    (file, bytes) => {
                         // Validated before the upload: a push that is refused anyway is not replicated.
                         (request, verdict) = match self.validate_before_upload(actor, request).await? {
                             Ok((request, verdict)) => (request, Some(verdict)),
                             Err(refused) => return Ok(refused),
                         };
-                        let id = self.writer(actor).upload(tokio::fs::File::from_std(file)).await?;
+                        let id = match bytes {
+                            Some(bytes) => self.writer(actor).upload(bytes).await?,
+                            None => self.writer(actor).upload(tokio::fs::File::from_std(file)).await?,
+                        };
                         upload = Some(id);
                         PushPack::Upload(id)
                     }
@@ -134,7 +138,7 @@ impl Core {
         let timeout = self.write_timeout(job.upload());
         queue.submit(actor, job)?;
         drop(queue);
-        match tokio::time::timeout(timeout, answered).await {
+        match self.timing().within(timeout, answered).await {
             Ok(Ok(result)) => result,
             // Shutdown has aborted the Committer. The log may have the entry, and another leader may commit it.
             Ok(Err(_)) if locked(&self.inner.queue).is_none() => {

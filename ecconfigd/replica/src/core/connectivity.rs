@@ -23,8 +23,7 @@ use crate::state::View;
 
 pub(super) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
-/// A node without contact for this long is not ready. Heartbeats come every 50 ms, and an election begins
-/// after 300.
+/// A node without contact for this long is not ready. An election begins much earlier.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this a node counts as isolated and disconnects its watchers: longer than an election or the restart
 /// of a server takes.
@@ -73,13 +72,14 @@ fn isolation(
     metrics: &Metrics,
     raft_id: u64,
     contact: &LeaderContact,
+    timeout: Duration,
     reported_by: impl FnOnce(u64) -> Option<String>,
 ) -> Option<String> {
     let membership = metrics.membership_config.membership();
     if metrics.state.is_leader() {
         let only_voter = membership.voter_ids().all(|id| id == raft_id);
         let acked = metrics.last_quorum_acked.as_ref().map(|at| at.elapsed());
-        let lost_quorum = !only_voter && acked.is_some_and(|elapsed| elapsed > CONTACT_TIMEOUT);
+        let lost_quorum = !only_voter && acked.is_some_and(|elapsed| elapsed > timeout);
         return lost_quorum.then(|| "this server is the leader, but gets no answer from a quorum".into());
     }
     match metrics.current_leader {
@@ -88,7 +88,7 @@ fn isolation(
             let name = membership.get_node(&leader).map_or_else(|| leader.to_string(), |node| node.name.clone());
             let silent = || format!("this server has no contact with the last known leader, {name}");
             let reported = |why| format!("the last known leader, {name}, reports: {why}");
-            (contact.elapsed() > CONTACT_TIMEOUT).then(silent).or_else(|| reported_by(leader).map(reported))
+            (contact.elapsed() > timeout).then(silent).or_else(|| reported_by(leader).map(reported))
         }
         _ => Some("the cluster has no leader".into()),
     }
@@ -179,7 +179,8 @@ impl Quorum<'_> {
     /// Why this node cannot know what the cluster commits, if so.
     pub(super) fn isolation(self, metrics: &Metrics) -> Option<String> {
         let reported_by = |id| self.core.health().isolation_of(id);
-        isolation(metrics, self.core.inner.raft_id, &self.core.inner.leader_contact, reported_by)
+        let timeout = self.core.timing().stretch(CONTACT_TIMEOUT);
+        isolation(metrics, self.core.inner.raft_id, &self.core.inner.leader_contact, timeout, reported_by)
     }
 
     /// What this node reports to its followers: why it is a leader without a quorum, if so.
@@ -248,9 +249,10 @@ impl Quorum<'_> {
         locked(&self.connectivity.removed).clone()
     }
 
-    /// Refuses new watchers while this node is isolated: it would have no events for them.
+    /// Refuses new watchers while this node is isolated or does not keep up: it would have no events for them.
     pub fn ensure_connected(self) -> Result<()> {
-        self.connectivity.isolated().map_or(Ok(()), |why| Err(Error::NotDone(why)))
+        let refusal = self.connectivity.isolated().or_else(|| self.core.inner.keeping_up.refusal());
+        refusal.map_or(Ok(()), |why| Err(Error::NotDone(why)))
     }
 
     /// Whether this node has no contact with the quorum at the moment.

@@ -1,6 +1,6 @@
 //! When each node's agent was last heard, and the connections on which agents are reached.
 //!
-//! This is memory only: a heartbeat per node in the replicated log would cost more than all commits. Each
+//! This is not replicated: a heartbeat per node in the replicated log would cost more than all commits. Each
 //! server knows the agents that are connected to itself. One that is asked collects the others' knowledge,
 //! and it does so from time to time anyway, so that the end of a server does not make its nodes look silent.
 //!
@@ -17,13 +17,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::sync::locked;
+use cluster::sync::{blocking, locked};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Core;
+use super::last_heard::LastHeard;
 use crate::applied::{Contacts, SILENT_AFTER};
 use crate::delegation::MAX_RUNNING;
 use crate::entry::NodeName;
@@ -46,6 +47,8 @@ const MAX_COMMANDS: usize = MAX_RUNNING;
 /// What this server knows.
 pub(super) struct ContactBook {
     started: Instant,
+    /// From before this server started.
+    remembered: Mutex<LastHeard>,
     nodes: Mutex<BTreeMap<NodeName, Contact>>,
 }
 
@@ -105,7 +108,7 @@ struct ContactsResponse {
 
 impl Default for ContactBook {
     fn default() -> Self {
-        Self { started: Instant::now(), nodes: Mutex::default() }
+        Self { started: Instant::now(), remembered: Mutex::default(), nodes: Mutex::default() }
     }
 }
 
@@ -243,9 +246,9 @@ impl Agents<'_> {
     pub async fn contacts(self) -> Contacts {
         let outdated = self.collect_contacts().await;
         let now = Instant::now();
+        // A node is not healthy because it was heard before the start.
+        let ago = self.ago(SILENT_AFTER);
         let nodes = locked(&self.book.nodes);
-        let last = |contact: &Contact| contact.heard_here(now).max(contact.last_elsewhere);
-        let ago = nodes.iter().filter_map(|(node, contact)| Some((node.clone(), now.duration_since(last(contact)?))));
         let unnamed = nodes.iter().filter_map(|(node, contact)| Some((node.clone(), contact.unnamed?.0)));
         let uncertain = if let Some(server) = outdated {
             Some(format!("{server} runs a version that does not say which nodes it hears"))
@@ -254,7 +257,29 @@ impl Agents<'_> {
         } else {
             None
         };
-        Contacts { ago: ago.collect(), unnamed: unnamed.filter(|(_, count)| *count > 0).collect(), uncertain }
+        Contacts { ago, unnamed: unnamed.filter(|(_, count)| *count > 0).collect(), uncertain }
+    }
+
+    /// How long ago the agents were heard. Times from before the start count if they are older than `remembered_after`.
+    fn ago(self, remembered_after: Duration) -> BTreeMap<NodeName, Duration> {
+        let (now, view) = (Instant::now(), self.core.view());
+        let mut all = locked(&self.book.remembered).ago();
+        all.retain(|node, ago| *ago > remembered_after && view.nodes.contains_key(node));
+        for (node, contact) in locked(&self.book.nodes).iter() {
+            let Some(last) = contact.heard_here(now).max(contact.last_elsewhere) else { continue };
+            let ago = all.entry(node.clone()).or_insert(Duration::MAX);
+            *ago = now.duration_since(last).min(*ago);
+        }
+        all
+    }
+
+    async fn remember(self) {
+        let (data, ago) = (self.core.data_dir().to_owned(), self.ago(Duration::ZERO));
+        if !ago.is_empty()
+            && let Ok(Err(error)) = blocking(move || LastHeard::write(&data, &ago)).await
+        {
+            tracing::debug!(%error, "when the agents were heard is not saved");
+        }
     }
 
     /// Asks all other servers. Returns the name of one whose build does not know the question.
@@ -366,12 +391,17 @@ async fn contacts_of(client: &Client, target: &Target) -> Result<ContactsRespons
 
 /// Collects the others' knowledge until the core stops, and forgets removed nodes.
 pub(super) async fn run(core: Core) {
+    let data = core.data_dir().to_owned();
+    let remembered = blocking(move || LastHeard::read(&data)).await.unwrap_or_default();
+    *locked(&core.inner.contacts.remembered) = remembered;
     while core.inner.stopping.run_until_cancelled(tokio::time::sleep(COLLECT_INTERVAL)).await.is_some() {
         core.agents().collect_contacts().await;
+        core.agents().remember().await;
         let view = core.view();
         locked(&core.inner.contacts.nodes)
             .retain(|node, contact| !contact.streams.is_empty() || view.nodes.contains_key(node));
     }
+    core.agents().remember().await;
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ async fn update(proposer: &Proposer, disk_full: &watch::Sender<Option<String>>, 
             tracing::info!("there is free space on the disk again: this node accepts writes");
         }
         disk_full.send_replace(is_full.then_some(message));
-        proposer.raft.runtime_config().elect(!is_full);
+        proposer.election.stand(!is_full);
     }
     if is_full {
         leadership::transfer_away(proposer, "the disk is full", |_| true).await;

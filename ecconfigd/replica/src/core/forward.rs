@@ -29,12 +29,16 @@ use crate::state::State;
 
 /// Larger requests get a connection of their own, so that they do not delay others.
 const MAX_CALL_BYTES: usize = 1 << 20;
+/// Such a request is sent in pieces, each of which counts as progress.
+const PIECE_BYTES: usize = 128 << 10;
+/// The limit for a forwarded write that waits behind transfers all the time.
+const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 /// The approximate size of a change or operation without its content.
 const CHANGE_BYTES: usize = 100;
 /// The largest request: the largest commit, with headroom for its paths.
 const MAX_REQUEST_BYTES: usize = 160 << 20;
 /// How long a request waits for a leader: longer than an election takes.
-pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A write. The order of the variants is part of the peer protocol.
@@ -492,6 +496,10 @@ impl WriteNode for Core {
     fn is_stopping(&self) -> bool {
         self.inner.stopping.is_cancelled()
     }
+
+    fn retry_timeout(&self) -> Duration {
+        self.timing().stretch(LEADER_TIMEOUT)
+    }
 }
 
 impl Core {
@@ -551,19 +559,27 @@ impl Core {
             let why = format!("this node is not the leader, {} is", leader.node);
             return Err(Failure::NotExecuted(Error::Unavailable(why)));
         };
-        let answer = if body.len() <= MAX_CALL_BYTES {
-            client.call(leader, Method::FORWARD, body, timeout).await
-        } else {
-            let exchange = async {
-                let mut stream = client.open(leader, Method::FORWARD_PUSH, Bytes::new()).await?;
-                stream.send(body).await?;
-                stream.finish().await?;
-                let first = stream.next_with_timeout(timeout).await?.unwrap_or_default();
-                let rest = stream.collect(MAX_REQUEST_BYTES).await?;
-                Ok(if rest.is_empty() { first } else { [first, rest].concat().into() })
-            };
-            exchange.await
+        let exchange = async {
+            if body.len() <= MAX_CALL_BYTES {
+                return client.call(leader, Method::FORWARD, body, LONGEST_WAIT).await;
+            }
+            let mut stream = client.open(leader, Method::FORWARD_PUSH, Bytes::new()).await?;
+            let begun = self.monotonic();
+            for piece in body.chunks(PIECE_BYTES) {
+                stream.send(body.slice_ref(piece)).await?;
+                if self.monotonic() > begun + Duration::from_secs(1) {
+                    self.timing().record_progress(leader.raft_id);
+                }
+            }
+            stream.finish().await?;
+            let first = stream.next_with_timeout(LONGEST_WAIT).await?.unwrap_or_default();
+            let rest = stream.collect(MAX_REQUEST_BYTES).await?;
+            Ok(if rest.is_empty() { first } else { [first, rest].concat().into() })
         };
+        let answer = self.timing().within(timeout, exchange).await.unwrap_or_else(|_| {
+            let within_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+            Err(PeerError::TimedOut { peer: leader.node.clone(), method: Method::FORWARD, within_ms })
+        });
         let answer = answer.map_err(|error: PeerError| match error.may_have_happened() {
             true => Failure::Unknown(Error::Unavailable(format!("{error}; it may have happened"))),
             false => Failure::NotExecuted(Error::Unavailable(error.to_string())),

@@ -72,7 +72,7 @@ pub(super) async fn follow_pin(
         let Some(node) = &view.pin else { continue };
         let metrics = proposer.raft.metrics().borrow_watched().clone();
         let Some(to) = view.raft_id(node) else { continue };
-        if to == raft_id || !can_take_over(&metrics, raft_id, to) || !transfers.is_due(to, began.elapsed()) {
+        if to == raft_id || !can_take_over(&proposer, &metrics, raft_id, to) || !transfers.is_due(to, began.elapsed()) {
             continue;
         }
         if let Some(problem) = problem_of(&metrics, client.as_ref(), to).await {
@@ -93,17 +93,19 @@ pub(super) async fn follow_pin(
 }
 
 /// Whether this node leads and the other is a live voter with nearly the whole log.
-fn can_take_over(metrics: &Metrics, raft_id: u64, to: u64) -> bool {
+fn can_take_over(proposer: &Proposer, metrics: &Metrics, raft_id: u64, to: u64) -> bool {
     let voter = metrics.membership_config.voter_ids().any(|id| id == to);
     let matched = metrics.replication.as_ref().and_then(|all| all.get(&to).copied().flatten());
     let caught_up = matched.is_some_and(|id| id.index + MAX_LAG >= metrics.last_log_index.unwrap_or(0));
-    metrics.current_leader == Some(raft_id) && voter && caught_up && is_alive(metrics, to)
+    metrics.current_leader == Some(raft_id) && voter && caught_up && is_alive(proposer, metrics, to)
 }
 
 /// Whether a follower has answered a heartbeat of this leader a moment ago.
-fn is_alive(metrics: &Metrics, id: u64) -> bool {
+fn is_alive(proposer: &Proposer, metrics: &Metrics, id: u64) -> bool {
     let answered = metrics.heartbeat.as_ref().and_then(|all| all.get(&id).copied().flatten());
-    answered.is_some_and(|at| at.elapsed() < ANSWER_TIMEOUT)
+    answered.is_some_and(|at| {
+        at.elapsed() < ANSWER_TIMEOUT + 3 * proposer.timing().round() + proposer.timing().settings().heartbeat_interval
+    })
 }
 
 /// Why the other node could not do a leader's work, as it reports itself.
@@ -124,7 +126,7 @@ pub(super) async fn transfer_away(proposer: &Proposer, why: &str, eligible: impl
     }
     let voters: Vec<u64> = metrics.membership_config.voter_ids().filter(|id| *id != own && eligible(*id)).collect();
     let matched = metrics.replication.iter().flatten().filter(|(id, _)| voters.contains(id));
-    let (successor, _) = matched.max_by_key(|(id, matched)| (is_alive(&metrics, **id), **matched))?;
+    let (successor, _) = matched.max_by_key(|(id, matched)| (is_alive(proposer, &metrics, **id), **matched))?;
     tracing::info!(successor, "transferring the leadership: {why}");
     match proposer.raft.trigger().transfer_leader(*successor).await {
         Ok(()) => Some(*successor),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster::identity::ReloadingIdentity;
 use cluster::sync::{blocking, locked};
+use cluster::version::Feature;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
@@ -19,16 +20,17 @@ use super::options::{Bootstrap, CoreOptions, Readiness};
 use super::peers::PeerService;
 use super::reports::ReportQueue;
 use super::{
-    Core, Inner, audit, contacts, delegation, disk, health, leadership, maintenance, readiness, reconciler, reports,
-    rollout_task, version,
+    Core, Inner, audit, contacts, delegation, disk, health, keeping_up, leadership, maintenance, readiness, reconciler,
+    reports, rollout_task, version,
 };
 use crate::commit::{BatchBuilder, CommitQueue, Decision, NewRepo, Proposer};
 use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome};
 use crate::error::{Error, Result};
 use crate::peer;
+use crate::raft::election::Election;
 use crate::raft::log::LogStore;
 use crate::raft::network::Network;
-use crate::raft::{RaftNode, config};
+use crate::raft::{RaftNode, config, pacemaker};
 use crate::state::{Raft, State, StateMachine};
 
 /// The Raft id of a new cluster's only voter.
@@ -49,6 +51,8 @@ pub(super) struct Tasks {
     readiness: JoinHandle<()>,
     reconciler: JoinHandle<()>,
     disk: JoinHandle<()>,
+    probe: JoinHandle<()>,
+    pacemaker: JoinHandle<()>,
     health: JoinHandle<()>,
     objects: JoinHandle<()>,
     contacts: JoinHandle<()>,
@@ -174,9 +178,13 @@ impl Core {
         let (state, log) = opened.await.map_err(Error::internal)??;
         let limits = options.limits.clone();
         let config = config("eccluster", limits.compact_entries / 2).map_err(Error::internal)?;
-        let client = tls.map(|identity| peer::Client::new(identity, raft_id, &options.address, options.peers.clone()));
-        let (network, machine) = (Network::new(client.clone()), StateMachine::new(state.clone()));
-        let raft = Raft::new(raft_id, config, network, log.clone(), machine).await.map_err(Error::internal)?;
+        let election = Election::new(log.clone());
+        election.timing.configure(limits.timing);
+        let client = tls.map(|identity| {
+            peer::Client::new(identity, raft_id, &options.address, options.peers.clone(), log.timing())
+        });
+        let (network, machine) = (Network::new(client.clone(), election.clone()), StateMachine::new(state.clone()));
+        let raft = Raft::new(raft_id, config, network.clone(), log.clone(), machine).await.map_err(Error::internal)?;
         let disk_full = watch::Sender::new(None);
         let leader_contact = Arc::<LeaderContact>::default();
         let service = PeerService::new(
@@ -186,8 +194,11 @@ impl Core {
             options.data.clone(),
             disk_full.subscribe(),
             leader_contact.clone(),
+            election.clone(),
         );
-        let proposer = Proposer { raft, state };
+        let proposer = Proposer { raft: raft.clone(), state: state.clone(), election: election.clone() };
+        let knows_pulses = move || state.view().version >= Feature::Pulses.version();
+        let pacemaker = pacemaker::run(raft, election, network, knows_pulses);
         let (queue, committer) = CommitQueue::new(proposer.clone(), limits.gate, limits.commit_queue);
         let (report_queue, queued_reports) = ReportQueue::new(limits.report_queue);
         let (readiness, _) = watch::channel(Readiness::Starting("reading the log".into()));
@@ -210,6 +221,7 @@ impl Core {
             health: health::Health::new(options.data.clone()),
             leader_contact,
             connectivity: Connectivity::default(),
+            keeping_up: Default::default(),
             contacts: contacts::ContactBook::default(),
             delegation: delegation::Delegation::default(),
             tasks: tokio::sync::Mutex::new(None),
@@ -231,6 +243,8 @@ impl Core {
             leadership: spawn(leadership::follow_pin(proposer.clone(), raft_id, client, stopping.clone()).boxed()),
             maintenance: spawn(maintenance::run(core.clone()).boxed()),
             disk: spawn(disk::run(proposer, options.data, options.limits, disk_full, stopping).boxed()),
+            probe: spawn(keeping_up::probe_disk(core.clone()).boxed()),
+            pacemaker: spawn(pacemaker.boxed()),
             readiness: spawn(readiness::run(core.clone(), readiness.clone()).boxed()),
             reconciler: spawn(reconciler::run(core.clone()).boxed()),
             health: spawn(health::run(core.clone()).boxed()),
@@ -251,10 +265,17 @@ impl Core {
         // A change of the voters that has begun is completed first, see the reconciler.
         let is_joint = |now: &Metrics| now.membership_config.membership().get_joint_config().len() > 1;
         let complete = |now: &Metrics| !now.state.is_leader() || !is_joint(now);
-        drop(self.inner.proposer.raft.wait(Some(TRANSFER_TIMEOUT)).metrics(complete, "no joint consensus").await);
+        drop(
+            self.inner
+                .proposer
+                .raft
+                .wait(Some(self.timing().stretch(TRANSFER_TIMEOUT)))
+                .metrics(complete, "no joint consensus")
+                .await,
+        );
         if self.transfer_before_shutdown().await {
             // The successor has reached this node, so that it applies the results of its own clients' writes.
-            drop(tokio::time::timeout(TRANSFER_TIMEOUT, self.linearize()).await);
+            drop(tokio::time::timeout(self.timing().stretch(TRANSFER_TIMEOUT), self.linearize()).await);
         }
     }
 
@@ -279,7 +300,11 @@ impl Core {
         // The Committer and the reporter end when the last sender is gone; queued work is finished first.
         drop(locked(&inner.queue).take());
         inner.reports.close();
-        end_within(WRITES_TIMEOUT, [("the Committer", tasks.committer), ("the reporter", tasks.reporter)]).await;
+        end_within(
+            self.timing().stretch(WRITES_TIMEOUT),
+            [("the Committer", tasks.committer), ("the reporter", tasks.reporter)],
+        )
+        .await;
         inner.stopping.cancel();
         // Aborting maintenance could interrupt a checkpoint. That is crash-safe, but waiting saves a log
         // replay.
@@ -289,6 +314,7 @@ impl Core {
             ("readiness", tasks.readiness),
             ("reconciler", tasks.reconciler),
             ("disk", tasks.disk),
+            ("the probe of the disk", tasks.probe),
             ("health", tasks.health),
             ("objects", tasks.objects),
             ("contacts", tasks.contacts),
@@ -296,11 +322,13 @@ impl Core {
             ("rollouts", tasks.rollouts),
             ("the audit log", tasks.audit),
         ];
-        end_within(TASKS_TIMEOUT, others).await;
+        end_within(self.timing().stretch(TASKS_TIMEOUT), others).await;
         self.transfer_before_shutdown().await;
         if let Err(error) = inner.proposer.raft.shutdown().await {
             tracing::error!("Raft did not stop cleanly: {error}");
         }
+        tasks.pacemaker.abort();
+        let _ = tasks.pacemaker.await;
         inner.peers.close().await;
         if let Err(error) = self.checkpoint().await {
             tracing::error!("the last checkpoint failed, the next start replays more of the log: {error}");
@@ -326,6 +354,8 @@ impl Core {
             let _ = task.await;
         }
         let _ = (tasks.health.await, tasks.objects.await, tasks.contacts.await, tasks.version.await);
+        tasks.pacemaker.abort();
+        let _ = (tasks.probe.await, tasks.pacemaker.await);
         let _ = tasks.rollouts.await;
         let _ = tasks.audit.await;
         let _ = inner.log.close().await;
@@ -342,7 +372,7 @@ impl Core {
         let own = Some(self.inner.raft_id);
         let transferred =
             async { while metrics.borrow_and_update().current_leader == own && metrics.changed().await.is_ok() {} };
-        let done = tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await.is_ok();
+        let done = tokio::time::timeout(self.timing().stretch(TRANSFER_TIMEOUT), transferred).await.is_ok();
         if done {
             tracing::info!(successor, "transferred the leadership");
         } else {

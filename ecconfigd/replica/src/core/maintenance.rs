@@ -19,6 +19,9 @@ use crate::state::{RepoView, State, StateError};
 
 /// How often maintenance checks for due work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A checkpoint takes about ten syncs, and commits wait for some of them. So a slow disk gets the time of this many
+/// syncs between two checkpoints.
+const CHECKPOINT_SYNCS: u32 = 300;
 /// Packs are checked after this many entries, and after each checkpoint.
 const CONSOLIDATE_ENTRIES: u64 = 16;
 /// While a history is indexed (after a start, and after large pushes), other work waits for so long at most.
@@ -54,7 +57,8 @@ pub(super) async fn run(core: Core) {
             dirty_since = None;
         } else {
             let since = *dirty_since.get_or_insert_with(Instant::now);
-            if entries >= limits.checkpoint_entries || since.elapsed() >= limits.checkpoint_interval {
+            let interval = limits.checkpoint_interval.max(CHECKPOINT_SYNCS * core.timing().syncs().expected());
+            if entries >= limits.checkpoint_entries || since.elapsed() >= interval {
                 dirty_since = None;
                 core.checkpoint_or_stop().await;
                 // It has written what was in memory as new packs.

@@ -12,6 +12,7 @@ use repos::Oid;
 
 use crate::commit::TemplateFile;
 use crate::entry::{NodeName, NodeRecord, RepoName, UserRecord};
+use crate::timing::TimingSettings;
 
 /// Which node the core is, where it keeps its data, and its limits.
 #[derive(Debug, Clone)]
@@ -54,6 +55,7 @@ pub struct CoreLimits {
     /// The largest sum of file contents in one commit over the API.
     pub max_commit_bytes: u64,
     pub gate: GateLimits,
+    pub timing: TimingSettings,
     /// Capacity of the Committer's queue, in commits and pushes.
     pub commit_queue: usize,
     /// After this a commit times out with [`Error::Unavailable`](crate::error::Error::Unavailable); it may
@@ -112,6 +114,7 @@ impl Default for CoreLimits {
         Self {
             max_commit_bytes: 64 << 20,
             gate: GateLimits::default(),
+            timing: TimingSettings::default(),
             commit_queue: 1024,
             commit_timeout: Duration::from_secs(30),
             report_queue: 4096,

@@ -15,6 +15,7 @@ use cluster::api::MemberState;
 use cluster::api::released_texts::ServerTrouble;
 use cluster::error::Chain;
 use cluster::identity::{NodeRole, Peer};
+use cluster::version::Feature;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openraft::ReadPolicy;
@@ -23,14 +24,18 @@ use openraft::storage::Snapshot;
 use serde::{Deserialize, Serialize};
 
 use super::connectivity::LeaderContact;
+use super::forward::RETRY_INTERVAL;
 use super::health::Component;
 use super::{Core, Inner, ca_key, catchup, health};
 use crate::commit::Proposer;
 use crate::entry::SnapshotFile;
 use crate::error::{Error, Result};
 use crate::peer::{BulkStream, Caller, Client, Method, PeerError, Refusal, RefusalCode, Service, Target};
+use crate::raft::election::{Election, Pulse};
+pub(super) use crate::raft::network::target;
 use crate::raft::{RaftNode, wire};
 use crate::state::{Raft, State};
+use crate::timing::{Measurements, Timing};
 
 /// Without contact for this long, this node's view of the membership may be outdated.
 const OUTDATED_AFTER: Duration = Duration::from_secs(2);
@@ -53,11 +58,16 @@ pub(super) struct PeerService {
     /// Why this node refuses writes, while its disk is full.
     disk_full: tokio::sync::watch::Receiver<Option<String>>,
     leader_contact: Arc<LeaderContact>,
+    election: Arc<Election>,
+    /// Held while the objects of a snapshot are fetched and it is installed.
+    installing: tokio::sync::Mutex<()>,
 }
 
 /// The response to [`Method::STATUS`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Status {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    measured: Option<Measurements>,
     /// Why the node does not do everything that a member does, if so.
     #[serde(rename = "trouble", default, skip_serializing_if = "Option::is_none")]
     pub(super) problem: Option<String>,
@@ -79,19 +89,24 @@ struct StatusRequest {
 impl Core {
     /// The state of every member: this node knows its own and asks the others, concurrently.
     pub async fn member_states(&self) -> Vec<MemberState> {
+        self.measured_member_states().await.into_iter().map(|(state, _)| state).collect()
+    }
+
+    /// The same with what each has measured.
+    pub async fn measured_member_states(&self) -> Vec<(MemberState, Option<Measurements>)> {
         let metrics = self.inner.proposer.raft.metrics().borrow_watched().clone();
         let members = metrics.membership_config.membership();
         let states = members.nodes().map(|(id, node)| async {
             let (id, node) = (*id, node.clone());
-            let problem = match &self.inner.client {
-                _ if id == self.inner.raft_id => self.readiness().problem(),
+            let (problem, measured) = match &self.inner.client {
+                _ if id == self.inner.raft_id => (self.readiness().problem(), Some(self.timing().measurements())),
                 Some(client) => match status(client, &target(id, &node), Addresses::new(), STATUS_TIMEOUT).await {
-                    Ok(status) => status.problem,
-                    Err(error) => Some(ServerTrouble::Silent.text(error)),
+                    Ok(status) => (status.problem, status.measured),
+                    Err(error) => (Some(ServerTrouble::Silent.text(error)), None),
                 },
-                None => None,
+                None => (None, None),
             };
-            MemberState { node: node.name, leads: metrics.current_leader == Some(id), trouble: problem }
+            (MemberState { node: node.name, leads: metrics.current_leader == Some(id), trouble: problem }, measured)
         });
         futures::future::join_all(states).await
     }
@@ -108,14 +123,9 @@ pub(super) async fn status(
     match client.call(target, Method::STATUS, body, timeout).await {
         Ok(answer) => serde_json::from_slice(&answer)
             .map_err(|error| PeerError::Lost { peer: target.node.clone(), why: error.to_string() }),
-        Err(error) if error.is_unknown_method() => Ok(Status { problem: None, addresses: Addresses::new() }),
+        Err(error) if error.is_unknown_method() => Ok(Status::default()),
         Err(error) => Err(error),
     }
-}
-
-/// A member as the transport addresses it.
-pub(super) fn target(raft_id: u64, node: &RaftNode) -> Target {
-    Target { raft_id, node: node.name.clone(), address: node.address.clone() }
 }
 
 /// Waits until this node has applied everything that was committed when the call began (Raft's ReadIndex). A
@@ -134,7 +144,8 @@ pub(super) async fn linearize(proposer: &Proposer, raft_id: u64, client: Option<
     let (Some(node), Some(client)) = (node, client) else {
         return Err(unavailable("this node does not know the leader's address".into()));
     };
-    let answer = client.call(&target(leader, &node), Method::READ_INDEX, Bytes::new(), READ_INDEX_TIMEOUT).await;
+    let timeout = proposer.timing().stretch(READ_INDEX_TIMEOUT);
+    let answer = client.call(&target(leader, &node), Method::READ_INDEX, Bytes::new(), timeout).await;
     let read = wire::decode_log_id(answer.map_err(|error| unavailable(error.to_string()))?).map_err(Error::internal)?;
     wait_applied(proposer, read.index, APPLIED_TIMEOUT).await
 }
@@ -151,10 +162,24 @@ fn is_alone_and_idle(proposer: &Proposer) -> bool {
 /// The leader's own ReadIndex: returns once a quorum has confirmed its leadership and everything committed
 /// before is applied here. The timeout is for a leader that is deposed meanwhile, which would wait forever.
 pub(super) async fn confirmed(proposer: &Proposer, timeout: Duration) -> Result<()> {
-    let confirmed = proposer.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-    match tokio::time::timeout(timeout, confirmed).await {
-        Ok(done) => done.map(drop).map_err(|error| Error::Unavailable(error.to_string())),
+    let confirmed = while_able(&proposer.election, proposer.raft.ensure_linearizable(ReadPolicy::ReadIndex));
+    match proposer.timing().within(timeout, confirmed).await {
+        Ok(done) => done.map(drop).map_err(Error::Unavailable),
         Err(_) => Err(Error::Unavailable("no quorum of the servers has answered".into())),
+    }
+}
+
+/// Waits for a leader's confirmation by a quorum, unless the leader turns out to be unable to work.
+async fn while_able<T, E: ToString>(
+    election: &Election,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, String> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        election.obstacle().map_or(Ok(()), Err)?;
+        if let Ok(done) = tokio::time::timeout(RETRY_INTERVAL, &mut work).await {
+            return done.map_err(|error| error.to_string());
+        }
     }
 }
 
@@ -170,7 +195,7 @@ pub(super) async fn wait_applied(proposer: &Proposer, index: u64, timeout: Durat
         Ok(())
     };
     let timed_out = |_| Error::Unavailable(format!("this node has not applied entry {index} yet"));
-    tokio::time::timeout(timeout, reached).await.map_err(timed_out)?
+    proposer.timing().within(timeout, reached).await.map_err(timed_out)?
 }
 
 fn raft_stopped(error: impl std::fmt::Display) -> Refusal {
@@ -193,9 +218,20 @@ impl PeerService {
         data: PathBuf,
         disk_full: tokio::sync::watch::Receiver<Option<String>>,
         leader_contact: Arc<LeaderContact>,
+        election: Arc<Election>,
     ) -> Arc<Self> {
         let core = std::sync::OnceLock::new();
-        Arc::new(Self { raft, raft_id, state, data, core, disk_full, leader_contact })
+        Arc::new(Self {
+            raft,
+            raft_id,
+            state,
+            data,
+            core,
+            disk_full,
+            leader_contact,
+            election,
+            installing: Default::default(),
+        })
     }
 
     fn core(&self) -> Result<Core, Refusal> {
@@ -232,6 +268,7 @@ impl PeerService {
             self.leader_contact.record();
         }
         let request = wire::decode_append(body).map_err(Refusal::bad)?;
+        self.election.hear(&request.vote);
         // Heartbeats are accepted in any case: a read-only node keeps following the leader.
         if let Some(why) = self.disk_full.borrow().clone().filter(|_| !request.entries.is_empty()) {
             return Err(Refusal::new(RefusalCode::Unavailable, why));
@@ -246,7 +283,8 @@ impl PeerService {
     /// Answers [`Method::STATUS`].
     fn status(&self, body: &[u8]) -> Result<Bytes, Refusal> {
         let core = self.core()?;
-        let mut status = Status { problem: core.readiness().problem(), addresses: Addresses::new() };
+        let measured = core.supports(Feature::Pulses).then(|| core.timing().measurements());
+        let mut status = Status { measured, problem: core.readiness().problem(), addresses: Addresses::new() };
         if let Some(client) = &core.inner.client {
             status.addresses = client.announced_addresses();
             client.add_relayed_addresses(serde_json::from_slice::<StatusRequest>(body).unwrap_or_default().addresses);
@@ -256,12 +294,36 @@ impl PeerService {
 
     async fn vote(self: Arc<Self>, body: Bytes, pre_vote: bool) -> Result<Bytes, Refusal> {
         let request = wire::decode_vote_request(body).map_err(Refusal::bad)?;
-        let response = if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
-        Ok(wire::encode_vote_response(&response.map_err(raft_stopped)?))
+        self.ensure_raft_runs()?;
+        let admitted =
+            if pre_vote { Err(self.election.answer_pre_vote(&request)) } else { self.election.admit_vote(request) };
+        let response = match admitted {
+            Ok(request) => self.raft.vote(request).await.map_err(raft_stopped)?,
+            Err(response) => response,
+        };
+        Ok(wire::encode_vote_response(&response))
+    }
+
+    /// Answers [`Method::PULSE`].
+    fn pulse(&self, caller: &Caller, body: &[u8]) -> Result<Bytes, Refusal> {
+        let pulse: Pulse = postcard::from_bytes(body).map_err(Refusal::bad)?;
+        self.ensure_raft_runs()?;
+        if let Some(applied) = pulse.leads_at.filter(|_| self.is_member(caller.raft_id, &caller.peer.node)) {
+            self.leader_contact.record();
+            self.core()?.inner.keeping_up.mark(applied, self.election.timing.now());
+        }
+        postcard::to_allocvec(&self.election.answer_pulse(caller.raft_id, pulse))
+            .map(Bytes::from)
+            .map_err(Refusal::failed)
+    }
+
+    fn ensure_raft_runs(&self) -> Result<(), Refusal> {
+        self.raft.metrics().borrow_watched().running_state.clone().map_err(raft_stopped)
     }
 
     async fn transfer_leader(self: Arc<Self>, body: Bytes) -> Result<Bytes, Refusal> {
         let request = wire::decode_transfer(body).map_err(Refusal::bad)?;
+        self.election.resign(request.from_leader());
         // A node that could not do a leader's work does not become one.
         if *request.to_node_id() == self.raft_id {
             if let Some(why) = self.disk_full.borrow().clone() {
@@ -275,7 +337,7 @@ impl PeerService {
 
     /// Answers [`Method::READ_INDEX`]. Fails unless a quorum confirms that this node is the leader.
     async fn read_index(self: Arc<Self>) -> Result<Bytes, Refusal> {
-        let found = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
+        let found = while_able(&self.election, self.raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
         let (read, _) = found.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
         Ok(wire::encode_log_id(read.log_id()))
     }
@@ -300,7 +362,13 @@ impl PeerService {
             let snapshot = Snapshot { meta, snapshot: SnapshotFile { file: received } };
             self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)
         };
-        let response = with_keepalive(stream, install).await?;
+        let _turn = with_keepalive(stream, self.installing.lock().map(Ok)).await?;
+        let mut install = std::pin::pin!(install);
+        let response = match with_keepalive(stream, install.as_mut().map(Ok)).await {
+            Ok(installed) => installed?,
+            // The work outlasts a broken connection, and the leader's next attempt finds it done.
+            Err(_) => return install.await.map(drop),
+        };
         stream.send(wire::encode_vote(&response.vote)).await.map_err(Refusal::failed)?;
         stream.finish().await.map_err(Refusal::failed)
     }
@@ -391,11 +459,15 @@ impl Service for PeerService {
                 Method::APPEND | Method::VOTE | Method::PRE_VOTE | Method::SNAPSHOT | Method::TRANSFER_LEADER
             )
         });
-        if server && of_raft && self.may_be_outdated() {
+        if server && (of_raft || method == Some(Method::PULSE)) && self.may_be_outdated() {
             return Ok(());
         }
         let message = format!("node {node} is not member {} of this cluster", caller.raft_id);
         Err(Refusal::new(RefusalCode::NotMember, message))
+    }
+
+    fn timing(&self) -> &Arc<Timing> {
+        &self.election.timing
     }
 
     fn address_announced(&self, caller: &Caller, address: &str) {
@@ -418,6 +490,7 @@ impl Service for PeerService {
                 let from_member = self.is_member(caller.raft_id, &caller.peer.node);
                 self.append(body, from_member).boxed()
             }
+            Method::PULSE => futures::future::ready(self.pulse(&caller, &body)).boxed(),
             Method::VOTE => self.vote(body, false).boxed(),
             Method::PRE_VOTE => self.vote(body, true).boxed(),
             Method::TRANSFER_LEADER => self.transfer_leader(body).boxed(),

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(200
 /// Runs until the core or Raft stops.
 ///
 /// The node is ready once it has applied everything that was committed before it started, and while it is in
-/// contact with the quorum. It has failed when Raft stops by itself.
+/// contact with the quorum and keeps up. It has failed when Raft stops by itself.
 pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
     let (raft, raft_id, stopping) = (&core.inner.proposer.raft, core.inner.raft_id, &core.inner.stopping);
     let (mut full, mut outage) = (core.inner.disk_full.subscribe(), core.inner.health.subscribe());
@@ -52,7 +52,7 @@ pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
         let out_of_service =
             outage.borrow_and_update().as_ref().map(health::Outage::message).or_else(|| core.quorum().removed());
         let read_only = full.borrow_and_update().clone();
-        let next = match (out_of_service, read_only, caught_up, isolation) {
+        let next = match (out_of_service, read_only, caught_up, core.check_keeping_up().or(isolation)) {
             (Some(why), ..) => Readiness::OutOfService(why),
             (None, Some(why), ..) => Readiness::ReadOnly(why),
             (None, None, false, _) => Readiness::Starting("catching up with the log".into()),

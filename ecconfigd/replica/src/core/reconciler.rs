@@ -171,7 +171,7 @@ pub(super) async fn run(core: Core) {
             {
                 client.rejoin();
                 let may_lead = core.read_only().is_none() && core.out_of_service().is_none();
-                proposer.raft.runtime_config().elect(may_lead);
+                proposer.election.stand(may_lead);
             }
             if let Some(client) = client
                 && !client.has_left()
@@ -185,7 +185,7 @@ pub(super) async fn run(core: Core) {
                 address.record("this node's address", write_address(&core).await);
             }
             if proposer.raft.is_leader() {
-                let done = tokio::time::timeout(STEP_TIMEOUT, reconcile_group(proposer, raft_id, options)).await;
+                let done = proposer.timing().within(STEP_TIMEOUT, reconcile_group(proposer, raft_id, options)).await;
                 group.record("the group's configuration", done.unwrap_or(Err(ReconcileError::TimedOut)));
             }
         };
@@ -195,7 +195,7 @@ pub(super) async fn run(core: Core) {
             // A change of the voters takes two entries. If this leader stopped between them, the group would
             // be left in joint consensus, which needs more live members, until the next leader completes the
             // change.
-            () = stopping.cancelled() => drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, work).await),
+            () = stopping.cancelled() => drop(tokio::time::timeout(core.timing().stretch(SHUTDOWN_TIMEOUT), work).await),
         }
     }
 }
@@ -286,7 +286,11 @@ async fn await_remaining_quorum(proposer: &Proposer, raft_id: u64, leaving: u64)
         let answered = alive_members(metrics, raft_id, since.elapsed());
         has_quorum_without(leaving, &voters, &answered)
     };
-    let answered = proposer.raft.wait(Some(ALIVE_TIMEOUT)).metrics(quorum, "the remaining voters answer").await;
+    let answered = proposer
+        .raft
+        .wait(Some(proposer.timing().stretch(ALIVE_TIMEOUT)))
+        .metrics(quorum, "the remaining voters answer")
+        .await;
     answered.map(drop).map_err(|_| ReconcileError::NoRemainingQuorum)
 }
 
@@ -314,7 +318,7 @@ fn due_work(proposer: &Proposer, raft_id: u64, options: &CoreOptions) -> Result<
         matched,
         last_index,
         joint: membership.get_joint_config().len() > 1,
-        alive: alive_members(&metrics, raft_id, ALIVE_TIMEOUT),
+        alive: alive_members(&metrics, raft_id, proposer.timing().stretch(ALIVE_TIMEOUT)),
     };
     Ok(next_step(&group)?.map(Due::Step))
 }
@@ -382,7 +386,7 @@ async fn announce(core: &Core, client: &peer::Client) {
     if core.inner.connectivity.is_rejected() && 2 * rejecting_voters > other_voters {
         tracing::info!("a majority of the voters has confirmed the removal: this server stops calling them");
         client.leave();
-        core.inner.proposer.raft.runtime_config().elect(false);
+        core.inner.proposer.election.stand(false);
     }
 }
 

@@ -97,7 +97,7 @@ impl Rollouts<'_> {
             let view = self.core.view();
             rollout::untried(&view).is_none() && !rollout::is_about_to_begin(&view, repo)
         });
-        drop(tokio::time::timeout(BEGIN_TIMEOUT, begun).await);
+        drop(self.core.timing().within(BEGIN_TIMEOUT, begun).await);
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //! control and nothing else queues behind it.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,20 +12,23 @@ use tokio_rustls::TlsStream;
 
 use super::frame::{self, Frame};
 use super::{MAX_CHUNK_BYTES, PeerError, Refusal};
+use crate::timing::Timing;
 
-/// How long a single chunk may take in either direction.
+/// How long a single chunk may take in either direction. Long transfers consist of chunks of 256 KiB at most.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A bulk stream; both ends use the same type.
 pub struct BulkStream {
     io: BufStream<TlsStream<TcpStream>>,
     peer: String,
+    raft_id: u64,
+    timing: Arc<Timing>,
     timeout: Duration,
 }
 
 impl BulkStream {
-    pub(super) fn new(io: BufStream<TlsStream<TcpStream>>, peer: String) -> Self {
-        Self { io, peer, timeout: TIMEOUT }
+    pub(super) fn new(io: BufStream<TlsStream<TcpStream>>, peer: String, raft_id: u64, timing: Arc<Timing>) -> Self {
+        Self { io, peer, raft_id, timing, timeout: TIMEOUT }
     }
 
     pub fn peer(&self) -> &str {
@@ -76,7 +80,8 @@ impl BulkStream {
 
     /// [`BulkStream::next`] with another timeout: the other end may have to work for long before it responds.
     pub async fn next_with_timeout(&mut self, timeout: Duration) -> Result<Option<Bytes>, PeerError> {
-        match Self::timed(timeout, frame::read(&mut self.io)).await {
+        let moves = || self.timing.record_progress(self.raft_id);
+        match Self::timed(timeout, frame::read_reporting(&mut self.io, moves)).await {
             Ok(Some(Frame::Chunk(bytes))) => Ok(Some(bytes)),
             Ok(Some(Frame::End)) => Ok(None),
             Ok(Some(Frame::Refusal { refusal, .. })) => Err(PeerError::Refused { peer: self.peer.clone(), refusal }),

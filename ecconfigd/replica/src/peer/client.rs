@@ -20,9 +20,12 @@ use super::frame::{self, Frame};
 use super::hello::{self, Hello, HelloResponse};
 use super::link::Link;
 use super::{ALPN, Lane, Method, PeerError, VERSION};
+use crate::timing::Timing;
 
-/// Timeout for connecting, the TLS handshake and the hello together.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for connecting, the TLS handshake and the hello together: three round trips of an unknown length.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// A call may need a connection first.
+const ROUND_TRIPS: u32 = 4;
 
 /// A member to call.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -71,6 +74,7 @@ pub(super) struct Dialer {
     address: Option<String>,
     addresses: Addresses,
     version: u16,
+    pub(super) timing: Arc<Timing>,
 }
 
 impl Client {
@@ -81,11 +85,14 @@ impl Client {
         raft_id: u64,
         address: &str,
         configured: BTreeMap<String, String>,
+        timing: Arc<Timing>,
     ) -> Self {
-        Self::with_version(identity, raft_id, Some(address.to_owned()), configured, VERSION)
+        let (address, addresses) = (Some(address.to_owned()), Addresses::new(configured));
+        Self::with_dialer(Dialer { identity, raft_id, address, addresses, version: VERSION, timing })
     }
 
     /// A client of another protocol version, for tests.
+    #[cfg(test)]
     pub(super) fn with_version(
         identity: Arc<ReloadingIdentity>,
         raft_id: u64,
@@ -93,7 +100,12 @@ impl Client {
         configured: BTreeMap<String, String>,
         version: u16,
     ) -> Self {
-        let dialer = Arc::new(Dialer { identity, raft_id, address, addresses: Addresses::new(configured), version });
+        let timing = Timing::new(crate::environment::SystemEnvironment::shared());
+        Self::with_dialer(Dialer { identity, raft_id, address, addresses: Addresses::new(configured), version, timing })
+    }
+
+    fn with_dialer(dialer: Dialer) -> Self {
+        let dialer = Arc::new(dialer);
         Self { inner: Arc::new(Inner { dialer, links: Mutex::default(), has_left: AtomicBool::new(false) }) }
     }
 
@@ -144,6 +156,10 @@ impl Client {
         self.inner.has_left.store(false, Ordering::Relaxed);
     }
 
+    pub(crate) fn timing(&self) -> &Timing {
+        &self.inner.dialer.timing
+    }
+
     pub fn has_left(&self) -> bool {
         self.inner.has_left.load(Ordering::Relaxed)
     }
@@ -156,7 +172,13 @@ impl Client {
         Err(PeerError::Unreachable { peer: target.node.clone(), why })
     }
 
-    /// Sends a request and waits for the response.
+    /// Keeps the connections open that a change of the leader needs: each would cost three round trips then.
+    pub(crate) fn keep_open(&self, target: &Target) {
+        [Lane::Log, Lane::Calls].into_iter().for_each(|lane| self.link(target, lane).keep_open());
+    }
+
+    /// Sends a request and waits for the response. `within` is the timeout on a perfect line: the measured delay is
+    /// added, and it begins again while long frames move.
     pub async fn call(
         &self,
         target: &Target,
@@ -182,7 +204,7 @@ impl Client {
         within: Duration,
     ) -> Result<Bytes, PeerError> {
         self.ensure_member(target, method)?;
-        self.link(target, lane).call(method, body, within).await
+        self.link(target, lane).call(method, body, within + self.inner.dialer.allowance(target)).await
     }
 
     /// Opens a bulk stream: `head` is the request's body, chunks follow in both directions.
@@ -193,22 +215,26 @@ impl Client {
         let request = Frame::Request { id: 0, method, time_left_ms: u32::MAX, body: head };
         frame::write(&mut io, &request).await.map_err(lost)?;
         tokio::io::AsyncWriteExt::flush(&mut io).await.map_err(lost)?;
-        Ok(BulkStream::new(io, target.node.clone()))
+        Ok(BulkStream::new(io, target.node.clone(), target.raft_id, self.inner.dialer.timing.clone()))
     }
 }
 
 impl Dialer {
+    /// What the line to a member adds to a timeout.
+    fn allowance(&self, target: &Target) -> Duration {
+        ROUND_TRIPS * self.timing.delay(target.raft_id)
+    }
+
     /// Connects, authenticates both ends, and exchanges the hello.
     pub(super) async fn dial(&self, target: &Target, lane: Lane) -> Result<BufStream<TlsStream<TcpStream>>, PeerError> {
         let unreachable = |why: String| PeerError::Unreachable { peer: target.node.clone(), why };
-        let done = match tokio::time::timeout(DIAL_TIMEOUT, self.connect(target, lane)).await {
+        let timeout = DIAL_TIMEOUT + self.allowance(target);
+        let done = match tokio::time::timeout(timeout, self.connect(target, lane)).await {
             Ok(Err(error @ (DialError::Connect(_) | DialError::Hello(_)))) => {
                 Err(unreachable(format!("{}: {}", target.address, Chain(&error))))
             }
             Ok(done) => done.map_err(|error| unreachable(error.to_string())),
-            Err(_) => {
-                Err(unreachable(format!("{} did not respond within {} s", target.address, DIAL_TIMEOUT.as_secs())))
-            }
+            Err(_) => Err(unreachable(format!("{} did not respond within {} s", target.address, timeout.as_secs()))),
         };
         self.addresses.record_attempt(target, done.is_ok());
         done
@@ -229,7 +255,9 @@ impl Dialer {
             hello::write(&mut io, self.version, &hello).await?;
             hello::read(&mut io).await
         };
+        let sent = std::time::Instant::now();
         let (version, message) = exchange.await?;
+        self.timing.record_round_trip(target.raft_id, sent.elapsed());
         // A refusal has the same format in every version.
         match serde_json::from_slice::<HelloResponse>(&message) {
             Ok(HelloResponse { refused: Some(why), .. }) => Err(DialError::Refused(why)),
@@ -244,5 +272,6 @@ pub(super) fn tune(stream: &TcpStream) {
     use nix::sys::socket::{setsockopt, sockopt};
     let _ = stream.set_nodelay(true);
     let _ = setsockopt(stream, sockopt::KeepAlive, &true);
-    let _ = setsockopt(stream, sockopt::TcpUserTimeout, &10_000);
+    // It also ends a connection whose reader waits for its disk for so long.
+    let _ = setsockopt(stream, sockopt::TcpUserTimeout, &30_000);
 }

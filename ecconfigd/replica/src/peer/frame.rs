@@ -2,6 +2,7 @@
 //! documentation.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -12,6 +13,9 @@ use super::{MAX_BODY_BYTES, Method, Refusal, RefusalCode};
 const HEAD_BYTES: usize = 9;
 /// Method and remaining time, in front of a request's body.
 const REQUEST_BYTES: usize = 6;
+
+/// How often the reader of a frame that takes long reports that it moves.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 const REQUEST: u8 = 1;
 const RESPONSE: u8 = 2;
@@ -28,6 +32,7 @@ pub(super) enum Frame {
     Refusal { id: u64, refusal: Refusal },
     Ping,
     Pong,
+    Progress,
     Chunk(Bytes),
     End,
 }
@@ -55,6 +60,7 @@ pub(super) async fn write(out: &mut (impl AsyncWrite + Unpin), frame: &Frame) ->
         }
         Frame::Ping => (PING, 0, Bytes::new(), &empty),
         Frame::Pong => (PONG, 0, Bytes::new(), &empty),
+        Frame::Progress => (PONG, 1, Bytes::new(), &empty),
         Frame::Chunk(body) => (CHUNK, 0, Bytes::new(), body),
         Frame::End => (END, 0, Bytes::new(), &empty),
     };
@@ -74,6 +80,14 @@ pub(super) async fn write(out: &mut (impl AsyncWrite + Unpin), frame: &Frame) ->
 
 /// Reads a frame; `None` if the other end closed the connection between frames. Not cancel safe.
 pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>> {
+    read_reporting(input, || {}).await
+}
+
+/// The same, and calls `moves` from time to time while the bytes of a long frame arrive.
+pub(super) async fn read_reporting(
+    input: &mut (impl AsyncRead + Unpin),
+    moves: impl Fn(),
+) -> io::Result<Option<Frame>> {
     let mut length = [0; 4];
     match input.read_exact(&mut length).await {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -86,7 +100,12 @@ pub(super) async fn read(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Opt
     // The buffer grows with the data: a length alone must not allocate 32 MiB.
     let mut bytes = BytesMut::with_capacity(length.min(64 << 10));
     let mut rest = input.take(length as u64);
+    let mut reported = Instant::now();
     while bytes.len() < length {
+        if !bytes.is_empty() && reported.elapsed() >= PROGRESS_INTERVAL {
+            reported = Instant::now();
+            moves();
+        }
         if rest.read_buf(&mut bytes).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -116,6 +135,7 @@ fn decode(mut bytes: Bytes) -> io::Result<Frame> {
             Frame::Refusal { id, refusal: Refusal { code, message } }
         }
         PING => Frame::Ping,
+        PONG if id == 1 => Frame::Progress,
         PONG => Frame::Pong,
         CHUNK => Frame::Chunk(bytes),
         END => Frame::End,

@@ -1,8 +1,8 @@
 //! One lane to one member: a connection that is opened on demand, multiplexes all calls, and is closed when
 //! the other end goes silent.
 //!
-//! Connecting runs in a task of its own: a heartbeat with a timeout of 50 ms must not abort a handshake that
-//! takes 60 ms.
+//! Connecting runs in a task of its own: a call with a short timeout must not abort a handshake that takes
+//! longer.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::client::{Dialer, Target};
 use super::frame::{self, Frame};
 use super::{Lane, Method, PeerError};
+use crate::timing::Timing;
 
 /// Frames that wait to be written: openraft keeps a few dozen appends in flight. When the queue is full, a
 /// call waits within its own timeout.
@@ -33,6 +34,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// … and how long the response to a ping may take. The kernel would need minutes to notice that a host is
 /// gone.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same in the middle of a long frame.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(15);
 
 type Attempt = Shared<BoxFuture<'static, Result<Arc<Connection>, PeerError>>>;
 
@@ -74,7 +77,21 @@ impl Link {
         };
         self.log_reachability(false, &"");
         let left = within.saturating_sub(started.elapsed());
-        tokio::time::timeout(left, connection.call(method, body, left)).await.map_err(|_| timed_out())?
+        let (mut call, mut left) = (std::pin::pin!(connection.call(method, body, left)), left);
+        loop {
+            if let Ok(response) = tokio::time::timeout(left, &mut call).await {
+                return response;
+            }
+            let moved = *locked(&connection.moved);
+            left = moved.and_then(|moved| within.checked_sub(moved.elapsed())).ok_or_else(timed_out)?;
+        }
+    }
+
+    /// Connects, or pings so that no firewall forgets the connection.
+    pub(super) fn keep_open(&self) {
+        if let Some(Ok(connection)) = self.connection().ok().and_then(|attempt| attempt.now_or_never()) {
+            let _ = connection.out.try_send(Frame::Ping);
+        }
     }
 
     /// Returns the present connection or connection attempt, or starts one.
@@ -82,7 +99,8 @@ impl Link {
         let mut state = locked(&self.state);
         match &*state {
             State::Failed(error, since) if since.elapsed() < BACKOFF => return Err(error.clone()),
-            State::Started(attempt) => match attempt.peek() {
+            // Polled, because no call may have waited for it.
+            State::Started(attempt) => match attempt.clone().now_or_never() {
                 Some(Ok(connection)) if connection.closed.is_cancelled() => {}
                 Some(Err(_)) => {}
                 _ => return Ok(attempt.clone()),
@@ -92,7 +110,7 @@ impl Link {
         let (dialer, target, lane) = (self.dialer.clone(), self.target.clone(), self.lane);
         let task = tokio::spawn(async move {
             let io = dialer.dial(&target, lane).await?;
-            Ok(Connection::start(io, target.node))
+            Ok(Connection::start(io, target, dialer.timing.clone()))
         });
         let node = self.target.node.clone();
         let attempt = task.map(move |result| {
@@ -128,7 +146,7 @@ impl Link {
 impl Drop for Link {
     fn drop(&mut self) {
         if let State::Started(attempt) = &*locked(&self.state)
-            && let Some(Ok(connection)) = attempt.peek()
+            && let Some(Ok(connection)) = attempt.clone().now_or_never()
         {
             connection.close("it is no longer a member");
         }
@@ -140,6 +158,10 @@ type ResponseSender = oneshot::Sender<Result<Bytes, PeerError>>;
 /// An established connection.
 pub(super) struct Connection {
     peer: String,
+    raft_id: u64,
+    timing: Arc<Timing>,
+    /// When a long frame last moved, in either direction.
+    moved: Mutex<Option<Instant>>,
     out: mpsc::Sender<Frame>,
     /// Calls without a response; bounded by what callers have in flight.
     pending: Mutex<HashMap<u64, ResponseSender>>,
@@ -160,10 +182,13 @@ impl Drop for PendingCall<'_> {
 }
 
 impl Connection {
-    fn start(io: BufStream<TlsStream<TcpStream>>, peer: String) -> Arc<Self> {
+    fn start(io: BufStream<TlsStream<TcpStream>>, target: Target, timing: Arc<Timing>) -> Arc<Self> {
         let (out, frames) = mpsc::channel(QUEUE);
         let this = Arc::new(Self {
-            peer,
+            peer: target.node,
+            raft_id: target.raft_id,
+            timing,
+            moved: Mutex::default(),
             out,
             pending: Mutex::default(),
             next_id: AtomicU64::new(1),
@@ -218,7 +243,7 @@ impl Connection {
     async fn read_all(self: Arc<Self>, mut input: impl tokio::io::AsyncRead + Unpin) {
         loop {
             let frame = tokio::select! {
-                frame = frame::read(&mut input) => frame,
+                frame = frame::read_reporting(&mut input, || self.record_progress()) => frame,
                 () = self.closed.cancelled() => return,
             };
             self.last_read_ms.store(self.since_opened_ms(), Ordering::Relaxed);
@@ -228,11 +253,25 @@ impl Connection {
                     self.complete(id, Err(PeerError::Refused { peer: self.peer.clone(), refusal }));
                 }
                 Ok(Some(Frame::Pong)) => {}
+                Ok(Some(Frame::Progress)) => self.record_progress(),
                 Ok(Some(_)) => return self.close("the other end sent a frame that is no response"),
                 Ok(None) => return self.close("the other end closed the connection"),
                 Err(error) => return self.close(&error.to_string()),
             }
         }
+    }
+
+    fn record_progress(&self) {
+        self.last_read_ms.store(self.since_opened_ms(), Ordering::Relaxed);
+        *locked(&self.moved) = Some(Instant::now());
+        self.timing.record_progress(self.raft_id);
+    }
+
+    /// While the member answers on another connection, this one more likely waits for a crowded line than for nothing.
+    fn silence_timeout(&self) -> Duration {
+        let is_crowded = locked(&self.moved).is_some_and(|moved| moved.elapsed() < CROWDED_TIMEOUT);
+        let base = if is_crowded && self.timing.is_heard(self.raft_id) { CROWDED_TIMEOUT } else { SILENCE_TIMEOUT };
+        base + 2 * self.timing.delay(self.raft_id)
     }
 
     fn complete(&self, id: u64, response: Result<Bytes, PeerError>) {
@@ -251,7 +290,7 @@ impl Connection {
                 pinged_ms = None;
             }
             match pinged_ms {
-                Some(pinged) if self.since_opened_ms() > pinged + SILENCE_TIMEOUT.as_millis() as u64 => {
+                Some(pinged) if self.since_opened_ms() > pinged + self.silence_timeout().as_millis() as u64 => {
                     return self.close("the other end has gone silent");
                 }
                 Some(_) => {}

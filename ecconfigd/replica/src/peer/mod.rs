@@ -17,6 +17,9 @@
 //!     kind 1 request: u16 method, u32 time left in ms, body      2 response: body    3 refusal: u8 code, message
 //!     kind 4 ping     5 pong     6 chunk of a bulk stream        7 its end
 //! ```
+//!
+//! A pong with the id 1 says that a long frame is still arriving, and restarts the timeouts of the connection's calls.
+//! For former releases it is an ordinary pong.
 
 mod addresses;
 mod bulk;
@@ -60,6 +63,8 @@ impl Method {
     pub const TRANSFER_LEADER: Method = Method(4);
     /// Bulk: a snapshot.
     pub const SNAPSHOT: Method = Method(5);
+    /// A sign of life that waits for no disk: see `raft/election.rs`.
+    pub const PULSE: Method = Method(40);
     /// The index that a linearizable read has to wait for.
     pub const READ_INDEX: Method = Method(6);
     /// A write that a follower forwards to the leader.
@@ -98,6 +103,7 @@ impl fmt::Display for Method {
             Method::PRE_VOTE => "pre-vote",
             Method::TRANSFER_LEADER => "transfer-leader",
             Method::SNAPSHOT => "snapshot",
+            Method::PULSE => "pulse",
             Method::READ_INDEX => "read-index",
             Method::FORWARD => "forward",
             Method::FORWARD_PUSH => "forward-push",

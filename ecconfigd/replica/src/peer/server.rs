@@ -18,9 +18,10 @@ use super::frame::{self, Frame};
 use super::hello::{self, Hello, HelloResponse, VERSION};
 use super::link::write_all;
 use super::{Lane, Method, Refusal, RefusalCode};
+use crate::timing::Timing;
 
 /// How long the caller may take to send its hello.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
 /// Concurrent requests of one connection. At the limit the server stops reading, so that TCP exerts
 /// back-pressure on the caller.
 const IN_FLIGHT: usize = 256;
@@ -69,6 +70,9 @@ pub trait Service: Send + Sync + 'static {
 
     /// Called with the address that an admitted caller announces for itself.
     fn address_announced(&self, _caller: &Caller, _address: &str) {}
+
+    /// Where the progress of transfers is recorded.
+    fn timing(&self) -> &Arc<Timing>;
 
     /// Handles a request. Requests of one connection start in the order of their arrival: the future is
     /// polled once before the next request is read.
@@ -202,7 +206,11 @@ impl Server {
         caller: Arc<Caller>,
     ) -> std::io::Result<()> {
         let permits = Arc::new(Semaphore::new(IN_FLIGHT));
-        while let Some(frame) = frame::read(&mut input).await? {
+        let moves = || {
+            self.service.timing().record_progress(caller.raft_id);
+            let _ = out.try_send(Frame::Progress);
+        };
+        while let Some(frame) = frame::read_reporting(&mut input, &moves).await? {
             let (id, method, time_left_ms, body) = match frame {
                 Frame::Request { id, method, time_left_ms, body } => (id, method, time_left_ms, body),
                 Frame::Ping => {
@@ -240,7 +248,7 @@ impl Server {
     async fn serve_bulk(self, mut io: BufStream<TlsStream<TcpStream>>, caller: Arc<Caller>) -> std::io::Result<()> {
         let first = tokio::time::timeout(HELLO_TIMEOUT, frame::read(&mut io)).await.map_err(std::io::Error::from)??;
         let Some(Frame::Request { method, body, .. }) = first else { return Ok(()) };
-        let mut stream = BulkStream::new(io, caller.peer.node.clone());
+        let mut stream = BulkStream::new(io, caller.peer.node.clone(), caller.raft_id, self.service.timing().clone());
         let permit = self.bulk_permits.clone().try_acquire_owned();
         let served = match (self.service.admit(&caller, Some(method)), &permit) {
             (Err(refusal), _) => Err(refusal),

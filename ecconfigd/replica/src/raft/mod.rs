@@ -6,11 +6,14 @@
 //! * An entry carries results (packs, ref targets, times), which every replica applies alike.
 //!
 //! Messages between members: [`network`] makes openraft's calls, [`wire`] encodes them, [`crate::peer`] has
-//! the connections. The state machine is in `state/`.
+//! the connections. `pacemaker` times heartbeats and elections. The state machine is in `state/`.
 
 mod codec;
+pub(crate) mod election;
 pub mod log;
 pub mod network;
+pub(crate) mod pacemaker;
+pub(crate) mod shortcut;
 pub mod wire;
 
 use std::sync::Arc;
@@ -53,6 +56,7 @@ pub trait RaftTypes:
         NodeId = u64,
         Node = RaftNode,
         LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>,
+        Term = u64,
         Vote = Vote,
         Entry = Entry,
         Responder<openraft::raft::ClientWriteResult<Self>> = openraft::impls::ProgressResponder<
@@ -88,13 +92,14 @@ pub(crate) fn weight(entry: &Entry) -> usize {
 pub fn config(cluster: &str, keep_entries: u64) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
     let config = openraft::Config {
         cluster_name: cluster.to_owned(),
-        heartbeat_interval: 50,
-        election_timeout_min: 150,
-        election_timeout_max: 300,
-        // At least the lease plus the longest election: a leader without a quorum then stops its heartbeats,
-        // and another can be elected.
-        quorum_loss_probe_interval: Some(700),
-        enable_pre_vote: Some(true),
+        // The pacemaker triggers heartbeats and elections. What is left of these times is how long openraft waits
+        // for the answers to heartbeats, votes and reads, and that must not be what ends a wait.
+        enable_tick: false,
+        enable_heartbeat: false,
+        enable_elect: false,
+        heartbeat_interval: 30_000,
+        election_timeout_min: 60_000,
+        election_timeout_max: 61_000,
         // The committed log id is written without a sync of its own, so a restarted leader must win an
         // election to know it.
         enable_leader_restore: Some(false),
@@ -102,8 +107,8 @@ pub fn config(cluster: &str, keep_entries: u64) -> Result<Arc<openraft::Config>,
         max_in_snapshot_log_to_keep: keep_entries,
         // Followers write entries concurrently with this node.
         broadcast_submitted_on_append: Some(true),
-        // The log's reader bounds the bytes of a request; this bounds the number of small entries.
-        max_payload_entries: 64,
+        // The log's reader bounds a request. Without a bound here, a probe covers whatever `shortcut` finds.
+        max_payload_entries: u64::from(u32::MAX),
         ..Default::default()
     };
     config.validate().map(Arc::new)

@@ -2,8 +2,7 @@
 //!
 //! Appends are pipelined: up to [`WINDOW`] are in flight, and responses arrive in order. Heartbeats use the
 //! urgent lane and entries the log's lane, so that 8 MiB of packs never delay a lease. Every failure is
-//! "unreachable" to openraft, which then backs off; the message goes to its log. `pre_vote` is implemented,
-//! because openraft's default grants every PreVote, which would defeat its purpose.
+//! "unreachable" to openraft, which then backs off; the message goes to its log.
 //!
 //! Flow control: a follower that is far behind gets one small append at a time, with a pause after each, so
 //! that commits have priority on disks and processors. The pauses get shorter if the follower does not catch
@@ -11,6 +10,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +27,9 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
+use super::election::{Election, Pulse};
+use super::pacemaker::Calls;
+use super::shortcut::Shortcut;
 use super::{FAR_BEHIND, LogId, RaftNode, TypeConfig, Vote, wire};
 use crate::entry::SnapshotFile;
 use crate::peer::{Client, Lane, Method, PeerError, Target};
@@ -41,9 +44,11 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// The full pause needs a follower that receives entries so many times faster than the log grows: otherwise
 /// it would never catch up.
 const CATCH_UP_RATIO: u64 = 4;
-/// How long a follower may take to write entries to its disk. Heartbeats have openraft's own, shorter
-/// timeout.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a follower may take to write entries that have arrived. Sending them again would not make its disk faster,
+/// and the connection notices a follower that is gone.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// For the calls that a member answers from its memory.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const SNAPSHOT_PIECE_BYTES: usize = 256 << 10;
 
 /// Creates the connections to members. Without a client (a single member without an identity, as in tests)
@@ -51,26 +56,61 @@ const SNAPSHOT_PIECE_BYTES: usize = 256 << 10;
 #[derive(Clone, Default)]
 pub struct Network {
     client: Option<Client>,
+    election: Option<Arc<Election>>,
 }
 
 impl Network {
-    pub fn new(client: Option<Client>) -> Self {
-        Self { client }
+    pub(crate) fn new(client: Option<Client>, election: Arc<Election>) -> Self {
+        Self { client, election: Some(election) }
+    }
+}
+
+/// A member as the transport addresses it.
+pub(crate) fn target(raft_id: u64, node: &RaftNode) -> Target {
+    Target { raft_id, node: node.name.clone(), address: node.address.clone() }
+}
+
+impl Calls<TypeConfig> for Network {
+    fn pulse(&self, to: u64, node: &RaftNode, pulse: Pulse) -> BoxFuture<'static, Option<Pulse>> {
+        let (client, target) = (self.client.clone(), target(to, node));
+        Box::pin(async move {
+            let (client, body) = (client?, postcard::to_allocvec(&pulse).ok()?);
+            let answer =
+                client.call_on(Lane::Urgent, &target, Method::PULSE, body.into(), ANSWER_TIMEOUT).await.ok()?;
+            if pulse.leads_at.is_none() {
+                client.keep_open(&target);
+            }
+            postcard::from_bytes(&answer).ok()
+        })
+    }
+
+    fn pre_vote(
+        &self,
+        to: u64,
+        node: &RaftNode,
+        request: VoteRequest<TypeConfig>,
+    ) -> BoxFuture<'static, Option<VoteResponse<TypeConfig>>> {
+        let (client, target, body) = (self.client.clone(), target(to, node), wire::encode_vote_request(&request));
+        Box::pin(async move {
+            let answer = client?.call(&target, Method::PRE_VOTE, body, ANSWER_TIMEOUT).await.ok()?;
+            wire::decode_vote_response(answer).ok()
+        })
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Member;
 
-    async fn new_client(&mut self, target: u64, node: &RaftNode) -> Member {
-        let target = Target { raft_id: target, node: node.name.clone(), address: node.address.clone() };
-        Member { client: self.client.clone(), target, lane: Lane::Urgent }
+    async fn new_client(&mut self, to: u64, node: &RaftNode) -> Member {
+        let shortcut = self.election.as_deref().map(Shortcut::new).unwrap_or_default();
+        Member { network: self.clone(), shortcut, target: target(to, node), lane: Lane::Urgent }
     }
 }
 
 /// A connection to another member, for one of openraft's tasks.
 pub struct Member {
-    client: Option<Client>,
+    network: Network,
+    shortcut: Shortcut,
     target: Target,
     /// The urgent lane until the first entries are sent. Only replication tasks send entries; from then on
     /// all of their messages use the log's lane, because their order matters.
@@ -85,7 +125,10 @@ fn unreachable(error: impl std::fmt::Display) -> RPCError<TypeConfig> {
 
 impl Member {
     fn client(&self) -> Rpc<Client> {
-        self.client.clone().ok_or_else(|| unreachable(format!("{} cannot be reached: no identity", self.target.node)))
+        self.network
+            .client
+            .clone()
+            .ok_or_else(|| unreachable(format!("{} cannot be reached: no identity", self.target.node)))
     }
 
     async fn call_urgent(&self, method: Method, body: Bytes, within: Duration) -> Rpc<Bytes> {
@@ -219,6 +262,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'s
     }
 
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Rpc<()> {
+        let request = self.member.shortcut.replace(&request).unwrap_or(request);
         let mut append = self.member.start_append(request)?;
         self.fell_behind = append.far_behind.map(|now| self.fell_behind.unwrap_or(now));
         let pause = append.far_behind.zip(self.fell_behind).map(|(now, then)| now.pause_factor(then));
@@ -242,6 +286,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'s
             self.pause_until = Some(Instant::now() + (sent.elapsed() * factor).min(MAX_PAUSE));
         }
         let response = response.inspect_err(|_| self.failed = true)?;
+        self.member.shortcut.record(&response);
         let success = match &response {
             AppendEntriesResponse::Success => true,
             AppendEntriesResponse::PartialSuccess(upto) => *upto == last,
@@ -304,11 +349,6 @@ impl RaftNetworkV2<TypeConfig> for Member {
         wire::decode_vote_response(response).map_err(unreachable)
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
-        let response = self.call_urgent(Method::PRE_VOTE, wire::encode_vote_request(&rpc), option.hard_ttl()).await?;
-        wire::decode_vote_response(response).map_err(unreachable)
-    }
-
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -331,8 +371,10 @@ impl RaftNetworkV2<TypeConfig> for Member {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        // The successor responds only after its log is durable.
-        let within = option.hard_ttl().max(Duration::from_secs(1));
+        if let Some(election) = &self.network.election {
+            election.resign(req.from_leader());
+        }
+        let within = option.hard_ttl();
         let response = self.call_urgent(Method::TRANSFER_LEADER, wire::encode_transfer(&req), within).await?;
         serde_json::from_slice(&response).map_err(unreachable)
     }
@@ -380,7 +422,7 @@ mod tests {
     fn an_append_that_has_overtaken_another_is_no_conflict() {
         use AppendEntriesResponse::{Conflict, Success};
         let target = Target { raft_id: 2, node: "n2".into(), address: "n2:1".into() };
-        let mut member = Member { client: None, target, lane: Lane::Log };
+        let mut member = Member { network: Network::default(), shortcut: Shortcut::Done, target, lane: Lane::Log };
         let mut last_result = |responses: Vec<AppendEntriesResponse<TypeConfig>>| {
             let mut pipeline = Pipeline::new(&mut member, futures::stream::empty());
             let id = |index| Some(crate::raft::log_id(1, 1, index));

@@ -175,7 +175,7 @@ impl Simulation {
         if drift_permille.abs() > 20 {
             *inner.faults.entry(Fault::ClockDrift).or_default() += 1;
         }
-        let conditions = MachineConditions { wall_skew_ms: 0, sync_us: self.plan.sync_us };
+        let conditions = MachineConditions { wall_skew_ms: 0, sync_us: self.plan.sync_us, slower_us: 0 };
         let disk = Arc::new(Disk::new(dir));
         inner.machines.insert(
             id,

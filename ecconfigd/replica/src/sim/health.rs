@@ -67,7 +67,7 @@ impl Node {
                     sim.trace(|| format!("n{} is back in service", self.id));
                     self.state.suspect_repos().iter().for_each(|repo| self.state.clear_suspect(repo));
                     self.disk.set_outage(None);
-                    self.raft.runtime_config().elect(true);
+                    self.proposer.election.stand(true);
                 }
                 Err(why) => sim.trace(|| format!("n{} stays out of service: {why:#}", self.id)),
             }
@@ -90,7 +90,7 @@ impl Node {
 
     async fn yield_leadership(&self, component: Component) {
         if component == Component::State {
-            self.raft.runtime_config().elect(false);
+            self.proposer.election.stand(false);
         }
         let metrics = self.raft.metrics().borrow_watched().clone();
         let next = metrics.membership_config.voter_ids().find(|id| *id != self.id);

@@ -39,6 +39,7 @@ mod net;
 mod node;
 mod oracle;
 mod plan;
+mod progress;
 mod pushes;
 mod rng;
 mod run;

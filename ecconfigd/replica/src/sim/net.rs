@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use cluster::sync::locked;
 use futures::future::BoxFuture;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -31,8 +32,25 @@ use super::runtime::{Scheduler, Scope, SimConfig, now, sleep_us};
 use crate::commit::{CommitQueue, Proposer};
 use crate::core::health::Component;
 use crate::entry::SnapshotFile;
-use crate::raft::{RaftNode, SnapshotMeta, Vote};
+use crate::raft::election::{Election, Pulse};
+use crate::raft::pacemaker::Calls;
+use crate::raft::shortcut::Shortcut;
+use crate::raft::{RaftNode, SnapshotMeta, Vote, weight};
 use crate::state::{Raft, State};
+
+/// A lost message stands for a broken connection, which the caller notices after this time.
+const LOSS_NOTICED: Duration = Duration::from_millis(100);
+/// For the calls whose timeout openraft does not give.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest wait of a message behind a transfer.
+const QUEUE: Duration = Duration::from_millis(300);
+
+/// A slow line between two nodes, in each direction.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Line {
+    pub(super) delay_us: u64,
+    pub(super) bits_per_s: u64,
+}
 
 /// A node as the receiver of calls.
 #[derive(Clone)]
@@ -65,6 +83,8 @@ struct Inner {
     /// Directed links that deliver nothing.
     blocked: BTreeSet<(u64, u64)>,
     conditions: NetworkConditions,
+    /// Each with the time until which a transfer occupies it.
+    lines: BTreeMap<(u64, u64), (Line, Duration)>,
     messages: u64,
     digest: u64,
 }
@@ -77,7 +97,15 @@ pub(super) enum CallError {
 
 impl Network {
     pub(super) fn new(rng: Rng, conditions: NetworkConditions) -> Network {
-        let inner = Inner { rng, peers: BTreeMap::new(), blocked: BTreeSet::new(), conditions, messages: 0, digest: 0 };
+        let inner = Inner {
+            rng,
+            peers: BTreeMap::new(),
+            blocked: BTreeSet::new(),
+            conditions,
+            lines: BTreeMap::new(),
+            messages: 0,
+            digest: 0,
+        };
         Network { inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -92,6 +120,34 @@ impl Network {
 
     pub(super) fn set_conditions(&self, conditions: NetworkConditions) {
         locked(&self.inner).conditions = conditions;
+    }
+
+    pub(super) fn set_line(&self, one: u64, other: u64, line: Line) {
+        locked(&self.inner).lines.extend([(one, other), (other, one)].map(|link| (link, (line, Duration::ZERO))));
+    }
+
+    pub(super) fn clear_lines(&self) {
+        locked(&self.inner).lines.clear();
+    }
+
+    /// Takes the time that the line needs for these bytes. As in the product, both ends see a long transfer move.
+    async fn transfer(&self, (from, to): (u64, u64), bytes: usize) {
+        const STEP: Duration = Duration::from_millis(100);
+        let occupy = |(line, until): &mut (Line, Duration)| {
+            *until = now().max(*until) + Duration::from_micros(bytes as u64 * 8_000_000 / line.bits_per_s);
+            *until
+        };
+        let until = locked(&self.inner).lines.get_mut(&(from, to)).filter(|_| bytes > 0).map(occupy);
+        let Some(until) = until else { return };
+        while now() + STEP < until {
+            SimRuntime::sleep(STEP).await;
+            for (end, other) in [(from, to), (to, from)] {
+                if let Some(peer) = self.peer(end) {
+                    peer.proposer.timing().record_progress(other);
+                }
+            }
+        }
+        SimRuntime::sleep(until.saturating_sub(now())).await;
     }
 
     /// Blocks exactly these links.
@@ -115,6 +171,9 @@ impl Network {
         // One message in fifty takes ten times as long.
         if inner.rng.chance(20) {
             us *= 10;
+        }
+        if let Some((line, until)) = inner.lines.get(&(from, to)) {
+            us += line.delay_us + until.saturating_sub(now()).min(QUEUE).as_micros() as u64;
         }
         let lost = inner.rng.chance(lost_permille) || inner.blocked.contains(&(from, to));
         let event = now().as_nanos() as u64 ^ (from << 56) ^ (to << 48) ^ u64::from(lost);
@@ -199,9 +258,9 @@ impl Network {
         drop(answer);
         match Scheduler::timeout(ttl, answered).await {
             Ok(Ok(done)) => done,
-            // All copies are lost, which the caller only notices by its timeout.
+            // All copies are lost.
             Ok(Err(_)) => {
-                Scheduler::sleep(ttl).await;
+                Scheduler::sleep(LOSS_NOTICED).await;
                 Err(CallError::Timeout(ttl))
             }
             Err(_) => Err(CallError::Timeout(ttl)),
@@ -214,13 +273,47 @@ impl Network {
 pub(super) struct LinkFactory {
     pub(super) net: Network,
     pub(super) from: u64,
+    pub(super) election: Arc<Election>,
+}
+
+impl LinkFactory {
+    /// A call that the other node's [`Election`] answers while its Raft runs.
+    fn ask<T: Send + 'static>(
+        &self,
+        to: u64,
+        answer: impl FnOnce(&Election) -> T + Clone + Send + 'static,
+    ) -> BoxFuture<'static, Option<T>> {
+        let (net, link) = (self.net.clone(), (self.from, to));
+        let work = move |peer: Peer| -> BoxFuture<'static, Option<T>> {
+            let runs = peer.raft.metrics().borrow_watched().running_state.is_ok();
+            Box::pin(std::future::ready(runs.then(|| answer(&peer.proposer.election))))
+        };
+        Box::pin(async move { net.call_once(link, CALL_TIMEOUT, work).await.ok() })
+    }
+}
+
+impl Calls<SimConfig> for LinkFactory {
+    fn pulse(&self, to: u64, _: &RaftNode, pulse: Pulse) -> BoxFuture<'static, Option<Pulse>> {
+        let from = self.from;
+        self.ask(to, move |election| election.answer_pulse(from, pulse))
+    }
+
+    fn pre_vote(
+        &self,
+        to: u64,
+        _: &RaftNode,
+        request: VoteRequest<SimConfig>,
+    ) -> BoxFuture<'static, Option<VoteResponse<SimConfig>>> {
+        self.ask(to, move |election| election.answer_pre_vote(&request))
+    }
 }
 
 impl RaftNetworkFactory<SimConfig> for LinkFactory {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, _node: &RaftNode) -> Link {
-        Link { net: self.net.clone(), from: self.from, to: target }
+        let (election, shortcut) = (self.election.clone(), Shortcut::new(&self.election));
+        Link { net: self.net.clone(), from: self.from, to: target, election, shortcut }
     }
 }
 
@@ -229,6 +322,8 @@ pub(super) struct Link {
     net: Network,
     from: u64,
     to: u64,
+    election: Arc<Election>,
+    shortcut: Shortcut,
 }
 
 impl Link {
@@ -236,6 +331,29 @@ impl Link {
         match error {
             CallError::Refused => Unreachable::new(&AnyError::error("connection refused")).into(),
             CallError::Timeout(timeout) => Timeout { action, id: self.from, target: self.to, timeout }.into(),
+        }
+    }
+
+    async fn append(
+        &mut self,
+        rpc: AppendEntriesRequest<SimConfig>,
+    ) -> Result<AppendEntriesResponse<SimConfig>, RPCError<SimConfig>> {
+        let bytes = rpc.entries.iter().map(weight).sum();
+        self.net.transfer((self.from, self.to), bytes).await;
+        let work = move |peer: Peer| -> BoxFuture<'static, _> {
+            Box::pin(async move {
+                peer.proposer.election.hear(&rpc.vote);
+                // As in the product: a node whose state is being replaced accepts no entries.
+                if !rpc.entries.is_empty() && peer.disk.outage() == Some(Component::State) {
+                    return None;
+                }
+                peer.raft.append_entries(rpc).await.ok()
+            })
+        };
+        let done = self.net.call((self.from, self.to), CALL_TIMEOUT, work).await;
+        match done {
+            Err(_) if mutants::is_on(Mutant::AckBeforeQuorum) => Ok(AppendEntriesResponse::Success),
+            done => done.map_err(|error| self.error(RPCTypes::AppendEntries, error)),
         }
     }
 }
@@ -246,22 +364,18 @@ impl RaftNetworkV2<SimConfig> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<SimConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<SimConfig>, RPCError<SimConfig>> {
-        let work = move |peer: Peer| -> BoxFuture<'static, _> {
-            Box::pin(async move {
-                // As in the product: a node whose state is being replaced accepts no entries.
-                if !rpc.entries.is_empty() && peer.disk.outage() == Some(Component::State) {
-                    return None;
-                }
-                peer.raft.append_entries(rpc).await.ok()
-            })
-        };
-        let done = self.net.call((self.from, self.to), option.hard_ttl(), work).await;
-        match done {
-            Err(_) if mutants::is_on(Mutant::AckBeforeQuorum) => Ok(AppendEntriesResponse::Success),
-            done => done.map_err(|error| self.error(RPCTypes::AppendEntries, error)),
+        while let Some(guess) = self.shortcut.replace(&rpc) {
+            let guessed = guess.prev_log_id;
+            let response = self.append(guess).await?;
+            self.shortcut.record(&response);
+            if matches!(response, AppendEntriesResponse::Success) {
+                return Ok(AppendEntriesResponse::PartialSuccess(guessed));
+            }
         }
+        self.shortcut = Shortcut::Done;
+        self.append(rpc).await
     }
 
     async fn vote(
@@ -269,19 +383,14 @@ impl RaftNetworkV2<SimConfig> for Link {
         rpc: VoteRequest<SimConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<SimConfig>, RPCError<SimConfig>> {
-        let work =
-            move |peer: Peer| -> BoxFuture<'static, _> { Box::pin(async move { peer.raft.vote(rpc).await.ok() }) };
-        let done = self.net.call((self.from, self.to), option.hard_ttl(), work).await;
-        done.map_err(|error| self.error(RPCTypes::Vote, error))
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<SimConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<SimConfig>, RPCError<SimConfig>> {
-        let work =
-            move |peer: Peer| -> BoxFuture<'static, _> { Box::pin(async move { peer.raft.pre_vote(rpc).await.ok() }) };
+        let work = move |peer: Peer| -> BoxFuture<'static, _> {
+            Box::pin(async move {
+                match peer.proposer.election.admit_vote(rpc) {
+                    Ok(rpc) => peer.raft.vote(rpc).await.ok(),
+                    Err(refusal) => Some(refusal),
+                }
+            })
+        };
         let done = self.net.call((self.from, self.to), option.hard_ttl(), work).await;
         done.map_err(|error| self.error(RPCTypes::Vote, error))
     }
@@ -291,11 +400,11 @@ impl RaftNetworkV2<SimConfig> for Link {
         vote: Vote,
         snapshot: openraft::alias::SnapshotOf<SimConfig, SnapshotFile>,
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<SimConfig>, StreamingError<SimConfig>> {
         let bundle = Arc::new(SnapshotBundle::pack(snapshot, self.net.peer(self.from).as_ref()));
         let work = move |peer: Peer| -> BoxFuture<'static, _> { Box::pin(install_snapshot(peer, vote, bundle)) };
-        let done = self.net.call((self.from, self.to), option.hard_ttl() * 4, work).await;
+        let done = self.net.call((self.from, self.to), CALL_TIMEOUT, work).await;
         done.map_err(|error| match error {
             CallError::Refused => Unreachable::new(&AnyError::error("connection refused")).into(),
             CallError::Timeout(timeout) => {
@@ -309,7 +418,9 @@ impl RaftNetworkV2<SimConfig> for Link {
         req: TransferLeaderRequest<SimConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<SimConfig>, RPCError<SimConfig>> {
+        self.election.resign(req.from_leader());
         let work = move |peer: Peer| -> BoxFuture<'static, _> {
+            peer.proposer.election.resign(req.from_leader());
             Box::pin(async move { peer.raft.handle_transfer_leader(req).await.ok() })
         };
         let done = self.net.call((self.from, self.to), option.hard_ttl(), work).await;

@@ -20,8 +20,9 @@ use super::runtime::{Scope, SimConfig, now, sleep_us};
 use crate::commit::{CommitQueue, Proposer};
 use crate::core::health::Component;
 use crate::environment::Environment;
-use crate::raft::config;
+use crate::raft::election::Election;
 use crate::raft::log::LogStore;
+use crate::raft::{config, pacemaker};
 use crate::state::{Raft, State, StateMachine};
 
 /// The size of the log's segments: small, so that a run needs several.
@@ -49,12 +50,14 @@ pub(super) struct SimEnvironment {
 pub(super) struct MachineConditions {
     pub(super) wall_skew_ms: i64,
     pub(super) sync_us: (u64, u64),
+    /// What the hardware adds to every sync.
+    pub(super) slower_us: u64,
 }
 
 impl SimEnvironment {
     fn sync_us(&self) -> u64 {
-        let (low, high) = locked(&self.conditions).sync_us;
-        locked(&self.rng).between(low, high)
+        let MachineConditions { sync_us: (low, high), slower_us, .. } = *locked(&self.conditions);
+        slower_us + locked(&self.rng).between(low, high)
     }
 }
 
@@ -146,10 +149,15 @@ impl Node {
         log.check_reaches(view.applied_index())?;
         drop(view);
         let config = config("sim", compact_entries / 2)?;
-        let links = LinkFactory { net: sim.net(), from: id };
+        let election = Election::new(log.clone());
+        let links = LinkFactory { net: sim.net(), from: id, election: election.clone() };
+        let calls = links.clone();
         let raft = Raft::<SimConfig>::new(id, config, links, log.clone(), StateMachine::new(state.clone())).await;
         let raft = raft.context("raft does not start")?;
-        let proposer = Proposer { raft: raft.clone(), state: state.clone() };
+        // Some runs are of a cluster whose version has no pulses.
+        let knows_pulses = sim.plan.hardware.is_some() || !sim.plan.seed.is_multiple_of(5);
+        scope.spawn(pacemaker::run(raft.clone(), election.clone(), calls, move || knows_pulses));
+        let proposer = Proposer { raft: raft.clone(), state: state.clone(), election };
         let (queue, committer) = CommitQueue::new(proposer.clone(), Default::default(), 64);
         scope.spawn(committer);
         let node = Node { id, scope: scope.clone(), raft, state, log, proposer, queue, environment, disk };

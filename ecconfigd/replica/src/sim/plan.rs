@@ -2,6 +2,7 @@
 
 use super::damage::Damage;
 use super::net::NetworkConditions;
+use super::progress::Hardware;
 use super::rng::Rng;
 
 #[derive(Debug, Clone)]
@@ -21,6 +22,8 @@ pub(super) struct Plan {
     pub(super) think_us: (u64, u64),
     pub(super) network: NetworkConditions,
     pub(super) sync_us: (u64, u64),
+    /// Slow disks and lines on top of these.
+    pub(super) hardware: Option<Hardware>,
     /// The log is compacted after this many entries.
     pub(super) compact_entries: u64,
     /// The range of the interval between two faults.
@@ -51,6 +54,7 @@ impl Plan {
                 delay_us: (low_us, low_us * rng.between(2, 6)),
             },
             sync_us: (100, *rng.pick(&[500, 2_000, 10_000]).unwrap_or(&500)),
+            hardware: None,
             compact_entries: rng.between(6, 40),
             fault_interval_ms: (20, rng.between(60, 300)),
             membership: rng.chance(350),

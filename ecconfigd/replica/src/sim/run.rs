@@ -26,7 +26,7 @@ use super::plan::Plan;
 use super::rng::Rng;
 use super::runtime::{Scheduler, now, sleep_us};
 use super::subscribers::{self, Inbox};
-use super::{health, nemesis};
+use super::{health, nemesis, progress};
 use crate::commit::Propose as _;
 use crate::entry::Op;
 use crate::raft::RaftNode;
@@ -94,8 +94,10 @@ async fn run_cluster(sim: &Simulation, dir: &Path) -> u64 {
         if sim.plan.damage == Some(Damage::Row) {
             drop(Scheduler::spawn(health::ticks(sim.clone())));
         }
+        progress::slow_down(sim);
         run_load(sim, dir).await;
         nemesis::heal(sim).await;
+        progress::check(sim).await;
         nemesis::remove_lost_machines(sim).await;
         let members = await_convergence(sim).await;
         check_invariants(sim, &members);

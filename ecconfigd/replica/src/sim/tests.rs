@@ -9,6 +9,7 @@ use super::faults::{Counts, Fault};
 use super::mutants::Mutant;
 use super::net::NetworkConditions;
 use super::plan::Plan;
+use super::progress;
 use super::run::{Report, run};
 
 /// The number of seeds of one test of the system tier. Four tests share the work, so that several cores are used.
@@ -92,6 +93,26 @@ fn seeds_2() {
 #[ignore = "system tier"]
 fn seeds_3() {
     seeds(3);
+}
+
+/// `ECC_SIM_SEED` selects one seed, with its whole trace.
+fn progresses(seeds: std::ops::Range<u64>) {
+    let only = setting::<u64>("ECC_SIM_SEED");
+    for seed in only.map_or(seeds, |seed| seed..seed + 1) {
+        let Report { failure, lines, .. } = run(Plan { verbose: only.is_some(), ..progress::plan(seed) }, None);
+        assert_eq!(failure, None, "{}\nreplay it by running this test with ECC_SIM_SEED={seed}", lines.join("\n"));
+    }
+}
+
+#[test]
+fn slow_hardware_makes_progress() {
+    progresses(0..8);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn slow_hardware_makes_progress_with_more_seeds() {
+    progresses(8..setting("ECC_SIM_SEEDS").unwrap_or(80));
 }
 
 #[test]

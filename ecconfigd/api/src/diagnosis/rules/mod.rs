@@ -2,6 +2,7 @@
 
 mod changes;
 mod daemons;
+mod hardware;
 mod nodes;
 mod servers;
 

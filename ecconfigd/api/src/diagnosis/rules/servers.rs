@@ -7,7 +7,7 @@ use cluster::api::{Checkup, MemberState};
 use cluster::version::Obstacle;
 use ecconfigd_replica::entry::rfc3339;
 
-use super::DAY_MS;
+use super::{DAY_MS, hardware};
 use crate::diagnosis::facts::Facts;
 use crate::findings::{Found, Verdicts, codes, one_line};
 
@@ -21,13 +21,16 @@ const BACKUP_VALID_MS: u64 = 7 * DAY_MS + DAY_MS / 4;
 pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     let leader = leader(facts);
     if let Err(why) = &leader {
+        let causes = hardware::causes(&facts.survey.measured);
         verdicts.add(
-            Found::new(&codes::NO_LEADER, format!("{why}, so the states of all nodes may be outdated")).on(&facts.own),
+            Found::new(&codes::NO_LEADER, format!("{why}, so the states of all nodes may be outdated{causes}"))
+                .on(&facts.own),
         );
     }
     for member in &facts.survey.members {
         server(facts, member, leader.as_deref().ok(), verdicts);
     }
+    hardware::judge(&facts.group.members, &facts.survey.measured, verdicts);
     voters(facts, verdicts);
     version(facts, verdicts);
     backups(facts, verdicts);
@@ -37,6 +40,10 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
 
 fn trouble(member: &MemberState) -> Option<ServerTrouble> {
     member.trouble.as_deref().map(|text| ServerTrouble::of(text).0)
+}
+
+fn hangs(facts: &Facts, node: &str) -> bool {
+    facts.survey.measured.get(node).is_some_and(|measured| measured.hung.is_some())
 }
 
 /// Whether this node has a server that answers.
@@ -59,6 +66,7 @@ fn leader(facts: &Facts) -> Result<String, String> {
     let voters = voter_names(facts);
     let cannot_write = |member: &&MemberState| {
         matches!(trouble(member), Some(ServerTrouble::Silent | ServerTrouble::Failed | ServerTrouble::ReadOnly))
+            || hangs(facts, &member.node)
     };
     let lost = facts.survey.members.iter().filter(|member| voters.contains(&member.node.as_str()));
     let lost: Vec<&str> = lost.filter(cannot_write).map(|member| member.node.as_str()).collect();
@@ -77,6 +85,8 @@ fn server(facts: &Facts, member: &MemberState, leader: Option<&str>, verdicts: &
     match trouble(member) {
         Some(ServerTrouble::Silent) => return verdicts.add(found(&codes::SERVER_DOWN)),
         Some(ServerTrouble::ReadOnly) => verdicts.add(found(&codes::SERVER_READ_ONLY)),
+        // The cause has a finding of its own.
+        Some(ServerTrouble::Starting) if hangs(facts, node) => {}
         Some(ServerTrouble::Starting | ServerTrouble::Stopping) => verdicts.add(found(&codes::SERVER_NOT_READY)),
         Some(ServerTrouble::OutOfService) => verdicts.add(found(&codes::SERVER_OUT_OF_SERVICE)),
         Some(ServerTrouble::Failed | ServerTrouble::Other) => verdicts.add(found(&codes::SERVER_FAILED)),

@@ -78,6 +78,7 @@ mod topic {
     pub(super) const VOTERS: Topic = Topic { check: "voters", audience: All };
     pub(super) const VERSION: Topic = Topic { check: "version", audience: All };
     pub(super) const SERVER_DISK: Topic = Topic { check: "disk", audience: Administrators };
+    pub(super) const SYNC: Topic = Topic { check: "sync", audience: Administrators };
     pub(super) const SETTINGS: Topic = Topic { check: "settings", audience: Administrators };
     pub(super) const CLOCK: Topic = Topic { check: "clock", audience: Administrators };
     pub(super) const REPLICAS: Topic = Topic { check: "replicas", audience: Administrators };

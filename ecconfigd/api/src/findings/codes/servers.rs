@@ -37,6 +37,18 @@ kinds! {
         "The free disk space of a server is unknown",
         "Check that the data directory of ecconfigd on {NODE} is mounted and responds.")
         .sent_after(30);
+    SERVER_DISK_HUNG = bad("server-disk-hung", topic::READY,
+        "A server is not ready, because its disk does not answer",
+        "Check the storage of {NODE}, and read `dmesg` there. The server continues by itself when the disk answers.")
+        .sent_after(10);
+    SERVER_DISK_SLOW = warn("server-disk-slow", topic::SYNC,
+        "A server's disk takes 150 ms or more for a sync, which delays commits and elections",
+        "Find what else uses the disk of {NODE}, or move the data directory of ecconfigd to a faster one.")
+        .shown_after(5);
+    VOTERS_FRAGILE = warn("voters-fragile", topic::VOTERS,
+        "After the loss of one voter, the others would be too slow or too far apart",
+        "Mend the disk or the line that is named, or give the vote to a better server with `eccfg node promote NODE`.")
+        .shown_after(5);
     CLOCK_SKEWED = warn("clock-skewed", topic::CLOCK,
         "The clocks of two servers differ by 2 seconds or more",
         "Run `timedatectl` on both, and `timedatectl set-ntp true` where the clock is not synchronized.")

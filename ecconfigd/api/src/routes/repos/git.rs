@@ -102,7 +102,7 @@ struct View {
 impl View {
     /// A linearizable snapshot: it contains everything that was committed before the call.
     async fn linearizable(app: &App, repo: &RepoName) -> Result<Self, ApiError> {
-        let linearized = tokio::time::timeout(app.limits.current().request_timeout, app.core.linearize()).await;
+        let linearized = app.core.timing().within(app.limits.current().request_timeout, app.core.linearize()).await;
         linearized.map_err(|_| ApiError::new(Code::Unavailable, "a majority of the servers does not respond"))??;
         Self::local(app, repo)
     }

@@ -61,7 +61,7 @@ impl App {
     }
 
     pub(crate) fn min_revision_wait(&self) -> Duration {
-        MIN_REVISION_WAIT.min(self.limits.current().max_wait)
+        self.core.timing().stretch(MIN_REVISION_WAIT).min(self.limits.current().max_wait)
     }
 
     /// Authorizes a read request and resolves its revision.

@@ -196,7 +196,7 @@ impl<'a> SelfCheck<'a> {
         // A tick makes every replica hash its table at the same index.
         let before = self.core.inner.proposer.state.newest_digest();
         self.core.writer(&Actor::Server).propose_one(Op::Tick).await?;
-        let deadline = tokio::time::Instant::now() + DIGESTS_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + self.core.timing().stretch(DIGESTS_TIMEOUT);
         let others = self.core.other_members();
         let mut index = None;
         loop {

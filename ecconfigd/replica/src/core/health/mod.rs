@@ -363,7 +363,7 @@ impl SelfCheck<'_> {
     async fn yield_leadership(self) {
         let Some(outage) = self.health.outage() else { return };
         if outage.component == Component::State {
-            self.core.inner.proposer.raft.runtime_config().elect(false);
+            self.core.inner.proposer.election.stand(false);
         }
         let in_service = |id| !self.health.is_out(id);
         leadership::transfer_away(&self.core.inner.proposer, &outage.why, in_service).await;
@@ -386,7 +386,7 @@ impl SelfCheck<'_> {
         self.update_marker(cluster::os::files::remove).await;
         self.health.outage.send_replace(None);
         self.health.healed.fetch_add(1, Ordering::Relaxed);
-        self.core.inner.proposer.raft.runtime_config().elect(self.core.read_only().is_none());
+        self.core.inner.proposer.election.stand(self.core.read_only().is_none());
         tracing::info!("this node's data is repaired: it is in service again");
     }
 
@@ -455,7 +455,7 @@ impl SelfCheck<'_> {
         let (index, own) = (view.applied_index(), hex::encode(view.hash));
         let voters: Vec<u64> = view.membership.voter_ids().collect();
         let others = self.core.other_members();
-        let deadline = tokio::time::Instant::now() + AGREE_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + self.core.timing().stretch(AGREE_TIMEOUT);
         loop {
             let responses = self.fetch_hashes(&request, &others).await;
             let (mut equal, mut pending) = (usize::from(voters.contains(&self.core.inner.raft_id)), Vec::new());

@@ -187,7 +187,7 @@ pub(in crate::core) async fn run(core: Core) {
         }
         if health.is_out_for(Component::Objects) {
             // The log may restore the missing objects.
-            let _ = tokio::time::timeout(REPLAY_TIMEOUT, core.linearize()).await;
+            let _ = core.timing().within(REPLAY_TIMEOUT, core.linearize()).await;
             match repair(&core).await {
                 Ok(()) => {
                     // Reads from before the repair are accounted for.

@@ -26,7 +26,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -45,11 +45,15 @@ use self::writer::FullSegment;
 pub(crate) use self::writer::{Request, Writer};
 use super::{Entry, FAR_BEHIND, LogId, RaftTypes, Vote};
 use crate::environment::{self, Environment};
+use crate::timing::Timing;
 
 /// Requests queued for the writer. openraft has a handful in flight; when the queue is full, openraft waits.
 const QUEUE: usize = 256;
-/// Limit of one read, for a replication request or for applying, beyond the first entry.
+/// Limit of one read for applying, beyond the first entry.
 const READ_BYTES: usize = 8 << 20;
+/// The same for a replication request, which is sent again as a whole if its connection breaks.
+const REQUEST_BYTES: usize = 1 << 20;
+const REQUEST_ENTRIES: u64 = 64;
 /// The same for a follower that is far behind: a large sync there would delay other syncs on its disk.
 const FAR_BEHIND_READ_BYTES: usize = 256 << 10;
 
@@ -129,6 +133,8 @@ pub struct LogStore {
     requests: mpsc::Sender<Request>,
     stats: Arc<LogStats>,
     environment: Arc<dyn Environment>,
+    timing: Arc<Timing>,
+    is_saving_vote: Arc<AtomicBool>,
 }
 
 impl LogStore {
@@ -152,12 +158,28 @@ impl LogStore {
         let io = |action, source| LogError::Io { action, path: dir.to_owned(), source };
         std::fs::create_dir_all(dir).map_err(|e| io("create", e))?;
         let stats = Arc::new(LogStats::default());
-        let mut writer = recover(dir, segment_bytes, stats.clone())?;
+        let timing = Timing::new(environment.clone());
+        let mut writer = recover(dir, segment_bytes, stats.clone(), timing.clone())?;
         locked(&writer.index).shrink_cache();
         writer.synced = writer.next_sequence.saturating_sub(1);
         let index = writer.index.clone();
         let (requests, receiver) = mpsc::channel(QUEUE);
-        Ok((LogStore { index, requests, stats, environment }, writer, receiver))
+        Ok((LogStore { index, requests, stats, environment, timing, is_saving_vote: Arc::default() }, writer, receiver))
+    }
+
+    /// The measurements that this log reports its syncs to.
+    pub(crate) fn timing(&self) -> Arc<Timing> {
+        self.timing.clone()
+    }
+
+    /// The vote and the last entry, which may not be durable yet.
+    pub(super) fn position(&self) -> (Vote, Option<LogId>) {
+        let index = locked(&self.index);
+        (index.vote.unwrap_or_else(|| Vote::new(0, 0)), index.last())
+    }
+
+    pub(super) fn is_saving_vote(&self) -> bool {
+        self.is_saving_vote.load(Ordering::Relaxed)
     }
 
     pub fn stats(&self) -> Arc<LogStats> {
@@ -228,7 +250,7 @@ impl LogStore {
 }
 
 /// Reads all segments and returns a writer that continues after them.
-fn recover(dir: &Path, segment_bytes: u64, stats: Arc<LogStats>) -> Result<Writer, LogError> {
+fn recover(dir: &Path, segment_bytes: u64, stats: Arc<LogStats>, timing: Arc<Timing>) -> Result<Writer, LogError> {
     let mut index = Index::default();
     let mut full: Vec<FullSegment> = Vec::new();
     let mut end = HEADER_BYTES;
@@ -289,6 +311,7 @@ fn recover(dir: &Path, segment_bytes: u64, stats: Arc<LogStats>) -> Result<Write
         segment_bytes,
         index,
         stats,
+        timing,
         full,
         segment,
         highest_index,
@@ -371,7 +394,8 @@ impl<C: RaftTypes> RaftLogReader<C> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let last = locked(&self.index).last().map_or(0, |id| id.index);
         let far_behind = start + FAR_BEHIND < last;
-        self.read(start, end, if far_behind { FAR_BEHIND_READ_BYTES } else { READ_BYTES }).await
+        let end = end.min(start + REQUEST_ENTRIES);
+        self.read(start, end, if far_behind { FAR_BEHIND_READ_BYTES } else { REQUEST_BYTES }).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -392,8 +416,16 @@ impl<C: RaftTypes> RaftLogStorage<C> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        locked(&self.index).vote = Some(*vote);
-        self.request(|done| Request::Vote { vote: *vote, done }).await
+        let before = locked(&self.index).vote.replace(*vote);
+        // That a durable vote has won is no promise: a member that forgets it learns it again. This saves an election
+        // two syncs.
+        if vote.committed && before.is_some_and(|before| before.leader_id == vote.leader_id) {
+            return self.send(Request::Won { vote: *vote }).await;
+        }
+        self.is_saving_vote.store(true, Ordering::Relaxed);
+        let saved = self.request(|done| Request::Vote { vote: *vote, done }).await;
+        self.is_saving_vote.store(false, Ordering::Relaxed);
+        saved
     }
 
     /// Written with the next batch, never by itself: it only lets a restarted member apply entries before an

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cluster::sync::locked;
 use tokio::sync::{mpsc, oneshot};
@@ -18,6 +18,7 @@ use super::index::{Index, Location};
 use super::record::{self, Record};
 use super::segment::{HEADER_BYTES, Segment};
 use crate::raft::{Entry, LogId, Vote};
+use crate::timing::Timing;
 
 /// Size of a batch: enough that one sync serves all queued requests, small enough for the processor's caches.
 const BATCH_BYTES: usize = 8 << 20;
@@ -28,6 +29,7 @@ type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(crate) enum Request {
     Append { entries: Vec<Entry>, done: Flushed },
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
+    Won { vote: Vote },
     Truncate { keep_upto: Option<u64>, done: oneshot::Sender<io::Result<()>> },
     Purge { upto: LogId, done: oneshot::Sender<io::Result<()>> },
     Close { done: oneshot::Sender<io::Result<()>> },
@@ -60,6 +62,7 @@ pub(crate) struct Writer {
     pub(super) segment_bytes: u64,
     pub(super) index: Arc<Mutex<Index>>,
     pub(super) stats: Arc<LogStats>,
+    pub(super) timing: Arc<Timing>,
     /// The segments before the current one, oldest first.
     pub(super) full: Vec<FullSegment>,
     pub(super) segment: Arc<Segment>,
@@ -87,6 +90,8 @@ pub(super) struct Batch {
     purge: Option<LogId>,
     pub(super) must_sync: bool,
     pub(super) close: bool,
+    /// When the write began, if it ends with a sync.
+    begun: Option<Duration>,
 }
 
 impl Writer {
@@ -136,6 +141,7 @@ impl Writer {
                 batch.acknowledgements.push(Acknowledgement::Callback(done));
             }
             Request::Vote { vote, done } => self.add_record(batch, &Record::Vote(vote), done),
+            Request::Won { vote } => _ = self.encode(batch, &Record::Vote(vote)),
             Request::Truncate { keep_upto, done } => self.add_record(batch, &Record::Truncate(keep_upto), done),
             Request::Purge { upto, done } => {
                 self.add_record(batch, &Record::Purge(upto), done);
@@ -182,6 +188,7 @@ impl Writer {
 
     /// Writes the batch, without a sync.
     pub(super) fn write_batch(&mut self, batch: &mut Batch) {
+        batch.begun = batch.must_sync.then(|| self.timing.begin_sync());
         if self.failed.is_none()
             && let Err(error) = self.write(batch)
         {
@@ -198,6 +205,9 @@ impl Writer {
             && let Err(error) = self.sync()
         {
             self.fail("sync the log", &error);
+        }
+        if let Some(begun) = batch.begun {
+            self.timing.end_sync(begun);
         }
         if self.failed.is_none()
             && let Some(upto) = batch.purge

@@ -1,0 +1,149 @@
+//! Whether this server keeps up with the cluster: its disk answers, and it is not far behind the leader.
+//!
+//! A server that does not is not ready. If that lasts and another server works, it disconnects its watchers, so that
+//! agents move to a server that has their commits.
+
+use std::collections::VecDeque;
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster::sync::locked;
+use tokio::sync::oneshot;
+
+use super::Core;
+use crate::timing::Timing;
+
+/// An idle disk is probed so often. With the default `disk_timeout`, a hang shows within five seconds.
+const PROBE_INTERVAL: Duration = Duration::from_millis(1500);
+/// Probes take no more than one part in so many of a slow disk's time.
+const PROBE_SHARE: u32 = 10;
+/// Watchers stay for so long: a short stall is not worth thousands of new connections.
+const MOVE_AFTER: Duration = Duration::from_secs(3);
+/// The leader's progress is noted at this interval, …
+const MARK_INTERVAL: Duration = Duration::from_millis(500);
+/// … up to so many times. Then the newest mark is moved, which can only make this server seem further behind.
+const MAX_MARKS: usize = 4096;
+/// A server that lacks more entries for two seconds is far behind, however short a time it has known of them.
+const MANY_ENTRIES: u64 = 1000;
+
+#[derive(Default)]
+pub(super) struct KeepingUp {
+    /// Indexes that the leader has applied and this server has not, with the times when it learned of them.
+    marks: Mutex<VecDeque<(u64, Duration)>>,
+    lagging_since: Mutex<Option<Duration>>,
+    /// Why watchers are refused.
+    refusal: Mutex<Option<String>>,
+}
+
+impl KeepingUp {
+    /// Records the index that the leader has applied.
+    pub(super) fn mark(&self, index: u64, now: Duration) {
+        let mut marks = locked(&self.marks);
+        // A new leader may have applied less.
+        marks.retain(|(marked, _)| *marked <= index);
+        let is_full = marks.len() >= MAX_MARKS;
+        match marks.back_mut() {
+            Some((marked, at)) if *marked == index || now < *at + MARK_INTERVAL => {}
+            Some((marked, _)) if is_full => *marked = index,
+            _ => marks.push_back((index, now)),
+        }
+    }
+
+    pub(super) fn refusal(&self) -> Option<String> {
+        locked(&self.refusal).clone()
+    }
+
+    fn is_far_behind(&self, applied: u64, now: Duration, timeout: Duration) -> bool {
+        let mut marks = locked(&self.marks);
+        marks.retain(|(index, _)| *index > applied);
+        let allowed = |index: u64| if index > applied + MANY_ENTRIES { 4 * MARK_INTERVAL } else { timeout };
+        marks.iter().any(|(index, at)| now > *at + allowed(*index))
+    }
+}
+
+impl Core {
+    /// Why this server does not keep up, if so. Called several times a second; disconnects the watchers when it is time.
+    pub(super) fn check_keeping_up(&self) -> Option<String> {
+        let (own, timing) = (&self.inner.keeping_up, self.timing());
+        let (now, timeout) = (timing.now(), timing.stretch(timing.settings().lag_timeout));
+        let is_behind = !self.is_leader() && own.is_far_behind(self.view().applied_index(), now, timeout);
+        let why = match timing.hung() {
+            Some(_) => Some("the disk of this server hangs: a sync does not end".to_owned()),
+            None => is_behind.then(|| "this server is far behind the leader".to_owned()),
+        };
+        let mut since = locked(&own.lagging_since);
+        match (&why, *since) {
+            (Some(why), None) => tracing::warn!("not ready: {why}"),
+            (None, Some(_)) => tracing::info!("this server keeps up again"),
+            _ => {}
+        }
+        *since = why.as_ref().map(|_| since.unwrap_or(now));
+        let must_move = since.is_some_and(|since| now > since + MOVE_AFTER) && !timing.working_members().is_empty();
+        let before = std::mem::replace(&mut *locked(&own.refusal), why.clone().filter(|_| must_move));
+        if must_move && before.is_none() {
+            self.inner.proposer.state.hub().disconnect_watchers();
+        }
+        why
+    }
+
+    /// Why requests that need the log are left to other servers, if so: here they would only wait.
+    pub(super) fn stuck(&self) -> Option<String> {
+        self.inner.keeping_up.refusal().filter(|_| self.timing().hung().is_some())
+    }
+}
+
+/// Writes to the disk while the log does not, so that its speed is always known. Runs until the core stops.
+pub(super) async fn probe_disk(core: Core) {
+    let timing = &core.inner.proposer.election.timing;
+    let probing = async {
+        loop {
+            let (syncs, now) = (timing.syncs(), timing.now());
+            let interval = PROBE_INTERVAL.max(PROBE_SHARE * syncs.last().min(syncs.typical().unwrap_or_default()));
+            match (syncs.idle_since().unwrap_or(now) + interval).checked_sub(now) {
+                Some(left) => tokio::time::sleep(left.min(PROBE_INTERVAL)).await,
+                None => probe(timing.clone(), core.data_dir().to_owned()).await,
+            }
+        }
+    };
+    core.inner.stopping.run_until_cancelled(probing).await;
+}
+
+/// On a thread of its own, for which the end of the process does not wait.
+async fn probe(timing: Arc<Timing>, dir: std::path::PathBuf) {
+    let (running, ended) = oneshot::channel::<()>();
+    let started = std::thread::Builder::new().name("disk-probe".into()).spawn(move || {
+        let begun = timing.begin_sync();
+        // A disk that fails or is full has answered.
+        drop(
+            tempfile::tempfile_in(dir).and_then(|file| file.write_all_at(b"probe", 0).and_then(|()| file.sync_data())),
+        );
+        timing.end_sync(begun);
+        drop(running);
+    });
+    match started {
+        Ok(_) => drop(ended.await),
+        Err(_) => tokio::time::sleep(PROBE_INTERVAL).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_counts_by_time_and_by_entries() {
+        let seconds = Duration::from_secs;
+        let first_behind = |entries_per_s: u64, lag_s: u64| {
+            let own = KeepingUp::default();
+            (1..60).find(|now| {
+                own.mark(now * entries_per_s, seconds(*now));
+                own.is_far_behind(now.saturating_sub(lag_s) * entries_per_s, seconds(*now), seconds(10))
+            })
+        };
+        assert_eq!(first_behind(1, 5), None);
+        assert_eq!(first_behind(1, 20), Some(12));
+        assert_eq!(first_behind(5000, 1), None);
+        assert_eq!(first_behind(5000, 5), Some(4));
+    }
+}
