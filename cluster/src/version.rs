@@ -58,6 +58,8 @@ pub enum Feature {
     Diagnosis,
     /// The parents of tokens, and the records from which the names in certificates follow.
     Trust,
+    /// Between servers: pulses, measured sync times and round trips, and transfers that report progress and resume.
+    Pulses,
     /// In `duravip.toml`: required and named hooks, and checks that rank. Also the messages between members that these
     /// need.
     RequiredHooks,
@@ -88,7 +90,12 @@ impl Feature {
             | Self::Epochs
             | Self::BackupSchedule
             | Self::DeleteSubcluster => 2,
-            Self::Plans | Self::Diagnosis | Self::RequiredHooks | Self::LogRetention | Self::ClusterBlocks => 3,
+            Self::Plans
+            | Self::Diagnosis
+            | Self::Pulses
+            | Self::RequiredHooks
+            | Self::LogRetention
+            | Self::ClusterBlocks => 3,
         }
     }
 }

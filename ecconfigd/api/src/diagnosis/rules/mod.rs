@@ -3,6 +3,7 @@
 mod changes;
 mod daemons;
 mod files;
+mod hardware;
 mod nodes;
 mod servers;
 

@@ -197,7 +197,7 @@ impl<'a> SelfCheck<'a> {
         let state = &self.core.inner.proposer.state;
         let before = state.view().applied_index();
         self.core.writer(&Actor::Server).propose_one(Op::Tick).await?;
-        let deadline = tokio::time::Instant::now() + DIGESTS_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + self.core.timing().stretch(DIGESTS_TIMEOUT);
         let others = self.core.other_members();
         loop {
             // Only the newest tick is hashed by all. A member may have received an earlier one as part of a whole
