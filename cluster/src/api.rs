@@ -14,6 +14,7 @@ mod backup;
 mod client_error;
 mod commands;
 mod commits;
+pub mod continuity;
 pub mod daemons;
 pub mod diagnosis;
 mod doctor;

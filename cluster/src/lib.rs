@@ -20,6 +20,7 @@ pub mod backup;
 pub mod client;
 pub mod columns;
 pub mod command_line;
+pub mod continuity;
 pub mod control;
 pub mod delegation;
 pub mod documents;

@@ -56,6 +56,9 @@ pub enum Feature {
     Plans,
     /// The conditions that nodes report, the records of findings and silences, and their routes.
     Diagnosis,
+    /// Servers compare their histories, and rebuild one that went back in time. Also the command for a new epoch, and
+    /// the settings of other servers in a backup.
+    Continuity,
     /// In `duravip.toml`: required and named hooks, and checks that rank. Also the messages between members that these
     /// need.
     RequiredHooks,
@@ -70,6 +73,7 @@ impl Feature {
     /// The cluster version from which on it may be used.
     pub const fn version(self) -> u32 {
         match self {
+            Self::Continuity => 3,
             Self::DuravipKey
             | Self::DottedNodeNames
             | Self::UnknownNodes

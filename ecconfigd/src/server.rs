@@ -87,6 +87,8 @@ pub enum Failure {
     /// A write failed because the disk is full. Reads are still served; restart the server when there is free
     /// space.
     DiskFull(String),
+    /// The server's log does not continue the cluster's. Restart the server, which then begins with an empty one.
+    Rebuild,
 }
 
 /// A running server.
@@ -193,6 +195,16 @@ impl Server {
 
     /// Waits until the server cannot continue, and returns the reason.
     pub async fn failed(&self) -> Failure {
+        tokio::select! {
+            failure = self.core_failed() => failure,
+            ordered = self.app.core.continuity().await_rebuild() => match ordered {
+                Ok(()) => Failure::Rebuild,
+                Err(error) => Failure::Fatal(format!("this server cannot be rebuilt: {}", Chain(&error))),
+            },
+        }
+    }
+
+    async fn core_failed(&self) -> Failure {
         let mut readiness = self.readiness.clone();
         loop {
             match &*readiness.borrow_and_update() {

@@ -16,5 +16,6 @@ mod replication;
 mod restore;
 mod rollouts;
 mod self_repair;
+mod snapshots;
 mod upgrade;
 mod wrong_clocks;

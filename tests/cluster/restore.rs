@@ -4,24 +4,25 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use cluster::api::{Head, NodeHealth, NodeInfo, WatchEvent, Whoami};
+use cluster::api::{AgentTarget, Head, NodeHealth, NodeInfo, WatchEvent, Whoami};
 use cluster::client::{ApiClient, ClientError};
 use cluster::identity::ReloadingIdentity;
-use lab::servers::Lab;
+use lab::servers::{Lab, retry};
 use lab::{assert_success, eventually, git, ok};
 
 use crate::cluster::commits::{commit, wait_for_head};
 use crate::cluster::load::Load;
+use crate::cluster::snapshots::wait_for_finding;
 
 /// A machine without a server, with its agent.
-struct Node {
+pub struct Node {
     name: &'static str,
     dir: PathBuf,
     agent: Option<Child>,
 }
 
 impl Node {
-    fn enroll(lab: &Lab, name: &'static str) -> Node {
+    pub fn enroll(lab: &Lab, name: &'static str) -> Node {
         let dir = lab.path(name);
         let (token, url) = (lab.join_token(), lab.machine("n1").url());
         let arguments = ["eccfg", "node", "enroll", "--node", name, "--token", &token, "--server", &url, "--identity"];
@@ -29,7 +30,7 @@ impl Node {
         Node { name, dir, agent: None }
     }
 
-    fn start_agent(&mut self, lab: &Lab) {
+    pub fn start_agent(&mut self, lab: &Lab) {
         std::fs::create_dir_all(self.dir.join("etc")).unwrap();
         let log = File::create(self.dir.join("log")).unwrap();
         let mut agent = lab.program(&["eccfg", "agent", "--node", self.name, "--server", &lab.machine("n1").url()]);
@@ -41,8 +42,15 @@ impl Node {
         self.agent = Some(agent.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
     }
 
+    pub fn stop_agent(&mut self) {
+        if let Some(mut agent) = self.agent.take() {
+            let _ = agent.kill();
+            let _ = agent.wait();
+        }
+    }
+
     /// Waits until the agent has installed this text and says that it is healthy.
-    fn wait_for(&self, lab: &Lab, text: &str) {
+    pub fn wait_for(&self, lab: &Lab, text: &str) {
         eventually(&format!("{} has {text:?}", self.name), || {
             let found = std::fs::read_to_string(self.dir.join("conf/default/f.txt")).ok()?;
             let path = format!("/api/v1/nodes/{}", self.name);
@@ -63,10 +71,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if let Some(mut agent) = self.agent.take() {
-            let _ = agent.kill();
-            let _ = agent.wait();
-        }
+        self.stop_agent();
         if std::thread::panicking() {
             eprintln!("--- {}\n{}", self.name, std::fs::read_to_string(self.dir.join("log")).unwrap_or_default());
         }
@@ -84,6 +89,13 @@ fn watch_one(lab: &Lab, options: &[&str]) -> WatchEvent {
     let state = lab.path("watch.state");
     let mut watch = lab.eccfg_command(&["n1"], &["watch", "--repo", "default", "--count", "1", "--json", "--state"]);
     serde_json::from_str(&ok(watch.arg(state).args(options))).unwrap()
+}
+
+/// Runs `eccfg watch --exec` until its command has run once, and returns the commit that it was given.
+pub fn watch_exec(lab: &Lab, first_after: u64) -> String {
+    let mut watch = lab.eccfg_command(&["n1"], &["-q", "watch", "--repo", "default", "--count", "1"]);
+    watch.args(["--exec", "echo $EC_COMMIT", "--after", &first_after.to_string(), "--state"]);
+    ok(watch.arg(lab.path("exec.state"))).trim().to_owned()
 }
 
 /// One of two servers has no majority. It saves what it has if that is asked for, and says what that means.
@@ -192,4 +204,41 @@ fn lost_cluster_returns_from_a_backup() {
     lab.wait_ready("n2");
     lab.wait_voters(2);
     wait_for_head(&lab, "n2", &new);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn restore_keeps_settings_and_pauses_confirmations() {
+    let mut lab = Lab::cluster(2);
+    let path = |name: &str| lab.path(name).to_str().unwrap().to_owned();
+    let [key, file, copy, scheduled] = ["key", "cluster.age", "copy", "scheduled"].map(path);
+    let recipient = lab.eccfg_ok(&["backup", "--new-key", &key]).trim().to_owned();
+    // Only the server that does not write the backup has a schedule.
+    let settings = lab.machine("n2").data().join("ecconfigd.toml");
+    let schedule = format!("[backup]\ndirectory = {scheduled:?}\nrecipients = [{recipient:?}]\n");
+    std::fs::write(&settings, std::fs::read_to_string(&settings).unwrap() + &schedule).unwrap();
+    lab.eccfg_ok(&["--wc", &copy, "bootstrap", "--clustername", "default"]);
+    std::fs::write(Path::new(&copy).join("default/risky.txt"), "risky").unwrap();
+    lab.eccfg_ok(&["--wc", &copy, "commit", "--add-all", "--message", "risky", "--confirm", "1h"]);
+    retry("the backup", || lab.eccfg_command(&["n1"], &["backup", "--recipient", &recipient, &file]));
+    let kept = lab.head_at("n1", "default").unwrap();
+    let lost = commit(&lab, &["n1"], "lost");
+    assert_eq!(watch_exec(&lab, kept.revision), lost.commit);
+
+    lab.kill("n2");
+    lab.wipe("n1");
+    let listen = format!("{}:2027", lab.machine("n1").address);
+    let arguments = ["ecconfigd", "restore", &file, "--key", &key, "--node", "n1", "--listen", &listen, "--data"];
+    let said = ok(lab.machine("n1").command(&arguments).arg(lab.machine("n1").data()));
+    assert!(said.contains("settings:  backup") && said.contains("paused:    the confirmation of r2"), "{said}");
+    lab.start("n1");
+    lab.wait_ready("n1");
+    assert_eq!(watch_exec(&lab, kept.revision), kept.commit, "the files have changed without a commit");
+    wait_for_finding(&lab, "n1", "confirmation-paused");
+    let target: AgentTarget = lab.with_client(&["n1"], |client| async move {
+        client.get_json("/api/v1/nodes/n1/target?program=agent").await.unwrap()
+    });
+    assert!(matches!(&target.timers.unconfirmed[..], [only] if only.remaining_ms.is_none()), "{target:?}");
+    lab.eccfg_ok(&["confirm", "2", "--repo", "default"]);
+    eventually("a scheduled backup", || lab.machine("n1").log().contains("made the scheduled backup").then_some(()));
 }

@@ -46,6 +46,7 @@ const NOT_PLAYED: &[(&str, &str)] = &[
     ("sample testing.md", "the output of tests/run, and a line of a test"),
     ("packaging/build rpm image", "needs rpmbuild, buildah and a registry"),
     ("apt-get install nginx", "the machines reach no mirror; they have it"),
+    ("eccfg  cluster new-epoch", "needs a snapshot: tests/cluster/snapshots.rs"),
     ("eccluster up", "tests/up.rs"),
     ("eccluster install", "tests/services.rs, by another path"),
     ("systemctl edit", "opens an editor"),

@@ -83,6 +83,8 @@ pub enum FailureCause {
     RollbackFailed,
     /// The node has taken an accepted update back by itself.
     WentBack,
+    /// The servers have forgotten the node's last target, and the node waits for a new epoch.
+    ServersWentBack,
     /// A command of the service was not found.
     MissingProgram,
     /// A file or directory has the attribute `immutable` or `append only`.
@@ -155,6 +157,9 @@ impl NodeFailure {
             ),
             (FailureCause::RollbackFailed, _) => format!("repair {service} on {node}, then run {retry}"),
             (FailureCause::WentBack, _) => "`eccfg rollout` shows whether the cluster has reverted the change".into(),
+            (FailureCause::ServersWentBack, _) => {
+                "`eccfg doctor` names the commits that the servers lack; then run `eccfg cluster new-epoch`".into()
+            }
             (FailureCause::MissingProgram, _) => {
                 format!("install the missing program of {service} on {node}, or correct agent.toml, then run {retry}")
             }

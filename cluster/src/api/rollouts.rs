@@ -69,6 +69,9 @@ pub struct Rollout {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub confirm_within: Option<HumanDuration>,
+    /// That time does not run, because a restore has paused it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirm_paused: bool,
     /// Whether the caller may confirm it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_confirm: bool,

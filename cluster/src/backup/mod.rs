@@ -40,7 +40,8 @@ const PIECE_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "part", rename_all = "snake_case")]
 pub enum Part {
-    /// What the backup is of; without content.
+    /// What the backup is of. Its content is a JSON object with the text of each server's `ecconfigd.toml`, by node.
+    /// Former releases leave it empty, and skip it.
     About(About),
     /// The certificate of the cluster's CA, as PEM.
     CaCertificate,

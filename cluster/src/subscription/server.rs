@@ -14,6 +14,7 @@ use super::{Settings, Update, Version, Wanted};
 use crate::api::{ClientError, EntryKind, Head, Target, TreeEntry};
 use crate::backoff::Backoff;
 use crate::client::{ApiClient, Call, EventStream, Incoming, escape, escape_path};
+use crate::continuity::TargetGuard;
 use crate::documents::{ConfError, MemoryFiles, NodeConf};
 use crate::error::Chain;
 use crate::plan::gate::GLOBAL;
@@ -32,6 +33,7 @@ pub(super) struct ServerSource {
     client: ApiClient,
     settings: Settings,
     targets: EventStream,
+    guard: TargetGuard,
     /// A target that has not been fetched yet.
     pending: Option<Target>,
     /// The last target that was fetched.
@@ -75,7 +77,18 @@ impl ServerSource {
         let (node, program) = (escape(&settings.node), escape(&settings.program));
         let targets = client.events(&format!("/api/v1/nodes/{node}/target?program={program}"), None);
         let (settings, cached) = (settings.clone(), BTreeMap::new());
-        Self { client, settings, targets, pending: None, last: None, cached, backoff: Backoff::default(), losses: 0 }
+        let guard = TargetGuard::open(client.clone(), &settings.node, &settings.program, &settings.data);
+        Self {
+            client,
+            settings,
+            targets,
+            guard,
+            pending: None,
+            last: None,
+            cached,
+            backoff: Backoff::default(),
+            losses: 0,
+        }
     }
 
     pub(super) fn mark_changed(&mut self) -> bool {
@@ -94,7 +107,10 @@ impl ServerSource {
                             return Update::Unavailable { why: format!("the server sent an invalid target: {error}") };
                         }
                     },
-                    Ok(Incoming::Connected) => self.losses = 0,
+                    Ok(Incoming::Connected) => {
+                        self.losses = 0;
+                        self.guard.reconnected();
+                    }
                     // The first loss is not reported: usually a server restarts, and the reconnect succeeds.
                     Ok(Incoming::Lost(_)) if self.losses == 0 && self.last.is_some() => self.losses = 1,
                     Ok(Incoming::Lost(error)) | Err(error) => {
@@ -105,6 +121,12 @@ impl ServerSource {
             };
             if self.backoff.failures() > 0 {
                 self.pause().await;
+            }
+            // The pause may have brought a newer one.
+            let target = self.pending.clone().unwrap_or(target);
+            if let Err(withheld) = self.guard.admit(&target).await {
+                self.backoff.next_delay();
+                return Update::Unavailable { why: Chain(&withheld).to_string() };
             }
             let version = Version::of_target(target.serial, target.repos.clone());
             match self.fetch(&target).await {
@@ -141,6 +163,9 @@ impl ServerSource {
     async fn pause(&mut self) {
         let end = Instant::now() + self.backoff.clone().next_delay();
         while let Ok(update) = tokio::time::timeout_at(end, self.targets.next()).await {
+            if matches!(update, Ok(Incoming::Connected)) {
+                self.guard.reconnected();
+            }
             if let Ok(Incoming::Event(event)) = update
                 && let Ok(target) = self.parse_target(&event.data)
             {

@@ -18,6 +18,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::epoch::SeenEpoch;
+use super::held::Gatekeeper;
 use super::update::attempt::Followed;
 
 /// When an agent that has just started says that no server has answered yet. A server that is switched off
@@ -54,6 +55,7 @@ pub(crate) fn follow(
     client: ApiClient,
     node: &str,
     seen: SeenEpoch,
+    gatekeeper: Gatekeeper,
     poll: watch::Receiver<Duration>,
     requests: Requests,
     stop: CancellationToken,
@@ -64,7 +66,7 @@ pub(crate) fn follow(
     let sender = Publisher { targets: sender, seen };
     let showing_life = show_life(client.clone(), path.clone());
     let path = format!("{path}&poll={}", ALIVE_INTERVAL.as_secs());
-    let following = run(client, path, poll, sender, connection, requests, stop);
+    let following = run(client, path, poll, (gatekeeper, sender), connection, requests, stop);
     let both = async move {
         tokio::select! {
             () = following => {}
@@ -95,7 +97,7 @@ async fn run(
     client: ApiClient,
     path: String,
     mut poll_changes: watch::Receiver<Duration>,
-    mut targets: Publisher,
+    (mut gatekeeper, mut targets): (Gatekeeper, Publisher),
     mut connection: Connection,
     requests: Requests,
     stop: CancellationToken,
@@ -107,17 +109,24 @@ async fn run(
     let first_answer = tokio::time::sleep(FIRST_ANSWER_TIMEOUT);
     tokio::pin!(first_answer);
     loop {
+        let is_deciding = gatekeeper.is_deciding();
         tokio::select! {
             () = stop.cancelled() => return,
-            incoming = stream.next() => match incoming {
-                Ok(Incoming::Connected) => connection.established(),
+            admitted = gatekeeper.admitted() => if let Some(target) = admitted {
+                targets.publish(target).await;
+            },
+            incoming = stream.next(), if !is_deciding => match incoming {
+                Ok(Incoming::Connected) => {
+                    gatekeeper.reconnected();
+                    connection.established();
+                }
                 Ok(Incoming::Event(event)) if event.event == "retry" => requests.retry.notify_one(),
                 Ok(Incoming::Event(event)) if event.event == "command" => {
                     // The receiver only begins them. Without one the agent stops.
                     let _ = requests.commands.send(event.data).await;
                 }
                 Ok(Incoming::Event(event)) => match serde_json::from_str::<AgentTarget>(&event.data) {
-                    Ok(target) => targets.publish(target).await,
+                    Ok(target) => gatekeeper.offer(target),
                     Err(error) => tracing::warn!(%error, "the server sent a target that cannot be parsed"),
                 },
                 Ok(Incoming::Lost(error)) => connection.lost(&error),
@@ -136,7 +145,10 @@ async fn run(
                 connection.missing(format!("no answer yet from {names}"));
             }
             _ = poll.tick(), if !connection.is_established => match client.get_json::<AgentTarget>(&path).await {
-                Ok(target) => targets.publish(target).await,
+                Ok(target) => {
+                    gatekeeper.reconnected();
+                    gatekeeper.offer(target);
+                }
                 Err(error) => tracing::debug!(%error, "cannot poll the node's target"),
             },
         }

@@ -16,6 +16,7 @@ mod epoch;
 mod event_loop;
 pub mod fault;
 mod follow;
+mod held;
 pub(crate) mod install;
 mod report;
 mod servers;
@@ -30,6 +31,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster::client::ApiClient;
+use cluster::continuity::TargetGuard;
 use cluster::delegation::{ApiUplink, Delegate};
 use cluster::enroll::Renewer;
 use cluster::error::Chain;
@@ -144,8 +146,10 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let seen = SeenEpoch::open(&data, &identity.current().peer().cluster_id);
     let (sender, mut delegated) = mpsc::channel(DELEGATED_QUEUE);
     let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
-    let (targets, outage, following) = follow::follow(client.clone(), &node, seen, polls, requests, stop.clone());
     let (reporter, reporting) = Reporter::new(client.clone(), node.clone(), &data);
+    let gatekeeper = held::Gatekeeper::new(TargetGuard::open(client.clone(), &node, PROGRAM, &data), reporter.clone());
+    let (targets, outage, following) =
+        follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
     reporter.declare(&config.services.declarations());
     let environment = health::Environment {
         node: node.clone(),

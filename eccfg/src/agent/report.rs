@@ -12,9 +12,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster::api::{ClientError, Fact, NodeReport, ServiceDeclaration, StepReport};
+use cluster::api::{ClientError, Fact, FailureCause, NodeReport, ReportState, ServiceDeclaration, StepReport};
 use cluster::backoff::Backoff;
 use cluster::client::{ApiClient, Call, escape};
+use cluster::continuity::Withheld;
 use cluster::control::{self, ControlError};
 use cluster::sync::locked;
 use cluster::version;
@@ -42,6 +43,8 @@ pub(crate) struct Outbox {
     /// The steps that declare the node's services. Only the servers get them.
     declarations: Vec<StepReport>,
     pub(crate) states: States,
+    /// The node follows no target, because the servers went back in time.
+    pub(crate) is_held: bool,
 }
 
 impl Outbox {
@@ -49,6 +52,11 @@ impl Outbox {
     pub(crate) fn report(&self) -> Option<NodeReport> {
         let mut report = self.newest.clone()?;
         self.states.amend(&mut report);
+        if self.is_held {
+            report.state = ReportState::Refused;
+            report.detail = Withheld::WentBack.to_string();
+            report.steps.push(Fact::Failure(FailureCause::ServersWentBack.into()).into());
+        }
         let services = self.states.services.clone().into_iter();
         report.steps.extend(services.map(|(name, state)| StepReport::from(Fact::Service(name, state))));
         report.steps.extend(self.declarations.iter().cloned());
@@ -73,6 +81,11 @@ impl Reporter {
     /// Queues a report; it replaces one that was not delivered yet.
     pub(crate) fn send(&self, report: NodeReport) {
         self.outbox.send_modify(|outbox| outbox.newest = Some(report));
+    }
+
+    /// Says in all reports whether the node waits for a new epoch. Returns true if that has changed.
+    pub(crate) fn set_held(&self, is_held: bool) -> bool {
+        self.outbox.send_if_modified(|outbox| std::mem::replace(&mut outbox.is_held, is_held) != is_held)
     }
 
     /// For readers, which must not keep the delivery from ending.

@@ -12,18 +12,6 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Show and hold back the version that all programs of the cluster know
-#[derive(clap::Args, Debug)]
-pub struct Args {
-    #[command(subcommand)]
-    command: ClusterCommand,
-}
-
-#[derive(clap::Subcommand, Debug)]
-enum ClusterCommand {
-    Version(VersionArgs),
-}
-
 /// Show the cluster's version, or hold it back
 ///
 /// The version is a number. New features are used only once the cluster has reached theirs, so that programs
@@ -46,10 +34,7 @@ pub struct VersionArgs {
     ignore: Vec<String>,
 }
 
-pub async fn run(
-    Args { command: ClusterCommand::Version(args) }: &Args,
-    cx: &mut Context<'_>,
-) -> Result<u8, CommandError> {
+pub async fn run(args: &VersionArgs, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     if args.hold || args.release || !args.ignore.is_empty() {

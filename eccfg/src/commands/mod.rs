@@ -7,6 +7,8 @@ mod backup;
 mod bootstrap;
 pub mod cli;
 mod clone;
+mod cluster_commands;
+mod cluster_new_epoch;
 mod cluster_version;
 mod commit;
 mod completions;
@@ -92,7 +94,7 @@ pub enum Command {
     Doctor(doctor::Args),
     Silence(silence::Args),
     Backup(backup::Args),
-    Cluster(cluster_version::Args),
+    Cluster(cluster_commands::Args),
     Subcluster(subcluster::Args),
     Node(node::Args),
     Membership(delegation::membership::Args),
@@ -161,7 +163,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Doctor(args) => doctor::run(&args, cx).await,
         Command::Silence(args) => silence::run(args, cx).await,
         Command::Backup(args) => backup::run(&args, cx).await,
-        Command::Cluster(args) => cluster_version::run(&args, cx).await,
+        Command::Cluster(args) => cluster_commands::run(&args, cx).await,
         Command::Subcluster(args) => subcluster::run(&args, cx).await,
         Command::Node(args) => node::run(&args, cx).await,
         Command::Membership(args) => delegation::membership::run(&args, cx).await,

@@ -254,7 +254,11 @@ fn show(
     }
     if let Some(left) = rollout.confirm_within {
         let (revision, option) = (rollout.revision, super::confirm::repo_option(&rollout.repo, cx));
-        cx.ui.note(format!("it is reverted in {left} unless `eccfg confirm {revision}{option}` keeps it"));
+        cx.ui.note(if rollout.confirm_paused {
+            format!("a restore has paused its confirmation: `eccfg confirm {revision}{option}` keeps it")
+        } else {
+            format!("it is reverted in {left} unless `eccfg confirm {revision}{option}` keeps it")
+        });
     }
     Ok(())
 }

@@ -2,16 +2,22 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
-use cluster::api::WatchEvent;
-use cluster::client::{EventStream, Incoming};
+use cluster::api::continuity::RevisionContinuity;
+use cluster::api::{ClientError, WatchEvent};
+use cluster::client::{Call, EventStream, Incoming, escape};
 use cluster::error::Chain;
 use serde::{Deserialize, Serialize};
 
+use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::output::Style;
+
+/// How often servers that went back in time are asked whether a new epoch has begun.
+const EPOCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Follow a repository, and run a command at every revision
 ///
@@ -19,6 +25,7 @@ use crate::output::Style;
 /// With --exec, `sh -c CMD` runs once per event with EC_REPO, EC_REVISION and EC_COMMIT in its environment.
 /// Commands run one after the other, and a failed one is reported. With --state, a restart continues after
 /// the last revision whose command ended: none is skipped, and an interrupted command runs again.
+/// The command also runs when a restore of the cluster has taken back the last revision that was handled.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The repository [default: the one at the working copy's root]
@@ -50,6 +57,9 @@ struct State {
     /// `None` for a number of --after until the first event.
     #[serde(default = "first_epoch", skip_serializing_if = "is_first_epoch")]
     epoch: Option<u64>,
+    /// The commit of the revision, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    commit: Option<String>,
 }
 
 fn first_epoch() -> Option<u64> {
@@ -69,43 +79,86 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
     let state_file = args.state.as_ref().map(|file| cx.environment.absolute(file));
     let stored = state_file.as_deref().map(|file| load(file, &repo)).transpose()?.flatten();
-    let (after, epoch) = match (stored, args.after) {
+    let is_new = stored.is_none();
+    let mut state = match (stored, args.after) {
         // Known without a server, so a watch can start before the servers do.
         (Some(known), _) => known,
-        (None, Some(after)) => (after, None),
-        (None, None) => (client.head(&repo).await?.revision, Some(client.cluster().await?.epoch)),
+        (None, Some(revision)) => State { repo, revision, epoch: None, commit: None },
+        (None, None) => {
+            let head = client.head(&repo).await?;
+            State {
+                repo,
+                revision: head.revision,
+                epoch: Some(client.cluster().await?.epoch),
+                commit: Some(head.commit),
+            }
+        }
     };
-    if let (Some(file), None) = (&state_file, stored) {
+    if let Some(file) = state_file.as_ref().filter(|_| is_new) {
         // Durable from the start: this run may end before the first event, and the next one must not skip
         // any.
-        store(file, &repo, (after, epoch))?;
+        store(file, &state)?;
     }
-    let mut events = client.repo_events(&repo, after, &args.path);
-    if let Some(epoch) = epoch {
-        events = events.in_epoch(epoch);
-    }
+    let mut events = events_after(&client, &state, args);
     let mut seen = 0;
     while args.count.is_none_or(|count| seen < count) {
-        let event = next(&mut events, cx).await?;
-        show(&event, args, cx)?;
+        match next(&client, &mut events, &state, cx).await? {
+            Change::Revision(event) => {
+                show(&event, args, cx)?;
+                state = State { revision: event.revision, epoch: events.epoch(), commit: Some(event.commit), ..state };
+                seen += 1;
+            }
+            Change::Restore(RevisionContinuity { epoch, resume, .. }) => {
+                cx.ui.note(format!("a restore of the cluster has taken back r{}", state.revision));
+                let (revision, commit) = resume.map_or((0, None), |head| (head.revision, Some(head.commit)));
+                state = State { revision, epoch: Some(epoch), commit, ..state };
+                events = events_after(&client, &state, args);
+                seen += u64::from(args.exec.is_some());
+            }
+        }
         if let Some(command) = &args.exec {
-            execute(command, &event, cx).await?;
+            execute(command, &state, cx).await?;
         }
         if let Some(file) = &state_file {
-            store(file, &repo, (event.revision, events.epoch()))?;
+            store(file, &state)?;
         }
-        seen += 1;
     }
     Ok(0)
 }
 
-/// Waits for the next event, and notes every outage once. Only a refusal by the server is an error.
-async fn next(events: &mut EventStream, cx: &mut Context<'_>) -> Result<WatchEvent, CommandError> {
+/// What changes the watched files.
+enum Change {
+    Revision(WatchEvent),
+    Restore(RevisionContinuity),
+}
+
+fn events_after(client: &ConfigClient, state: &State, args: &Args) -> EventStream {
+    let events = client.repo_events(&state.repo, state.revision, &args.path);
+    match state.epoch {
+        Some(epoch) => events.in_epoch(epoch),
+        None => events,
+    }
+}
+
+/// Waits for the next change, and notes every outage once. Only a refusal by the server is an error.
+async fn next(
+    client: &ConfigClient,
+    events: &mut EventStream,
+    state: &State,
+    cx: &mut Context<'_>,
+) -> Result<Change, CommandError> {
     let mut outage = false;
     loop {
-        match events.next().await? {
+        let incoming = events.next().await;
+        if matches!(incoming, Ok(Incoming::Connected) | Err(_))
+            && let Some(restore) = await_restore(client, state, cx).await
+        {
+            return Ok(Change::Restore(restore));
+        }
+        match incoming? {
             Incoming::Event(event) => {
                 return serde_json::from_str(&event.data)
+                    .map(Change::Revision)
                     .map_err(|error| CommandError::caused_by("an event cannot be parsed", error));
             }
             Incoming::Connected if outage => {
@@ -120,6 +173,37 @@ async fn next(events: &mut EventStream, cx: &mut Context<'_>) -> Result<WatchEve
             Incoming::Lost(error) => tracing::debug!(%error, "still no server"),
         }
     }
+}
+
+/// `None` if the servers have the last revision that was handled, or cannot tell. Otherwise waits for the new epoch.
+async fn await_restore(client: &ConfigClient, state: &State, cx: &mut Context<'_>) -> Option<RevisionContinuity> {
+    let epoch = state.epoch?;
+    let mut is_noted = false;
+    loop {
+        match ask_continuity(client, state, epoch).await {
+            Ok(found) if found.lost && found.epoch > epoch => return Some(found),
+            Ok(found) if found.lost && state.commit.is_some() => {
+                if !std::mem::replace(&mut is_noted, true) {
+                    cx.ui.warning(format!(
+                        "the servers have lost r{}; waiting for `eccfg cluster new-epoch`",
+                        state.revision
+                    ));
+                }
+            }
+            Err(error) if error.is_temporary() => tracing::debug!(%error, "still no server"),
+            Ok(_) | Err(_) => return None,
+        }
+        tokio::time::sleep(EPOCH_INTERVAL).await;
+    }
+}
+
+async fn ask_continuity(client: &ConfigClient, state: &State, epoch: u64) -> Result<RevisionContinuity, ClientError> {
+    let call = Call::get(&format!("/api/v1/repos/{}/continuity", escape(&state.repo)));
+    let mut call = call.query("revision", state.revision).query("epoch", epoch);
+    if let Some(commit) = &state.commit {
+        call = call.query("commit", commit);
+    }
+    client.api().send(call).await?.json().await
 }
 
 fn show(event: &WatchEvent, args: &Args, cx: &mut Context<'_>) -> Result<(), CommandError> {
@@ -145,24 +229,24 @@ fn show(event: &WatchEvent, args: &Args, cx: &mut Context<'_>) -> Result<(), Com
 }
 
 /// Runs the command and waits for it. A failure is reported and does not end the watch.
-async fn execute(command: &str, event: &WatchEvent, cx: &mut Context<'_>) -> Result<(), CommandError> {
+async fn execute(command: &str, state: &State, cx: &mut Context<'_>) -> Result<(), CommandError> {
     let mut child = tokio::process::Command::new("sh");
     child
         .args(["-c", command])
-        .env("EC_REPO", &event.repo)
-        .env("EC_REVISION", event.revision.to_string())
-        .env("EC_COMMIT", &event.commit)
+        .env("EC_REPO", &state.repo)
+        .env("EC_REVISION", state.revision.to_string())
+        .env("EC_COMMIT", state.commit.as_deref().unwrap_or_default())
         .stdin(Stdio::null())
         .current_dir(cx.environment.current_dir());
     let status = child.status().await.map_err(|error| CommandError::caused_by("sh cannot be run", error))?;
     if !status.success() {
-        cx.ui.warning(format!("at revision {}: the command ended with {status}", event.revision));
+        cx.ui.warning(format!("at revision {}: the command ended with {status}", state.revision));
     }
     Ok(())
 }
 
 /// The last revision that was handled, and its epoch.
-fn load(file: &Path, repo: &str) -> Result<Option<(u64, Option<u64>)>, CommandError> {
+fn load(file: &Path, repo: &str) -> Result<Option<State>, CommandError> {
     let text = match std::fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -175,12 +259,11 @@ fn load(file: &Path, repo: &str) -> Result<Option<(u64, Option<u64>)>, CommandEr
         let message = format!("{} is about the repository {}, not {repo}", file.display(), state.repo);
         return Err(CommandError::failed(message).or_hint("use one state file per watch"));
     }
-    Ok(Some((state.revision, state.epoch)))
+    Ok(Some(state))
 }
 
-fn store(file: &Path, repo: &str, (revision, epoch): (u64, Option<u64>)) -> Result<(), CommandError> {
-    let state = State { repo: repo.to_owned(), revision, epoch };
-    let text = serde_json::to_string(&state).expect("a name and a number are JSON");
+fn store(file: &Path, state: &State) -> Result<(), CommandError> {
+    let text = serde_json::to_string(state).expect("a name and a number are JSON");
     cluster::os::files::write_atomic(file, text.as_bytes(), 0o644)
         .map_err(|error| CommandError::caused_by("the state cannot be stored", error))
 }
@@ -194,11 +277,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("state");
         assert_eq!(load(&file, "default").unwrap(), None);
-        store(&file, "default", (47, Some(0))).unwrap();
+        let state = |revision, epoch| State { repo: "default".into(), revision, epoch: Some(epoch), commit: None };
+        store(&file, &state(47, 0)).unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), r#"{"repo":"default","revision":47}"#, "as released");
-        assert_eq!(load(&file, "default").unwrap(), Some((47, Some(0))));
-        store(&file, "default", (12, Some(514_040))).unwrap();
-        assert_eq!(load(&file, "default").unwrap(), Some((12, Some(514_040))));
+        assert_eq!(load(&file, "default").unwrap(), Some(state(47, 0)));
+        store(&file, &state(12, 514_040)).unwrap();
+        assert_eq!(load(&file, "default").unwrap(), Some(state(12, 514_040)));
         assert!(load(&file, "global").is_err());
         std::fs::write(&file, "47").unwrap();
         assert!(load(&file, "default").is_err());

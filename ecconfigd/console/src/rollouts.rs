@@ -304,7 +304,11 @@ pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Markup {
     html! {
         @if let Some(left) = rollout.confirm_within {
             div.note {
-                p { "It is reverted in " b { (left) } " unless it is confirmed." }
+                @if rollout.confirm_paused {
+                    p { "A restore has paused the time for its confirmation." }
+                } @else {
+                    p { "It is reverted in " b { (left) } " unless it is confirmed." }
+                }
                 @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm it")])) }
             }
         }

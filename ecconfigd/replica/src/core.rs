@@ -18,11 +18,13 @@ mod certify;
 mod commits;
 mod connectivity;
 mod contacts;
+mod continuity;
 mod data_dir;
 mod delegation;
 mod diagnosis;
 mod disk;
 mod effects;
+mod epochs;
 pub(crate) mod forward;
 pub(crate) mod health;
 mod idempotency;
@@ -37,7 +39,8 @@ mod options;
 mod peers;
 mod rate;
 mod readiness;
-mod reconciler;
+mod rebuild;
+pub(crate) mod reconciler;
 mod replicated;
 mod reports;
 mod repositories;
@@ -68,11 +71,13 @@ pub use self::backup::Backups;
 pub use self::certify::Certifier;
 pub use self::connectivity::Quorum;
 pub use self::contacts::{AgentStream, Agents, OpenWatch, Retried};
-pub use self::data_dir::BOOTSTRAP_MARKER;
+pub use self::continuity::Continuity;
+pub use self::data_dir::{BOOTSTRAP_MARKER, CONFIG_FILE};
 pub use self::delegation::{Commands, CoreUplink, Order};
 pub use self::diagnosis::DiagnosisRecords;
 pub use self::disk::{has_free_space, reports_full_disk};
 pub use self::effects::Effects;
+pub use self::epochs::Epochs;
 use self::forward::{LEADER_TIMEOUT, RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
 pub use self::idempotency::RequestKey;
@@ -130,6 +135,8 @@ struct Inner {
     leader_contact: Arc<connectivity::LeaderContact>,
     /// Whether this node is isolated from the quorum or was removed from the group.
     connectivity: connectivity::Connectivity,
+    /// Keeps servers that went back in time out of Raft.
+    guard: Arc<crate::continuity::Guard>,
     /// When the nodes' agents were last heard.
     contacts: contacts::ContactBook,
     /// Commands to nodes.
@@ -344,7 +351,8 @@ impl Core {
 
     /// Why this node serves nothing, if so: it is being repaired, or it is no longer a member.
     pub fn out_of_service(&self) -> Option<String> {
-        self.health().outage().map(|outage| outage.message()).or_else(|| self.quorum().removed())
+        let damage = || self.health().outage().map(|outage| outage.message());
+        self.continuity().outage().or_else(damage).or_else(|| self.quorum().removed())
     }
 
     fn other_members(&self) -> Vec<Target> {

@@ -13,6 +13,7 @@ pub mod applied;
 pub mod certificates;
 mod cluster_toml;
 pub mod commit;
+mod continuity;
 pub mod core;
 pub mod delegation;
 pub mod entry;

@@ -17,6 +17,7 @@ use crate::setup::restore::RestoreError;
 /// Make a new cluster of one server from a backup.
 ///
 /// Restores the repositories with their histories, the users, tokens and nodes, and the certificate authority.
+/// The settings of ecconfigd.toml that still apply come back, too. Rollouts and confirmations are paused.
 /// Nodes that reach the server at an address that they know return by themselves. Other servers of the old
 /// cluster have to be stopped, and join the new one like new servers.
 #[derive(Debug, clap::Args)]
@@ -66,15 +67,20 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
         let revisions: Vec<String> =
             report.revisions.iter().map(|(repo, number)| format!("{repo} r{number}")).collect();
         print(&format!(
-            "Restored cluster {} of {} on node {}\n  revisions: {}\n  server:    {}\n  CA:        {}\nNext: {}",
+            "Restored cluster {} of {} on node {}\n  revisions: {}\n  server:    {}\n  CA:        {}",
             report.cluster,
             report.backup_time,
             report.node,
             revisions.join(", "),
             report.url,
             report.ca.display(),
-            report.next,
         ));
+        if !report.settings.is_empty() {
+            print(&format!("  settings:  {}", report.settings.join(", ")));
+        }
+        report.settings_left_out.iter().for_each(|what| print(&format!("  left out:  {what}")));
+        report.paused.iter().for_each(|what| print(&format!("  paused:    {what}")));
+        print(&format!("Next: {}", report.next));
     }
     print_notes(&report.notes);
     Ok(())

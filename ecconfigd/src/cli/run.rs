@@ -114,9 +114,13 @@ pub(super) async fn run(options: Run, log: &str) -> Result<(), Failure> {
             reason = shutdown.requested() => tracing::info!(%reason, "stopping"),
             why = server.failed() => match why {
                 server::Failure::Fatal(why) => failure = Some(why),
+                server::Failure::Rebuild => restart = true,
                 // Reads are served until there is free space.
                 server::Failure::DiskFull(_) => {
                     restart = wait_for_free_space(&options.data, server.unstored_bytes(), &shutdown).await;
+                    if restart {
+                        tracing::info!("the disk has free space again: restarting");
+                    }
                 }
             },
         }
@@ -130,10 +134,7 @@ pub(super) async fn run(options: Run, log: &str) -> Result<(), Failure> {
             let _ = task.await;
         }
         match failure {
-            None if restart => {
-                tracing::info!("the disk has free space again: restarting");
-                restarting = Some(Instant::now());
-            }
+            None if restart => restarting = Some(Instant::now()),
             None => return Ok(()),
             Some(why) => {
                 shutdown.trigger(Reason::Requested);

@@ -14,10 +14,12 @@ use ecconfigd_replica::core::{BOOTSTRAP_MARKER, Core};
 use ecconfigd_replica::state::has_state;
 
 /// Names within the data directory.
-pub const CONFIG_FILE: &str = "ecconfigd.toml";
+pub const CONFIG_FILE: &str = ecconfigd_replica::core::CONFIG_FILE;
 pub const IDENTITY_DIR: &str = "identity";
 pub const CA_FILE: &str = "ca.pem";
 pub const PASSWORD_FILE: &str = "admin-password";
+/// The settings of the servers of a backup, as they were.
+pub(crate) const FORMER_SETTINGS_DIR: &str = "former-settings";
 /// The key of a join in progress.
 pub(crate) const KEY_FILE: &str = "join.key";
 /// The log, the repositories, the parts of a push, and the older audit log: directories that only a server writes to.
@@ -53,7 +55,7 @@ impl NewDataDir {
         // The files of a process that holds the lock are not ours to remove.
         let lock = DirLock::acquire(data, &Owner::current("ecconfigd", node)).inspect_err(|_| files.keep())?;
         files.expect(&Ca::key_file(data));
-        let names = [CA_FILE, CONFIG_FILE, IDENTITY_DIR, PASSWORD_FILE, KEY_FILE];
+        let names = [CA_FILE, CONFIG_FILE, IDENTITY_DIR, PASSWORD_FILE, KEY_FILE, FORMER_SETTINGS_DIR];
         for name in names.iter().chain(&SERVER_DIRS).chain(&SERVER_FILES) {
             files.expect(&data.join(name));
         }

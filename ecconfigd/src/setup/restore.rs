@@ -4,6 +4,8 @@
 //! that fails removes what it has written. One that was killed leaves a marker in the directory, with which no
 //! server starts, and is repeated from the beginning.
 
+mod settings;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _};
@@ -30,6 +32,8 @@ use crate::setup::machine::{advertised, issue_identity, local_url, run_command, 
 
 /// A certificate or a key has a few kilobytes.
 const PEM_LIMIT_BYTES: u64 = 1 << 20;
+/// A server's settings have a few kilobytes, too.
+const SETTINGS_LIMIT_BYTES: u64 = 64 << 20;
 /// What a server has received and not applied is a matter of seconds.
 const ENTRIES_LIMIT_BYTES: u64 = 4 << 30;
 
@@ -63,6 +67,12 @@ pub struct Report {
     pub epoch: u64,
     /// The revisions that were restored, by repository.
     pub revisions: BTreeMap<String, u64>,
+    /// The keys of `ecconfigd.toml` that were restored.
+    pub settings: Vec<String>,
+    /// Those that were not, each with the reason.
+    pub settings_left_out: Vec<String>,
+    /// The rollouts and confirmations that wait for an operator.
+    pub paused: Vec<String>,
     /// The next command.
     pub next: String,
     /// What is left to the user.
@@ -128,10 +138,12 @@ pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Res
         let unpacked = unpack(backup, &options, name, own_address)?;
         Ok::<_, RestoreError>((unpacked, options))
     });
-    let (Unpacked { about, revisions, group, state }, options) = unpacked.await.map_err(Error::internal)??;
+    let (Unpacked { about, revisions, group, state, settings, paused }, options) =
+        unpacked.await.map_err(Error::internal)??;
     let data = &options.data;
     Core::install_restored(data, &node, &group, state, about.gaps.missing_audit.clone()).await?;
     write_config(data, &options.listen, options.advertise.as_ref())?;
+    let settings = settings::restore(data, &settings, &options.node, &about.node)?;
     Core::finish_restore(data)?;
     let mut notes = vec![
         "users log in with the passwords and tokens that they had then".to_owned(),
@@ -154,6 +166,9 @@ pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Res
         backup_time: about.time,
         epoch: group.epoch,
         revisions,
+        settings: settings.restored,
+        settings_left_out: settings.left_out,
+        paused,
         next: run_command(data),
         notes,
     })
@@ -176,6 +191,9 @@ struct Unpacked {
     group: NewGroup,
     /// The first state of the restored cluster, as a snapshot.
     state: File,
+    /// The text of each server's `ecconfigd.toml`.
+    settings: BTreeMap<String, String>,
+    paused: Vec<String>,
 }
 
 /// Reads the whole backup into the data directory. Blocks.
@@ -189,9 +207,16 @@ fn unpack(
     files::create_dirs(&data.join("repos"), 0o700)?;
     let (mut about, mut certificate, mut ca, mut old) = (None, None, None, None);
     let mut entries = Vec::new();
+    let mut settings = BTreeMap::new();
     while let Some(part) = backup.next_part()? {
         match part {
-            Part::About(found) => about = Some(found),
+            Part::About(found) => {
+                about = Some(found);
+                let json = backup.content(SETTINGS_LIMIT_BYTES)?;
+                if !json.is_empty() {
+                    settings = serde_json::from_slice(&json).map_err(content)?;
+                }
+            }
             Part::CaCertificate => certificate = Some(pem(&mut backup)?),
             Part::CaKey => {
                 let certificate = certificate.take().ok_or_else(|| content("it has no CA"))?;
@@ -242,7 +267,7 @@ fn unpack(
     File::open(data).and_then(|dir| nix::unistd::syncfs(&dir).map_err(io::Error::from)).map_err(io)?;
     let revisions = old.heads.iter().filter(|(_, revision)| **revision > 0);
     let revisions = revisions.map(|(repo, revision)| (repo.to_string(), *revision)).collect();
-    Ok(Unpacked { about, revisions, group, state })
+    Ok(Unpacked { about, revisions, group, state, settings, paused: old.pending })
 }
 
 fn records_error(error: RecordsError) -> RestoreError {

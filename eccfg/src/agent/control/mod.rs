@@ -43,6 +43,9 @@ impl Commands {
         let now = move || {
             let mut status = locked(&status).clone();
             status.last_error = status.last_error.or_else(|| outage.borrow().clone());
+            if outbox.borrow().is_held {
+                status.last_error = Some(cluster::continuity::Withheld::WentBack.to_string());
+            }
             status.health.clone_from(&outbox.borrow().states.services);
             status
         };

@@ -7,6 +7,7 @@
 //! While the cluster has programs of the first release, whose servers do not know these log entries, every
 //! server makes its own backups.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use std::time::Duration;
 use cluster::backup::{BadKey, Encryption};
 use cluster::documents::schema::ecconfigd::BackupSchedule;
 use cluster::error::Chain;
+use cluster::identity::Ca;
 use cluster::os::files;
 use cluster::sync::{blocking, locked};
 use cluster::version::Feature;
@@ -33,7 +35,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const SYNC_BYTES: usize = 8 << 20;
 /// The names of our files in the directory; others are left alone.
 const PREFIX: &str = "eccluster-";
-const SUFFIX: &str = ".age";
+/// So much of the cluster's id ends a name, since several clusters may share the directory.
+const ID_CHARS: usize = 12;
 
 /// Why a scheduled backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -129,8 +132,9 @@ impl Schedule {
                 continue;
             }
             core.audit().complete().await;
+            let of_servers = core.backups().settings().await;
             let (making, stop) = (core.clone(), draining.clone());
-            let made = blocking(move || make(&making, &schedule, &stop)).await;
+            let made = blocking(move || make(&making, &schedule, &of_servers, &stop)).await;
             let failure = match made {
                 Ok(Ok(file)) => {
                     tracing::info!(file = %file.display(), "made the scheduled backup");
@@ -148,7 +152,12 @@ impl Schedule {
 }
 
 /// Writes a backup into the directory, and removes the oldest ones there. Blocks.
-fn make(core: &Core, schedule: &BackupSchedule, stop: &CancellationToken) -> Result<PathBuf, ScheduleError> {
+fn make(
+    core: &Core,
+    schedule: &BackupSchedule,
+    settings: &BTreeMap<String, String>,
+    stop: &CancellationToken,
+) -> Result<PathBuf, ScheduleError> {
     let directory = &schedule.directory;
     let passphrase = schedule.passphrase_file.as_ref().map(|path| {
         let text = files::read_text(path).map_err(|source| ScheduleError::Passphrase { path: path.clone(), source })?;
@@ -158,26 +167,29 @@ fn make(core: &Core, schedule: &BackupSchedule, stop: &CancellationToken) -> Res
     let encryption = Encryption::new(&schedule.recipients, passphrase.as_ref().map(|text| text.as_str()))?;
     files::create_dirs(directory, 0o700)?;
     let io = |source| ScheduleError::Directory { path: directory.clone(), source };
+    let ca = Ca::load(core.data_dir()).map_err(WriteError::Ca)?;
+    let id: String = ca.cluster_id().chars().take(ID_CHARS).collect();
+    let suffix = format!("-{id}.age");
     // Several servers may share the directory. No name has a tilde, so none is the beginning of another one.
-    let unfinished = format!(".unfinished-{}~", core.node_name());
+    let unfinished = format!(".unfinished-{id}-{}~", core.node_name());
     remove_unfinished(directory, &unfinished).map_err(io)?;
     // Readable by its owner only, and removed again unless the backup is complete.
     let file = tempfile::Builder::new().prefix(&unfinished).tempfile_in(directory).map_err(io)?;
     let mut out = Careful { file: file.as_file(), unsynced: 0, core, stop };
-    let about = write(core, &mut out, &encryption, None, |_| ())?;
+    let about = write(core, &mut out, &encryption, settings, None, |_| ())?;
     about.notes().iter().for_each(|note| tracing::warn!("the scheduled backup is not complete: {note}"));
     file.as_file().sync_all().map_err(io)?;
-    let path = directory.join(file_name(now_ms()));
+    let path = directory.join(file_name(now_ms(), &suffix));
     file.persist(&path).map_err(|error| io(error.error))?;
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(io)?;
-    remove_oldest(directory, schedule.keep as usize).map_err(io)?;
+    remove_oldest(directory, &suffix, &path, schedule.keep as usize).map_err(io)?;
     Ok(path)
 }
 
-/// `eccluster-20261223T233000Z.age`: names in the order of time, on every file system.
-fn file_name(time_ms: u64) -> String {
+/// `eccluster-20261223T233000Z-5f0c2a91d3e7.age`: names in the order of time, on every file system.
+fn file_name(time_ms: u64, suffix: &str) -> String {
     let time: String = rfc3339(time_ms).chars().take(19).filter(|c| !matches!(c, '-' | ':')).collect();
-    format!("{PREFIX}{time}Z{SUFFIX}")
+    format!("{PREFIX}{time}Z{suffix}")
 }
 
 /// Removes what this server left when it was killed.
@@ -191,19 +203,21 @@ fn remove_unfinished(directory: &Path, prefix: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn remove_oldest(directory: &Path, keep: usize) -> io::Result<()> {
+/// Keeps so many backups of this cluster. The new one is among them, whatever times a wrong clock has given to others.
+fn remove_oldest(directory: &Path, suffix: &str, new: &Path, keep: usize) -> io::Result<()> {
     let mut backups = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let digits = name.strip_prefix(PREFIX).and_then(|name| name.strip_suffix(SUFFIX)).unwrap_or_default();
+        let digits = name.strip_prefix(PREFIX).and_then(|name| name.strip_suffix(suffix)).unwrap_or_default();
         // Not those that a person has named.
         if digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'T' | b'Z')) {
             backups.push(path);
         }
     }
+    backups.retain(|path| path != new);
     backups.sort_unstable();
-    let surplus = backups.len().saturating_sub(keep);
+    let surplus = backups.len().saturating_sub(keep.saturating_sub(1));
     backups[..surplus].iter().try_for_each(fs::remove_file)
 }
 
@@ -246,13 +260,20 @@ mod tests {
     #[test]
     fn only_the_oldest_of_our_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(file_name(1_795_363_200_123), "eccluster-20261122T160000Z.age");
-        let names =
-            ["eccluster-20261120T160000Z.age", "eccluster-20261122T160000Z.age", "eccluster-20261121T160000Z.age"];
-        let others = ["eccluster-before-upgrade.age", "notes.txt", "eccluster-20251121T160000Z.age.old"];
-        names.iter().chain(&others).for_each(|name| fs::write(dir.path().join(name), "").unwrap());
-        remove_oldest(dir.path(), 2).unwrap();
-        assert!(!dir.path().join(names[0]).exists());
-        assert!(names[1..].iter().chain(&others).all(|name| dir.path().join(name).exists()));
+        let new = file_name(1_795_363_200_123, "-a.age");
+        assert_eq!(new, "eccluster-20261122T160000Z-a.age");
+        let removed = ["eccluster-20261120T160000Z-a.age", "eccluster-20300101T160000Z-a.age"];
+        let kept = [
+            &new,
+            "eccluster-20300102T160000Z-a.age",
+            "eccluster-20251121T160000Z-b.age",
+            "eccluster-20251121T160000Z.age",
+            "eccluster-before-upgrade-a.age",
+            "eccluster-20251121T160000Z-a.age.old",
+        ];
+        removed.iter().chain(&kept).for_each(|name| fs::write(dir.path().join(name), "").unwrap());
+        remove_oldest(dir.path(), "-a.age", &dir.path().join(&new), 2).unwrap();
+        assert!(!removed.iter().any(|name| dir.path().join(name).exists()));
+        assert!(kept.iter().all(|name| dir.path().join(name).exists()));
     }
 }

@@ -6,6 +6,7 @@
 //! with their checksums, so that a damaged pack does not get into a backup unnoticed. Where processors are scarce,
 //! commits come first.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Write};
 use std::time::Duration;
@@ -56,7 +57,8 @@ pub enum WriteError {
     Write(#[from] io::Error),
 }
 
-/// Writes a backup of what this node has applied. Calls `begin` before the first byte. Blocks.
+/// Writes a backup of what this node has applied, and of the servers' settings. Calls `begin` before the first byte.
+/// Blocks.
 ///
 /// Without a quorum, `received` are the log entries that this node has not applied: clients may have got a success for
 /// them. That may still be less than the cluster has, and the backup says so. It also names the entries of
@@ -65,12 +67,13 @@ pub fn write(
     core: &Core,
     out: &mut (dyn Write + Send),
     encryption: &Encryption,
+    settings: &BTreeMap<String, String>,
     received: Option<Vec<Entry>>,
     begin: impl FnOnce(&About) + Send,
 ) -> Result<About, WriteError> {
     // A thread may lower its priority, but not raise it again: this one ends with the backup.
     std::thread::scope(|scope| {
-        let writing = scope.spawn(|| write_in_background(core, out, encryption, received, begin));
+        let writing = scope.spawn(|| write_in_background(core, out, encryption, settings, received, begin));
         writing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
@@ -79,6 +82,7 @@ fn write_in_background(
     core: &Core,
     out: &mut dyn Write,
     encryption: &Encryption,
+    settings: &BTreeMap<String, String>,
     received: Option<Vec<Entry>>,
     begin: impl FnOnce(&About),
 ) -> Result<About, WriteError> {
@@ -102,7 +106,7 @@ fn write_in_background(
     begin(&about);
     let paced = Paced { out, rate: RateLimit::new(core.backups().bytes_per_s()) };
     let mut backup = BackupWriter::new(paced, encryption).map_err(WriteError::Encryption)?;
-    backup.part(&Part::About(about.clone()), |_| io::Result::Ok(()))?;
+    backup.part(&Part::About(about.clone()), |out| serde_json::to_writer(out, settings).map_err(io::Error::from))?;
     backup.part(&Part::CaCertificate, |out| out.write_all(ca.certificate_pem().as_bytes()))?;
     backup.part(&Part::CaKey, |out| out.write_all(ca.key_pem().as_bytes()))?;
     if behind.is_empty() {

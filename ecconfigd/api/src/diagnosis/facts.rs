@@ -16,6 +16,7 @@ use ecconfigd_replica::error::Result;
 use time::OffsetDateTime;
 
 use super::conditions::{OF_AGENT, OF_SERVER, Stored};
+use super::forgotten::Past;
 use crate::app::App;
 use crate::app::required_daemons::RequiredDaemons;
 use crate::findings::Survey;
@@ -28,6 +29,8 @@ pub(super) struct Facts {
     pub group: Group,
     pub survey: Survey,
     pub version: Reached,
+    /// The servers of which a copy runs, each with the copy's address.
+    pub clones: Vec<(String, String)>,
     pub scheduled_backup: BackupRecord,
     pub backup_taken_ms: Option<u64>,
     pub repos: Vec<RepoFacts>,
@@ -54,6 +57,7 @@ pub(super) struct NodeFacts {
     pub failure: Option<NodeFailure>,
     /// The daemons that its documents give work.
     pub needs: Vec<String>,
+    pub past: Past,
     pub agents_condition: Option<Stored>,
     pub servers_condition: Option<Stored>,
 }
@@ -72,6 +76,7 @@ impl Facts {
             group: core.group(),
             survey,
             version: core.version(),
+            clones: core.continuity().clones(),
             scheduled_backup: app.backups.status(core),
             backup_taken_ms: core.diagnosis().backup_taken_ms()?,
             repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
@@ -94,6 +99,7 @@ impl NodeFacts {
             failure: agent.failure().map(|failure| core.effects().blame(&record, &agent, failure)),
             agent,
             needs: needs.get(name).cloned().unwrap_or_default(),
+            past: Past::read(core, name)?,
             agents_condition: Stored::read(core, name, OF_AGENT)?,
             servers_condition: Stored::read(core, name, OF_SERVER)?,
             reports,

@@ -12,6 +12,7 @@
 pub(crate) mod conditions;
 mod examination;
 mod facts;
+pub(crate) mod forgotten;
 mod rules;
 mod survey;
 

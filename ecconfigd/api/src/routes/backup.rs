@@ -73,6 +73,7 @@ async fn backup(
         app.core.audit().record(vec![caller.actor().event("backup", "")]).await?;
     }
     app.core.audit().complete().await;
+    let settings = app.core.backups().settings().await;
     let limits = app.limits.current();
     let transfer =
         TransferLimits { stall_timeout: limits.stall_timeout, deadline: Instant::now() + limits.transfer_timeout };
@@ -85,7 +86,7 @@ async fn backup(
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
         let _span = span.enter();
-        match write::write(&core, &mut out, &encryption, received, begin) {
+        match write::write(&core, &mut out, &encryption, &settings, received, begin) {
             Ok(about) => match out.finish() {
                 Ok(()) => {
                     tracing::info!(by, index = about.index, "a backup was taken");

@@ -4,6 +4,7 @@
 
 mod accounts;
 mod backup;
+mod continuity;
 mod doctor;
 mod findings;
 mod nodes;
@@ -80,6 +81,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(own::routes())
         .merge(commands::routes())
         .merge(rollouts::commands())
+        .merge(continuity::routes())
         .merge(undo::routes())
         .merge(findings::routes())
         .merge(login_links::routes())

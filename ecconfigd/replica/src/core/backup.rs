@@ -1,22 +1,30 @@
 //! What backups need of the core: a copy of its state, their schedule, and the nodes that return after a restore.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
 use cluster::error::Chain;
 use cluster::identity::Peer;
+use cluster::sync::blocking;
 use cluster::version::Feature;
 use openraft::storage::RaftLogReader;
 
-use super::{Core, RegisterNode};
+use super::{CONFIG_FILE, Core, RegisterNode};
 use crate::actor::Actor;
 use crate::commit::Propose as _;
 use crate::entry::{
     BackupRecord, CertificateRecord, NodeKind, NodeName, NodeRecord, Op, Outcome, RepoName, RestoreRecord,
 };
 use crate::error::{Error, Result};
+use crate::peer::{Method, Refusal, RefusalCode};
 use crate::raft::{Entry, TypeConfig};
 use crate::state::{StateCopy, StateError};
 
 /// How much the clocks of the lost servers may have differed.
 const CLOCK_SKEW_MS: u64 = 60_000;
+/// A backup is made without the settings of a server that does not answer within this time.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state as backups read it, and the records of their schedule.
 #[derive(Clone, Copy)]
@@ -41,6 +49,30 @@ impl Backups<'_> {
         let (mut log, applied) = (self.core.inner.log.clone(), self.core.view().applied_index());
         let read = RaftLogReader::<TypeConfig>::try_get_log_entries(&mut log, applied + 1..);
         read.await.map_err(Error::internal)
+    }
+
+    /// The text of `ecconfigd.toml` on this server and on those that answer, by node.
+    pub async fn settings(self) -> BTreeMap<String, String> {
+        let client = self.core.inner.client.as_ref().filter(|_| self.core.supports(Feature::Continuity));
+        let calls = self.core.other_members().into_iter().map(|target| async move {
+            let text = client?.call(&target, Method::SETTINGS, Bytes::new(), SETTINGS_TIMEOUT).await.ok()?;
+            Some((target.node, String::from_utf8_lossy(&text).into_owned()))
+        });
+        let own = self.own_settings().await.ok().map(|text| (self.core.node_name().to_string(), text));
+        futures::future::join_all(calls).await.into_iter().flatten().chain(own).collect()
+    }
+
+    /// Answers [`Method::SETTINGS`]. The URL of a webhook may be a secret.
+    pub(super) async fn serve_settings(self, caller: u64) -> Result<Bytes, Refusal> {
+        if !self.core.inner.proposer.raft.voter_ids().any(|id| id == caller) {
+            return Err(Refusal::new(RefusalCode::NotMember, "only voters make backups"));
+        }
+        self.own_settings().await.map(Bytes::from).map_err(Refusal::failed)
+    }
+
+    async fn own_settings(self) -> std::io::Result<String> {
+        let path = self.core.data_dir().join(CONFIG_FILE);
+        blocking(move || cluster::os::files::read_text(&path)).await?
     }
 
     /// The rate at which this node writes backups.

@@ -11,6 +11,8 @@ use crate::error::{Error, Result};
 use crate::state::has_state;
 
 pub const BOOTSTRAP_MARKER: &str = "bootstrap.unfinished";
+/// The server's settings.
+pub const CONFIG_FILE: &str = "ecconfigd.toml";
 const IDENTITY: &str = "node.json";
 
 /// A command that fills a data directory.

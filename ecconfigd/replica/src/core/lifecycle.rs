@@ -19,10 +19,12 @@ use super::options::{Bootstrap, CoreOptions, Readiness};
 use super::peers::PeerService;
 use super::reports::ReportQueue;
 use super::{
-    Core, Inner, audit, contacts, delegation, disk, health, leadership, maintenance, readiness, reconciler, reports,
-    rollout_task, version,
+    Core, Inner, audit, contacts, continuity, delegation, disk, health, leadership, maintenance, readiness, rebuild,
+    reconciler, reports, rollout_task, version,
 };
 use crate::commit::{BatchBuilder, CommitQueue, Decision, NewRepo, Proposer};
+use crate::continuity::Guard;
+use crate::continuity::network::Guarded;
 use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome};
 use crate::error::{Error, Result};
 use crate::peer;
@@ -52,6 +54,7 @@ pub(super) struct Tasks {
     health: JoinHandle<()>,
     objects: JoinHandle<()>,
     contacts: JoinHandle<()>,
+    continuity: JoinHandle<()>,
     version: JoinHandle<()>,
     rollouts: JoinHandle<()>,
     audit: JoinHandle<()>,
@@ -149,7 +152,9 @@ impl Core {
 
     async fn open_as(options: CoreOptions, tls: Option<Arc<ReloadingIdentity>>) -> Result<Core> {
         let data = options.data.clone();
-        let identity = blocking(move || data_dir::read_identity(&data)).await.map_err(Error::internal)??;
+        let node = options.node.clone();
+        let read = move || rebuild::finish(&data, &node).and_then(|()| data_dir::read_identity(&data));
+        let identity = blocking(read).await.map_err(Error::internal)??;
         if identity.node != options.node.as_str() {
             let text = format!("{} belongs to node {}, not {}", options.data.display(), identity.node, options.node);
             return Err(Error::Invalid(text));
@@ -176,6 +181,9 @@ impl Core {
         let config = config("eccluster", limits.compact_entries / 2).map_err(Error::internal)?;
         let client = tls.map(|identity| peer::Client::new(identity, raft_id, &options.address, options.peers.clone()));
         let (network, machine) = (Network::new(client.clone()), StateMachine::new(state.clone()));
+        let run = u128::from_le_bytes(state.environment().random().map_err(Error::internal)?) as u64;
+        let guard = Guard::new(raft_id, run, state.clone(), log.clone());
+        let network = Guarded { network, guard: guard.clone() };
         let raft = Raft::new(raft_id, config, network, log.clone(), machine).await.map_err(Error::internal)?;
         let disk_full = watch::Sender::new(None);
         let leader_contact = Arc::<LeaderContact>::default();
@@ -183,6 +191,7 @@ impl Core {
             raft.clone(),
             raft_id,
             state.clone(),
+            guard.clone(),
             options.data.clone(),
             disk_full.subscribe(),
             leader_contact.clone(),
@@ -210,6 +219,7 @@ impl Core {
             health: health::Health::new(options.data.clone()),
             leader_contact,
             connectivity: Connectivity::default(),
+            guard,
             contacts: contacts::ContactBook::default(),
             delegation: delegation::Delegation::default(),
             tasks: tokio::sync::Mutex::new(None),
@@ -236,6 +246,7 @@ impl Core {
             health: spawn(health::run(core.clone()).boxed()),
             objects: spawn(health::objects::run(core.clone()).boxed()),
             contacts: spawn(contacts::run(core.clone()).boxed()),
+            continuity: spawn(continuity::run(core.clone()).boxed()),
             version: spawn(version::run(core.clone()).boxed()),
             rollouts: spawn(rollout_task::run(core.clone()).boxed()),
             audit: spawn(audit::run(core.clone()).boxed()),
@@ -292,6 +303,7 @@ impl Core {
             ("health", tasks.health),
             ("objects", tasks.objects),
             ("contacts", tasks.contacts),
+            ("the comparison of histories", tasks.continuity),
             ("the cluster version", tasks.version),
             ("rollouts", tasks.rollouts),
             ("the audit log", tasks.audit),
@@ -326,6 +338,7 @@ impl Core {
             let _ = task.await;
         }
         let _ = (tasks.health.await, tasks.objects.await, tasks.contacts.await, tasks.version.await);
+        let _ = tasks.continuity.await;
         let _ = tasks.rollouts.await;
         let _ = tasks.audit.await;
         let _ = inner.log.close().await;

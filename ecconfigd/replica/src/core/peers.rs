@@ -26,6 +26,7 @@ use super::connectivity::LeaderContact;
 use super::health::Component;
 use super::{Core, Inner, ca_key, catchup, health};
 use crate::commit::Proposer;
+use crate::continuity::Guard;
 use crate::entry::SnapshotFile;
 use crate::error::{Error, Result};
 use crate::peer::{BulkStream, Caller, Client, Method, PeerError, Refusal, RefusalCode, Service, Target};
@@ -46,6 +47,7 @@ pub(super) struct PeerService {
     pub(super) raft: Raft,
     pub(super) raft_id: u64,
     pub(super) state: Arc<State>,
+    pub(super) guard: Arc<Guard>,
     pub(super) data: PathBuf,
     /// The core, for everything beyond Raft's messages. Unset while the core starts, dangling after it
     /// stopped.
@@ -190,12 +192,13 @@ impl PeerService {
         raft: Raft,
         raft_id: u64,
         state: Arc<State>,
+        guard: Arc<Guard>,
         data: PathBuf,
         disk_full: tokio::sync::watch::Receiver<Option<String>>,
         leader_contact: Arc<LeaderContact>,
     ) -> Arc<Self> {
         let core = std::sync::OnceLock::new();
-        Arc::new(Self { raft, raft_id, state, data, core, disk_full, leader_contact })
+        Arc::new(Self { raft, raft_id, state, guard, data, core, disk_full, leader_contact })
     }
 
     fn core(&self) -> Result<Core, Refusal> {
@@ -227,11 +230,12 @@ impl PeerService {
             || named(self.state.view().membership.membership().get_node(&raft_id))
     }
 
-    async fn append(self: Arc<Self>, body: Bytes, from_member: bool) -> Result<Bytes, Refusal> {
+    async fn append(self: Arc<Self>, caller: u64, body: Bytes, from_member: bool) -> Result<Bytes, Refusal> {
+        let request = wire::decode_append(body).map_err(Refusal::bad)?;
+        self.guard.admit_append(caller, &request)?;
         if from_member {
             self.leader_contact.record();
         }
-        let request = wire::decode_append(body).map_err(Refusal::bad)?;
         // Heartbeats are accepted in any case: a read-only node keeps following the leader.
         if let Some(why) = self.disk_full.borrow().clone().filter(|_| !request.entries.is_empty()) {
             return Err(Refusal::new(RefusalCode::Unavailable, why));
@@ -254,8 +258,9 @@ impl PeerService {
         serde_json::to_vec(&status).map(Bytes::from).map_err(Refusal::failed)
     }
 
-    async fn vote(self: Arc<Self>, body: Bytes, pre_vote: bool) -> Result<Bytes, Refusal> {
+    async fn vote(self: Arc<Self>, caller: u64, body: Bytes, pre_vote: bool) -> Result<Bytes, Refusal> {
         let request = wire::decode_vote_request(body).map_err(Refusal::bad)?;
+        self.guard.admit_vote(caller, &request)?;
         let response = if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         Ok(wire::encode_vote_response(&response.map_err(raft_stopped)?))
     }
@@ -369,10 +374,13 @@ impl Service for PeerService {
     /// Not a member that has missed that another machine took over this node's name and address: it would
     /// believe that it was removed itself.
     fn is_former(&self, raft_id: u64, peer: &Peer) -> bool {
-        self.state.view().epoch() > 0 && !self.is_member(raft_id, &peer.node)
+        (self.state.view().epoch() > 0 || self.is_superseded(raft_id, peer)) && !self.is_member(raft_id, &peer.node)
     }
 
     fn admit(&self, caller: &Caller, method: Option<Method>) -> Result<(), Refusal> {
+        if let Some(decided) = self.admit_by_history(caller, method) {
+            return decided;
+        }
         let node = &caller.peer.node;
         let server = caller.peer.role != NodeRole::Client;
         if caller.is_former && !(server && method.is_none()) {
@@ -388,7 +396,12 @@ impl Service for PeerService {
         let of_raft = method.is_none_or(|method| {
             matches!(
                 method,
-                Method::APPEND | Method::VOTE | Method::PRE_VOTE | Method::SNAPSHOT | Method::TRANSFER_LEADER
+                Method::APPEND
+                    | Method::VOTE
+                    | Method::PRE_VOTE
+                    | Method::SNAPSHOT
+                    | Method::TRANSFER_LEADER
+                    | Method::CONTINUITY
             )
         });
         if server && of_raft && self.may_be_outdated() {
@@ -399,7 +412,9 @@ impl Service for PeerService {
     }
 
     fn address_announced(&self, caller: &Caller, address: &str) {
-        if self.is_member(caller.raft_id, &caller.peer.node)
+        // Otherwise the comparison of histories takes the address, unless it is that of a clone.
+        if !self.guard.is_active()
+            && self.is_member(caller.raft_id, &caller.peer.node)
             && let Some(client) = self.core().ok().and_then(|core| core.inner.client.clone())
         {
             client.set_announced_address(caller.raft_id, address);
@@ -416,15 +431,17 @@ impl Service for PeerService {
         match method {
             Method::APPEND => {
                 let from_member = self.is_member(caller.raft_id, &caller.peer.node);
-                self.append(body, from_member).boxed()
+                self.append(caller.raft_id, body, from_member).boxed()
             }
-            Method::VOTE => self.vote(body, false).boxed(),
-            Method::PRE_VOTE => self.vote(body, true).boxed(),
+            Method::VOTE => self.vote(caller.raft_id, body, false).boxed(),
+            Method::PRE_VOTE => self.vote(caller.raft_id, body, true).boxed(),
             Method::TRANSFER_LEADER => self.transfer_leader(body).boxed(),
             Method::READ_INDEX => self.read_index().boxed(),
             Method::HASHES => async move { self.core()?.self_check().serve_hashes(&body) }.boxed(),
             Method::FORWARD => async move { self.core()?.serve_forwarded(body).await }.boxed(),
             Method::STATUS => futures::future::ready(self.status(&body)).boxed(),
+            Method::CONTINUITY => async move { self.core()?.continuity().serve(&caller, &body).await }.boxed(),
+            Method::SETTINGS => async move { self.core()?.backups().serve_settings(caller.raft_id).await }.boxed(),
             Method::CONTACTS => async move { self.core()?.agents().serve_contacts() }.boxed(),
             Method::RETRY_TARGET => async move { self.core()?.agents().serve_retry_target(&body) }.boxed(),
             Method::COMMANDS => async move { self.core()?.commands().serve(&body).await }.boxed(),

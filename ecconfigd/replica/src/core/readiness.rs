@@ -51,6 +51,7 @@ pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
         core.quorum().update(&now, isolation.clone());
         let out_of_service =
             outage.borrow_and_update().as_ref().map(health::Outage::message).or_else(|| core.quorum().removed());
+        let out_of_service = core.continuity().outage().or(out_of_service);
         let read_only = full.borrow_and_update().clone();
         let next = match (out_of_service, read_only, caught_up, isolation) {
             (Some(why), ..) => Readiness::OutOfService(why),

@@ -22,7 +22,7 @@ use crate::commit::{Propose as _, Proposer};
 use crate::entry::{MemberRecord, Op};
 use crate::error::Error;
 use crate::peer::{self, PeerError, Refusal, RefusalCode};
-use crate::raft::RaftNode;
+use crate::raft::{RaftNode, RaftTypes};
 use crate::state::View;
 
 /// How often the configuration is compared with the records.
@@ -44,7 +44,7 @@ const ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a step was not taken. It is tried again with the next check.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReconcileError {
+pub(crate) enum ReconcileError {
     #[error(transparent)]
     QuorumAtRisk(#[from] QuorumAtRisk),
     #[error("no quorum of the remaining voters answers")]
@@ -62,13 +62,13 @@ pub(super) enum ReconcileError {
 /// Removing this voter now would leave the group without a quorum of live voters.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{node} keeps its vote for now: without it no quorum of the voters would answer")]
-pub(super) struct QuorumAtRisk {
+pub(crate) struct QuorumAtRisk {
     node: String,
 }
 
 /// One change of the group's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Step {
+pub(crate) enum Step {
     AddLearner(u64, RaftNode),
     SetAddress(u64, RaftNode),
     Promote(u64),
@@ -181,7 +181,7 @@ pub(super) async fn run(core: Core) {
                 announce(&core, client).await;
                 announced = tokio::time::Instant::now();
             }
-            if !isolated && has_moved(options, raft_id, &view) {
+            if !isolated && has_moved(options, raft_id, &view) && core.inner.guard.holds_seat() {
                 address.record("this node's address", write_address(&core).await);
             }
             if proposer.raft.is_leader() {
@@ -294,7 +294,6 @@ async fn await_remaining_quorum(proposer: &Proposer, raft_id: u64, leaving: u64)
 fn due_work(proposer: &Proposer, raft_id: u64, options: &CoreOptions) -> Result<Option<Due>, QuorumAtRisk> {
     let view = proposer.state.view();
     let metrics = proposer.raft.metrics().borrow_watched().clone();
-    let membership = metrics.membership_config.membership();
     if view.cluster.is_empty() {
         return Ok(None);
     }
@@ -303,10 +302,20 @@ fn due_work(proposer: &Proposer, raft_id: u64, options: &CoreOptions) -> Result<
     if view.members.is_empty() {
         return Ok(Some(Due::FirstRecord(first_member(options, raft_id))));
     }
+    Ok(due_step(&view, &metrics, alive_members(&metrics, raft_id, ALIVE_TIMEOUT))?.map(Due::Step))
+}
+
+/// The next step of the leader with these metrics.
+pub(crate) fn due_step<C: RaftTypes>(
+    view: &View,
+    metrics: &openraft::RaftMetrics<C>,
+    alive: BTreeSet<u64>,
+) -> Result<Option<Step>, QuorumAtRisk> {
+    let membership = metrics.membership_config.membership();
     let mut matched: BTreeMap<u64, u64> =
         metrics.replication.iter().flatten().filter_map(|(id, at)| at.map(|at| (*id, at.index))).collect();
     let last_index = metrics.last_log_index.unwrap_or(0);
-    matched.insert(raft_id, last_index);
+    matched.insert(metrics.id, last_index);
     let group = GroupState {
         records: view.members.values().map(|member| (member.raft_id, member.as_ref())).collect(),
         voters: membership.voter_ids().collect(),
@@ -314,9 +323,14 @@ fn due_work(proposer: &Proposer, raft_id: u64, options: &CoreOptions) -> Result<
         matched,
         last_index,
         joint: membership.get_joint_config().len() > 1,
-        alive: alive_members(&metrics, raft_id, ALIVE_TIMEOUT),
+        alive,
     };
-    Ok(next_step(&group)?.map(Due::Step))
+    // The former id of a rebuilt server never answers again, and would only enlarge the quorum.
+    let can_go = |id: &u64| group.nodes.contains_key(id) && has_quorum_without(*id, &group.voters, &group.alive);
+    match view.superseded().find(can_go) {
+        Some(id) if !group.joint => Ok(Some(Step::Remove(id))),
+        _ => next_step(&group),
+    }
 }
 
 /// The members that answered this leader within this time, including itself.
@@ -400,7 +414,7 @@ pub(super) fn first_member(options: &CoreOptions, raft_id: u64) -> MemberRecord 
     }
 }
 
-async fn take_step(proposer: &Proposer, step: Step) -> Result<(), ReconcileError> {
+pub(crate) async fn take_step<C: RaftTypes>(proposer: &Proposer<C>, step: Step) -> Result<(), ReconcileError> {
     tracing::info!(?step, "changing the group's configuration");
     let raft = &proposer.raft;
     let (change, retain) = match step {

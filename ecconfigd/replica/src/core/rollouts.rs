@@ -291,6 +291,11 @@ impl Rollouts<'_> {
     pub fn confirm_within(self, repo: &RepoName, revision: u64) -> Option<HumanDuration> {
         rollout::confirm_within(&self.core.view(), repo, revision)
     }
+
+    /// Whether a restore has stopped that time.
+    pub fn is_confirmation_paused(self, repo: &RepoName, revision: u64) -> bool {
+        rollout::waiting_in(&self.core.view(), repo, revision).is_some_and(|waiting| waiting.is_paused())
+    }
 }
 
 /// False if a write has certainly made no revision.

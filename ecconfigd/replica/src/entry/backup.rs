@@ -77,7 +77,7 @@ impl BackupRecord {
     }
 }
 
-/// One restore of the cluster from a backup.
+/// One restore of the cluster: from a backup, or from snapshots of its machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRecord {
     /// The epoch that began with it: see [`cluster::api::epoch`].
@@ -88,6 +88,11 @@ pub struct RestoreRecord {
     pub restored_time_ms: u64,
     /// The revisions that this epoch has in common with the earlier ones.
     pub revisions: BTreeMap<RepoName, u64>,
+}
+
+impl RestoreRecord {
+    /// The time of the backup if there was none. The age of a snapshot is unknown, so no certificate counts as newer.
+    pub(crate) const NO_BACKUP: u64 = u64::MAX;
 }
 
 #[cfg(test)]

@@ -261,6 +261,20 @@ pub enum Op {
     },
     /// Changes the records of findings or silences.
     Diagnosis(DiagnosisChange),
+    /// Gives a new Raft id to a member whose log does not continue the cluster's. Refused while another voter is being
+    /// rebuilt.
+    RebuildMember {
+        node: NodeName,
+        /// Must be the member's current Raft id.
+        former: u64,
+        /// See [`super::RebuildRecord`].
+        run: u64,
+        lost: BTreeMap<RepoName, Head>,
+    },
+    /// Begins an epoch after the present one, and after this one.
+    BeginEpoch {
+        after: u64,
+    },
 }
 
 impl Op {
@@ -283,6 +297,7 @@ impl Op {
                 Feature::BackupSchedule.version()
             }
             Op::DeleteRepo { .. } => Feature::DeleteSubcluster.version(),
+            Op::RebuildMember { .. } | Op::BeginEpoch { .. } => Feature::Continuity.version(),
             Op::SetWitnesses { .. } => Feature::Plans.version(),
             Op::Diagnosis(_) => Feature::Diagnosis.version(),
             Op::PutReport(report) if report.is_condition() => Feature::Diagnosis.version(),

@@ -13,6 +13,8 @@ mod diagnosis;
 mod model;
 mod names;
 mod paths;
+mod paused;
+mod rebuild;
 mod rollout;
 mod snapshot;
 
@@ -31,6 +33,7 @@ pub use model::{
 };
 pub use names::{BadName, NodeName, RepoName};
 pub use paths::{BadPattern, PathSet};
+pub use rebuild::RebuildRecord;
 pub use rollout::{
     ConfirmationRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
     WitnessRecord,

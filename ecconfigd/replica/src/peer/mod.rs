@@ -80,6 +80,10 @@ impl Method {
     pub const FRESH_SNAPSHOT: Method = Method(14);
     /// Bulk: the node's state, and what it finds when it verifies everything that it has stored.
     pub const EXAMINE: Method = Method(15);
+    /// Members compare their histories: see `continuity/exchange.rs`.
+    pub const CONTINUITY: Method = Method(50);
+    /// The server's `ecconfigd.toml`, for a voter that makes a backup.
+    pub const SETTINGS: Method = Method(51);
     /// When the node last heard the agents of other nodes.
     pub const CONTACTS: Method = Method(20);
     /// An agent that is connected to the node is to try its target again.
@@ -108,6 +112,8 @@ impl fmt::Display for Method {
             Method::HASHES => "hashes",
             Method::FRESH_SNAPSHOT => "fresh-snapshot",
             Method::EXAMINE => "examine",
+            Method::CONTINUITY => "continuity",
+            Method::SETTINGS => "settings",
             Method::CONTACTS => "contacts",
             Method::RETRY_TARGET => "retry-target",
             Method::COMMANDS => "commands",

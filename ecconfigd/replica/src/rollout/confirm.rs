@@ -141,7 +141,7 @@ pub(super) fn has_begun(view: &View, confirmation: &ConfirmationRecord) -> bool 
 pub(crate) fn confirm_within(view: &View, repo: &RepoName, revision: u64) -> Option<HumanDuration> {
     let found = waiting_in(view, repo, revision)?;
     let left_ms = found.deadline_clock_ms?.saturating_sub(view.clock_now_ms());
-    let left_ms = if has_begun(view, found) { left_ms } else { found.within_ms };
+    let left_ms = if has_begun(view, found) && !found.is_paused() { left_ms } else { found.within_ms };
     Some(HumanDuration::from_secs(left_ms.div_ceil(1000)))
 }
 

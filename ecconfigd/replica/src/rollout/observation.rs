@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::api::{NodeHealth, NodeReport, ReportState};
+use cluster::api::{FailureCause, NodeHealth, NodeReport, ReportState};
 use time::OffsetDateTime;
 
 use super::assessment::Observation;
@@ -15,7 +15,7 @@ use crate::state::{State, View};
 /// What the nodes of subclusters with rollouts report. Blocks.
 pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result<Observed> {
     let mut observed =
-        Observed { clock_ms: view.clock_now_ms(), nodes: BTreeMap::new(), is_early: contacts.uncertain.is_some() };
+        Observed { clock_ms: view.clock_now_ms(), is_early: contacts.uncertain.is_some(), ..Observed::default() };
     if !needs_nodes(view) {
         return Ok(observed);
     }
@@ -32,6 +32,9 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
         let reports = reports.remove(&node.name).unwrap_or_default();
         let target = view.targets_of(&node.subcluster).map(|targets| targets.of(&node.name).api());
         let agent = Agent::new(&node.name, &reports, contacts, OffsetDateTime::UNIX_EPOCH);
+        if !agent.is_silent() && agent.failure().is_some_and(|failure| failure.cause == FailureCause::ServersWentBack) {
+            observed.held.insert(node.subcluster.clone());
+        }
         let refusal = reports.iter().find(|report| {
             let failed = matches!(report.state, ReportState::Refused | ReportState::Failed);
             failed && report.program != AGENT && target.as_ref().is_some_and(|target| target.serial == report.serial)

@@ -181,7 +181,12 @@ impl World {
             };
             (name.clone(), Observation { health, reason: Some("it said no".into()), down: Vec::new() })
         };
-        Observed { clock_ms: self.clock_ms, nodes: self.nodes.iter().map(see).collect(), is_early: self.is_early }
+        Observed {
+            clock_ms: self.clock_ms,
+            nodes: self.nodes.iter().map(see).collect(),
+            is_early: self.is_early,
+            ..Observed::default()
+        }
     }
 
     /// Takes all steps that are due.

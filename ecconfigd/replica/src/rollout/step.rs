@@ -32,6 +32,8 @@ pub(crate) struct Observed {
     pub(crate) nodes: BTreeMap<NodeName, Observation>,
     /// The servers have just started: a node that seems to be away may be about to return.
     pub(crate) is_early: bool,
+    /// The subclusters with a node that waits for a new epoch. Its failure says nothing about any revision.
+    pub(crate) held: BTreeSet<RepoName>,
 }
 
 /// Something that the leader has to do.
@@ -76,7 +78,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         };
         let ops = match why {
             Some(why) => Some(vec![stopped(view, name, record, rollout, &why)]),
-            None if !view.frozen(name).is_empty() => None,
+            None if !view.frozen(name).is_empty() || observed.held.contains(name) => None,
             None => proceed(state, view, name, record, rollout, observed)?,
         };
         if let Some(ops) = ops {

@@ -20,7 +20,8 @@ pub fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Head
         }
     };
     for confirmation in view.reverts.confirmations.iter().filter(|found| has_begun(view, found)) {
-        let remaining_ms = confirmation.deadline_clock_ms.map(|deadline| deadline.saturating_sub(clock_ms));
+        let deadline = confirmation.deadline_clock_ms.filter(|_| !confirmation.is_paused());
+        let remaining_ms = deadline.map(|deadline| deadline.saturating_sub(clock_ms));
         confirmation.revisions.iter().for_each(|(repo, revision)| add(repo, *revision, remaining_ms));
     }
     // Until its revert is committed, a revision must not look like one that was confirmed.

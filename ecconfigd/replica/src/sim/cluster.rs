@@ -273,6 +273,10 @@ impl Simulation {
         drop(machine);
     }
 
+    pub(super) fn disk(&self, id: u64) -> Arc<Disk> {
+        locked(&self.inner).machines[&id].disk.clone()
+    }
+
     fn is_corrupt(&self, id: u64) -> bool {
         locked(&self.inner).machines.get(&id).is_some_and(|machine| machine.disk.is_corrupt())
     }

@@ -241,7 +241,7 @@ struct Merged {
 }
 
 /// What is durable.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Synced {
     /// The newest segment of the log, and the offset up to which it is synced.
     log: (u64, u64),
@@ -249,6 +249,14 @@ struct Synced {
     log_before: (u64, u64),
     packs: BTreeSet<PathBuf>,
     uploads: BTreeMap<PathBuf, u64>,
+}
+
+/// A copy of a disk, as a hypervisor keeps it.
+pub(super) struct DiskSnapshot {
+    volume: Vec<u8>,
+    /// Directories have no content.
+    paths: BTreeMap<PathBuf, Option<Vec<u8>>>,
+    synced: Synced,
 }
 
 impl Disk {
@@ -262,6 +270,28 @@ impl Disk {
             merged: Mutex::default(),
             corrupt: AtomicBool::new(false),
         }
+    }
+
+    /// Of a machine that is off.
+    pub(super) fn snapshot(&self) -> DiskSnapshot {
+        let mut paths = BTreeMap::new();
+        let mut pending = vec![self.dir.clone()];
+        while let Some(path) = pending.pop() {
+            pending.extend(files(&path));
+            paths.insert(path.clone(), fs::read(&path).ok());
+        }
+        let volume = locked(&self.volume().image).bytes.clone();
+        DiskSnapshot { volume, paths, synced: locked(&self.synced).clone() }
+    }
+
+    pub(super) fn restore(&self, snapshot: DiskSnapshot) {
+        fs::remove_dir_all(&self.dir).expect("the run's directory can be written");
+        for (path, content) in snapshot.paths {
+            let written = content.map_or_else(|| fs::create_dir(&path), |content| fs::write(&path, content));
+            written.expect("the run's directory can be written");
+        }
+        locked(&self.volume().image).bytes = snapshot.volume;
+        *locked(&self.synced) = snapshot.synced;
     }
 
     pub(super) fn outage(&self) -> Option<Component> {

@@ -40,6 +40,7 @@ mod node;
 mod oracle;
 mod plan;
 mod pushes;
+mod restores;
 mod rng;
 mod run;
 mod runtime;

@@ -40,6 +40,7 @@ pub(super) struct Peer {
     pub(super) raft: Raft<SimConfig>,
     pub(super) state: Arc<State>,
     pub(super) scope: Arc<Scope>,
+    pub(super) guard: Arc<crate::continuity::Guard>,
     pub(super) disk: Arc<super::disk::Disk>,
     pub(super) proposer: Proposer<SimConfig>,
     pub(super) queue: CommitQueue,
@@ -250,6 +251,7 @@ impl RaftNetworkV2<SimConfig> for Link {
     ) -> Result<AppendEntriesResponse<SimConfig>, RPCError<SimConfig>> {
         let work = move |peer: Peer| -> BoxFuture<'static, _> {
             Box::pin(async move {
+                peer.guard.admit_append(rpc.vote.leader_id.node_id, &rpc).ok()?;
                 // As in the product: a node whose state is being replaced accepts no entries.
                 if !rpc.entries.is_empty() && peer.disk.outage() == Some(Component::State) {
                     return None;
@@ -269,8 +271,12 @@ impl RaftNetworkV2<SimConfig> for Link {
         rpc: VoteRequest<SimConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<SimConfig>, RPCError<SimConfig>> {
-        let work =
-            move |peer: Peer| -> BoxFuture<'static, _> { Box::pin(async move { peer.raft.vote(rpc).await.ok() }) };
+        let work = move |peer: Peer| -> BoxFuture<'static, _> {
+            Box::pin(async move {
+                peer.guard.admit_vote(rpc.vote.leader_id.node_id, &rpc).ok()?;
+                peer.raft.vote(rpc).await.ok()
+            })
+        };
         let done = self.net.call((self.from, self.to), option.hard_ttl(), work).await;
         done.map_err(|error| self.error(RPCTypes::Vote, error))
     }
@@ -280,8 +286,12 @@ impl RaftNetworkV2<SimConfig> for Link {
         rpc: VoteRequest<SimConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<SimConfig>, RPCError<SimConfig>> {
-        let work =
-            move |peer: Peer| -> BoxFuture<'static, _> { Box::pin(async move { peer.raft.pre_vote(rpc).await.ok() }) };
+        let work = move |peer: Peer| -> BoxFuture<'static, _> {
+            Box::pin(async move {
+                peer.guard.admit_vote(rpc.vote.leader_id.node_id, &rpc).ok()?;
+                peer.raft.pre_vote(rpc).await.ok()
+            })
+        };
         let done = self.net.call((self.from, self.to), option.hard_ttl(), work).await;
         done.map_err(|error| self.error(RPCTypes::Vote, error))
     }
@@ -373,6 +383,7 @@ impl SnapshotBundle {
 }
 
 async fn install_snapshot(peer: Peer, vote: Vote, bundle: Arc<SnapshotBundle>) -> Option<SnapshotResponse<SimConfig>> {
+    peer.guard.admit(vote.leader_id.node_id).ok()?;
     let snapshot_file = bundle.unpack(&peer).ok()?;
     // As in the product, reading the snapshot for its objects detects corruption before openraft sees it.
     let file = snapshot_file.file.try_clone().ok()?;

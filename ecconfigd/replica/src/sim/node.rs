@@ -18,6 +18,8 @@ use super::net::{LinkFactory, Peer};
 use super::rng::Rng;
 use super::runtime::{Scope, SimConfig, now, sleep_us};
 use crate::commit::{CommitQueue, Proposer};
+use crate::continuity::Guard;
+use crate::continuity::network::Guarded;
 use crate::core::health::Component;
 use crate::environment::Environment;
 use crate::raft::config;
@@ -101,6 +103,7 @@ pub(super) struct Node {
     pub(super) raft: Raft<SimConfig>,
     pub(super) state: Arc<State>,
     pub(super) log: LogStore,
+    pub(super) guard: Arc<Guard>,
     pub(super) proposer: Proposer<SimConfig>,
     pub(super) queue: CommitQueue,
     pub(super) environment: Arc<SimEnvironment>,
@@ -147,12 +150,14 @@ impl Node {
         drop(view);
         let config = config("sim", compact_entries / 2)?;
         let links = LinkFactory { net: sim.net(), from: id };
+        let guard = Guard::new(id, rng.fork(40).next() ^ now().as_nanos() as u64, state.clone(), log.clone());
+        let links = Guarded { network: links, guard: guard.clone() };
         let raft = Raft::<SimConfig>::new(id, config, links, log.clone(), StateMachine::new(state.clone())).await;
         let raft = raft.context("raft does not start")?;
         let proposer = Proposer { raft: raft.clone(), state: state.clone() };
         let (queue, committer) = CommitQueue::new(proposer.clone(), Default::default(), 64);
         scope.spawn(committer);
-        let node = Node { id, scope: scope.clone(), raft, state, log, proposer, queue, environment, disk };
+        let node = Node { id, scope: scope.clone(), raft, state, log, guard, proposer, queue, environment, disk };
         if sim.plan.objects || sim.plan.damage.is_some() {
             if !node.state.suspect_repos().is_empty() {
                 // Replaying the log may restore the missing objects; until then nothing of them is served.
@@ -169,6 +174,7 @@ impl Node {
             raft: self.raft.clone(),
             state: self.state.clone(),
             scope: self.scope.clone(),
+            guard: self.guard.clone(),
             disk: self.disk.clone(),
             proposer: self.proposer.clone(),
             queue: self.queue.clone(),

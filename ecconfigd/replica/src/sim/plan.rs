@@ -27,6 +27,8 @@ pub(super) struct Plan {
     pub(super) fault_interval_ms: (u64, u64),
     /// Whether members are added, changed and removed.
     pub(super) membership: bool,
+    /// Machines return from snapshots, in place of other faults.
+    pub(super) restores: bool,
     /// The corruption of one node's disk.
     pub(super) damage: Option<Damage>,
 }
@@ -54,6 +56,7 @@ impl Plan {
             compact_entries: rng.between(6, 40),
             fault_interval_ms: (20, rng.between(60, 300)),
             membership: rng.chance(350),
+            restores: false,
             damage: Damage::of(seed, objects),
         }
     }

@@ -128,6 +128,9 @@ async fn run_load(sim: &Simulation, dir: &Path) {
     for number in 1..=sim.plan.clients {
         tasks.push(Scheduler::spawn(Client::new(sim.clone(), number).run()));
     }
+    if sim.plan.restores {
+        super::restores::play(sim, dir).await;
+    }
     tasks.push(Scheduler::spawn(nemesis::faults(sim.clone())));
     tasks.push(Scheduler::spawn(damage::inject(sim.clone())));
     if sim.plan.membership {

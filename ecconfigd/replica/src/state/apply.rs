@@ -13,6 +13,7 @@ mod accounts;
 mod alerts;
 mod audit;
 mod backup;
+mod continuity;
 mod delegation;
 mod diagnosis;
 mod nodes;
@@ -84,6 +85,8 @@ pub struct Effects {
     pub targets: BTreeMap<RepoName, SubclusterTargets>,
     /// Repositories that were deleted, and not created again.
     pub deleted: BTreeSet<RepoName>,
+    /// Watchers have to learn the new epoch, which they do when they connect.
+    pub(crate) is_new_epoch: bool,
     /// The running hash after each entry.
     pub(super) hashes: Vec<(u64, super::Hash)>,
     /// The last entry had a tick: the table is to be hashed as it is after that entry.
@@ -311,6 +314,8 @@ impl Applying<'_, '_> {
             Op::RemoveNode { node } => self.remove_node(node),
             Op::AllowReplace { node, token } => self.allow_replace(node, token),
             Op::SetAddress { node, raft_id, address } => self.set_address(node, *raft_id, address),
+            Op::RebuildMember { node, former, run, lost } => self.rebuild_member(node, *former, *run, lost),
+            Op::BeginEpoch { after } => self.begin_epoch(*after),
             Op::RaiseVersion { version, members, global } => self.raise_version(*version, members, *global),
             Op::Diagnosis(change) => self.change_diagnosis(change),
             Op::Alerts(changes) => self.change_alerts(changes),

@@ -111,6 +111,9 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
     if let Some(value) = get(keys::BACKUP_SERVERS)? {
         view.backup_servers = Arc::new(decode(keys::BACKUP_SERVERS, &value)?);
     }
+    if let Some(value) = get(keys::REBUILDS)? {
+        view.rebuilds = Arc::new(decode(keys::REBUILDS, &value)?);
+    }
     if let Some(value) = get(keys::RESTORES)? {
         view.restores = Arc::new(decode(keys::RESTORES, &value)?);
     }

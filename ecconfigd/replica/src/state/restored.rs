@@ -9,8 +9,8 @@
 //!   Programs of the first release do not know epochs. A cluster that has some continues at higher revisions
 //!   and serials instead, [`GAP`] above those of the backup.
 //! * One-time tokens are removed: some may have been used since the backup.
-//! * The cluster clock advances by the time since the backup, so that tokens expire when they should. Rollouts
-//!   and confirmations have as much time left as they had.
+//! * The cluster clock advances by the time since the backup, so that tokens expire when they should.
+//! * Rollouts and confirmations are paused.
 //! * The audit log continues with an entry about the restore.
 
 use std::collections::BTreeMap;
@@ -47,6 +47,8 @@ pub struct OldState {
     nodes: BTreeMap<NodeName, NodeRecord>,
     /// The subclusters.
     pub subclusters: Vec<RepoName>,
+    /// The rollouts and confirmations that the restore pauses, for people.
+    pub pending: Vec<String>,
 }
 
 /// The server that the restored cluster begins with.
@@ -77,6 +79,7 @@ impl OldState {
             heads: BTreeMap::new(),
             nodes: BTreeMap::new(),
             subclusters: Vec::new(),
+            pending: Vec::new(),
         };
         let meta = read_records(file, |key, value| old.take(key, value))?;
         if let Some(last) = meta.last_log_id {
@@ -94,6 +97,11 @@ impl OldState {
             keys::RAFT_IDS => self.highest_raft_id = decode(key, value)?,
             keys::RESTORES => self.restores = decode(key, value)?,
             keys::AUDIT => self.audit = decode(key, value)?,
+            keys::REVERTS => self.pending.extend(decode::<RevertsRecord>(key, value)?.pending()),
+            _ if key.starts_with(keys::ROLLOUTS) => {
+                let record: RolloutRecord = decode(key, value)?;
+                self.pending.extend(record.pending(&load::repo_name(key, keys::ROLLOUTS)?));
+            }
             _ if key.starts_with(keys::REPOS) => {
                 let record: RepoRecord = decode(key, value)?;
                 self.heads.insert(load::repo_name(key, keys::REPOS)?, record.head.revision);
@@ -179,7 +187,7 @@ impl OldState {
     ) -> Result<Change, StateError> {
         let written_anew =
             [keys::APPLIED, keys::MEMBERS, keys::RAFT_IDS, keys::CLOCK, keys::RESTORES, keys::PIN, keys::AUDIT];
-        let dropped = [keys::DESIRED_MEMBERS, keys::NODE_TOKENS, keys::UPLOADS, keys::BACKUP];
+        let dropped = [keys::DESIRED_MEMBERS, keys::NODE_TOKENS, keys::UPLOADS, keys::BACKUP, keys::REBUILDS];
         if written_anew.contains(&key) || dropped.iter().any(|prefix| key.starts_with(prefix)) {
             return Ok(Change::Drop);
         }
@@ -205,17 +213,12 @@ impl OldState {
         }
         if key.starts_with(keys::ROLLOUTS) {
             let mut record: RolloutRecord = decode(key, value)?;
-            if let Some(rollout) = &mut record.newest {
-                rollout.target.serial = epoch::renewed(rollout.target.serial, epoch);
-                rollout.ring_clock_ms += passed_ms;
-                rollout.healthy_clock_ms = rollout.healthy_clock_ms.map(|since_ms| since_ms + passed_ms);
-            }
+            record.begin_epoch(epoch, self.clock_ms + passed_ms);
             return Ok(Change::To(encode(&record)));
         }
         if key == keys::REVERTS {
             let mut record: RevertsRecord = decode(key, value)?;
-            let deadlines = record.confirmations.iter_mut().filter_map(|one| one.deadline_clock_ms.as_mut());
-            deadlines.for_each(|deadline_ms| *deadline_ms += passed_ms);
+            record.pause();
             return Ok(Change::To(encode(&record)));
         }
         if !self.knows_epochs() {

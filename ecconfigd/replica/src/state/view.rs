@@ -14,8 +14,8 @@ use repos::{RefMap, Store};
 
 use crate::applied::AGENT;
 use crate::entry::{
-    BackupRecord, Head, MemberRecord, NodeName, NodeRecord, RepoName, RepoRecord, ReportRecord, RestoreRecord,
-    RevertsRecord, RolloutRecord, WitnessRecord,
+    BackupRecord, Head, MemberRecord, NodeName, NodeRecord, RebuildRecord, RepoName, RepoRecord, ReportRecord,
+    RestoreRecord, RevertsRecord, RolloutRecord, WitnessRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -70,6 +70,8 @@ pub struct View {
     pub backup_servers: Arc<BTreeSet<NodeName>>,
     /// The restores from backups, in order.
     pub restores: Arc<Vec<RestoreRecord>>,
+    /// The newest rebuild of each server that had one.
+    pub rebuilds: Arc<BTreeMap<NodeName, RebuildRecord>>,
     pub repos: Arc<BTreeMap<RepoName, RepoView>>,
     pub nodes: Arc<BTreeMap<NodeName, Arc<NodeRecord>>>,
     /// The directories of the layers that the nodes' services install, from the reports of their agents.
@@ -140,6 +142,7 @@ impl View {
             backup: Arc::default(),
             backup_servers: Arc::default(),
             restores: Arc::default(),
+            rebuilds: Arc::default(),
             repos: Arc::default(),
             nodes: Arc::default(),
             installs: Arc::default(),

@@ -192,6 +192,9 @@ impl Hub {
                 }
             });
         }
+        if effects.is_new_epoch {
+            self.disconnect_watchers();
+        }
         self.set_targets(effects.targets);
         if !effects.deleted.is_empty() {
             locked(&self.repos).retain(|name, _| !effects.deleted.contains(name));

@@ -70,7 +70,8 @@ async fn backup_names_lost_parts_of_audit_log() {
     let source = core.clone();
     let written = blocking(move || {
         let mut file = Vec::new();
-        let about = write::write(&source, &mut file, &encryption, Some(Vec::new()), |_| ()).unwrap();
+        let about =
+            write::write(&source, &mut file, &encryption, &Default::default(), Some(Vec::new()), |_| ()).unwrap();
         (about, file)
     });
     let (about, file) = written.await.unwrap();

@@ -51,6 +51,10 @@ fn paused((subcluster, rollout): (&RepoName, &Rollout)) -> Option<Found> {
 
 fn awaited(waiting: &ConfirmationRecord, clock_ms: u64) -> Option<Found> {
     let (repo, revision) = waiting.revisions.first_key_value()?;
+    if waiting.is_paused() {
+        let message = format!("r{revision} of {repo} by {} was not confirmed yet in the restored state", waiting.user);
+        return Some(Found::new(&codes::CONFIRMATION_PAUSED, message).about_revision(repo.as_str(), *revision));
+    }
     let left = coarse(Duration::from_millis(waiting.deadline_clock_ms?.checked_sub(clock_ms)?));
     let message = format!("r{revision} of {repo} by {} is reverted in {left} unless it is confirmed", waiting.user);
     Some(Found::new(&codes::CONFIRMATION_AWAITED, message).about_revision(repo.as_str(), *revision))

@@ -1,6 +1,7 @@
 //! Turns facts into verdicts. No rule reads a clock, a disk or the network.
 
 mod changes;
+mod continuity;
 mod daemons;
 mod nodes;
 mod servers;
@@ -15,6 +16,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     let mut verdicts = Verdicts::default();
     servers::judge(facts, &mut verdicts);
     let of_servers = verdicts.passed.len();
+    continuity::judge(facts, &mut verdicts);
     changes::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);

@@ -65,6 +65,8 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
             verdicts.unobserved.insert(name.to_owned());
             return verdicts.add(unheard(facts, node, health, &why));
         }
+        // That has a finding of its own.
+        _ if node.past.held.contains(AGENT) => {}
         NodeHealth::Healthy => verdicts.pass(name, "target", "agent is at its target"),
         NodeHealth::Manual => verdicts.pass(name, "target", format!("agent is not at its target{why}")),
         NodeHealth::Pending => {
@@ -104,7 +106,9 @@ fn failure(node: &NodeFacts, report: &NodeReport, why: &str) -> Found {
         FailureCause::RollbackFailed => &codes::ROLLBACK_FAILED,
         FailureCause::MissingProgram => &codes::PROGRAM_MISSING,
         FailureCause::ImmutableFile | FailureCause::DiskFull | FailureCause::DiskReadOnly => &codes::UPDATE_UNWRITABLE,
-        FailureCause::Change | FailureCause::WentBack | FailureCause::Other => &codes::UPDATE_FAILED,
+        FailureCause::Change | FailureCause::WentBack | FailureCause::ServersWentBack | FailureCause::Other => {
+            &codes::UPDATE_FAILED
+        }
     };
     let what = failure.blamed.as_ref().map_or_else(|| "its target".to_owned(), ToString::to_string);
     let mut found = Found::new(kind, format!("agent could not apply {what}{why}"));
@@ -142,6 +146,7 @@ fn subscriber(node: &NodeFacts, report: &NodeReport, verdicts: &mut Verdicts) {
     let (name, NodeReport { program, serial, .. }) = (node.name(), report);
     let target = node.target.as_ref().map_or(0, |target| target.serial);
     match report.state {
+        _ if node.past.held.contains(program) => {}
         ReportState::Failed | ReportState::Refused => {
             let message = format!("{program} could not apply target {serial}{}", because(&report.detail));
             verdicts.add(refusal(Found::new(&codes::CONFIGURATION_REFUSED, message).about(program), name, report));

@@ -5,6 +5,7 @@
 mod changes;
 mod daemons;
 mod nodes;
+mod restores;
 mod servers;
 
 use std::time::Duration;
@@ -14,10 +15,16 @@ use cluster::api::Level;
 pub use self::changes::named::*;
 pub use self::daemons::named::*;
 pub use self::nodes::named::*;
+pub use self::restores::named::*;
 pub use self::servers::named::*;
 
-const SECTIONS: [(&str, &[&Kind]); 4] =
-    [("Servers", servers::ALL), ("Changes", changes::ALL), ("Nodes", nodes::ALL), ("Daemons", daemons::ALL)];
+const SECTIONS: [(&str, &[&Kind]); 5] = [
+    ("Servers", servers::ALL),
+    ("Changes", changes::ALL),
+    ("Nodes", nodes::ALL),
+    ("Daemons", daemons::ALL),
+    ("Restores and copies", restores::ALL),
+];
 
 #[derive(Debug)]
 pub struct Kind {

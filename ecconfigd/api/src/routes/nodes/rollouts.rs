@@ -279,6 +279,7 @@ fn nodes_of(
         nodes,
         subclusters,
         confirm_within,
+        confirm_paused: app.core.rollouts().is_confirmation_paused(repo, revision),
         may_confirm: false,
         unused,
     };

@@ -83,6 +83,7 @@ pub struct LogStats {
     syncs: AtomicU64,
     sync_ns: AtomicU64,
     bytes: AtomicU64,
+    sequence: AtomicU64,
     /// Durations of the newest syncs, for percentiles.
     recent_ns: Mutex<VecDeque<u64>>,
 }
@@ -107,6 +108,11 @@ impl LogStats {
     /// The number of syncs and their total duration.
     pub fn syncs(&self) -> (u64, Duration) {
         (self.syncs.load(Ordering::Relaxed), Duration::from_nanos(self.sync_ns.load(Ordering::Relaxed)))
+    }
+
+    /// The sequence number of the last durable record. No crash lowers it.
+    pub(crate) fn sequence(&self) -> u64 {
+        self.sequence.load(Ordering::SeqCst)
     }
 
     pub fn bytes(&self) -> u64 {
@@ -155,6 +161,7 @@ impl LogStore {
         let mut writer = recover(dir, segment_bytes, stats.clone())?;
         locked(&writer.index).shrink_cache();
         writer.synced = writer.next_sequence.saturating_sub(1);
+        stats.sequence.store(writer.synced, Ordering::SeqCst);
         let index = writer.index.clone();
         let (requests, receiver) = mpsc::channel(QUEUE);
         Ok((LogStore { index, requests, stats, environment }, writer, receiver))

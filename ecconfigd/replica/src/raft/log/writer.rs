@@ -242,6 +242,7 @@ impl Writer {
         self.segment.file.sync_data()?;
         self.stats.synced(begin.elapsed());
         self.synced = self.next_sequence - 1;
+        self.stats.sequence.store(self.synced, std::sync::atomic::Ordering::SeqCst);
         Ok(())
     }
 

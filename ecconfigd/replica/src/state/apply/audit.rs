@@ -200,6 +200,7 @@ fn describe(op: &Op) -> Option<Description> {
         Op::SetVoter { node, voter: false } => description("node.demote", node),
         Op::RemoveNode { node } => description("node.remove", node),
         Op::AllowReplace { node, .. } => description("node.replace", node),
+        Op::BeginEpoch { .. } => description("cluster.new-epoch", &""),
         Op::PinLeader { node } => description("leader.pin", node),
         Op::UnpinLeader { node } => description("leader.unpin", node),
         Op::RecordCommand(command) => {

@@ -84,7 +84,7 @@ impl Applying<'_, '_> {
         })
     }
 
-    fn put_node(&mut self, mut record: NodeRecord) -> Result<Outcome, StateError> {
+    pub(super) fn put_node(&mut self, mut record: NodeRecord) -> Result<Outcome, StateError> {
         let surplus = record.certificates.len().saturating_sub(MAX_CERTIFICATES);
         record.certificates.drain(..surplus);
         self.table.put_record(&keys::node(&record.name), &record)?;
@@ -129,7 +129,7 @@ impl Applying<'_, '_> {
 
     /// A Raft id that no member has or ever had: a reused one would make openraft take a new, empty log for
     /// the old one.
-    fn next_raft_id(&self) -> Result<u64, StateError> {
+    pub(super) fn next_raft_id(&self) -> Result<u64, StateError> {
         let assigned: u64 = self.table.get(keys::RAFT_IDS)?.unwrap_or(0);
         // The first members are in the group before they have records.
         let present = self.view.membership.membership().nodes().map(|(id, _)| *id).max().unwrap_or(0);

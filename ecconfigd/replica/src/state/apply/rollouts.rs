@@ -69,7 +69,7 @@ impl Applying<'_, '_> {
         Ok(Outcome::Done)
     }
 
-    fn put_rollout(&mut self, subcluster: &RepoName, record: RolloutRecord) -> Result<(), StateError> {
+    pub(super) fn put_rollout(&mut self, subcluster: &RepoName, record: RolloutRecord) -> Result<(), StateError> {
         self.table.put_record(&keys::rollout(subcluster), &record)?;
         self.view.set_rollout(subcluster, record);
         Ok(())
@@ -123,7 +123,7 @@ impl Applying<'_, '_> {
         Ok(Outcome::Done)
     }
 
-    fn put_reverts(&mut self, record: RevertsRecord) -> Result<(), StateError> {
+    pub(super) fn put_reverts(&mut self, record: RevertsRecord) -> Result<(), StateError> {
         self.table.put_record(keys::REVERTS, &record)?;
         self.view.reverts = Arc::new(record);
         // Agents get the timers of their targets.

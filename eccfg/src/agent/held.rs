@@ -1,0 +1,61 @@
+//! Holds back the targets of servers that [went back in time](cluster::continuity), and says so in the node's reports.
+
+use cluster::api::AgentTarget;
+use cluster::continuity::{TargetGuard, Withheld};
+use cluster::error::Chain;
+use tokio::time::Instant;
+
+use super::report::Reporter;
+
+pub(crate) struct Gatekeeper {
+    guard: TargetGuard,
+    reporter: Reporter,
+    /// The newest target that was not admitted yet.
+    offered: Option<AgentTarget>,
+    /// When it is tried again.
+    retry: Option<Instant>,
+}
+
+impl Gatekeeper {
+    pub(crate) fn new(guard: TargetGuard, reporter: Reporter) -> Self {
+        Self { guard, reporter, offered: None, retry: None }
+    }
+
+    /// The next target comes over another connection.
+    pub(crate) fn reconnected(&mut self) {
+        self.guard.reconnected();
+    }
+
+    /// Takes the target that a server has sent. It replaces one that is held back.
+    pub(crate) fn offer(&mut self, target: AgentTarget) {
+        self.offered = Some(target);
+        self.retry = None;
+    }
+
+    /// True from the offer of a target to the first decision about it. Further events wait meanwhile: a stream of them
+    /// would cancel the question to the servers time and again.
+    pub(crate) fn is_deciding(&self) -> bool {
+        self.offered.is_some() && self.retry.is_none()
+    }
+
+    /// Waits for a target that the node may follow. `None` when a target begins to be held back. Cancel safe.
+    pub(crate) async fn admitted(&mut self) -> Option<AgentTarget> {
+        let Some(offered) = self.offered.clone() else { return std::future::pending().await };
+        loop {
+            if let Some(retry) = self.retry {
+                tokio::time::sleep_until(retry).await;
+            }
+            let Err(withheld) = self.guard.admit(&offered.target).await else { break };
+            if matches!(withheld, Withheld::WentBack) && self.reporter.set_held(true) {
+                tracing::error!("{withheld}");
+            } else {
+                tracing::debug!(why = %Chain(&withheld), "the target is not followed");
+            }
+            self.retry.replace(Instant::now() + withheld.retry_after())?;
+        }
+        if self.reporter.set_held(false) {
+            tracing::info!("this node follows the servers again");
+        }
+        self.offered.take()
+    }
+}

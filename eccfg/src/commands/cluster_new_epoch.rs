@@ -1,0 +1,35 @@
+//! `eccfg cluster new-epoch`.
+
+use cluster::api::continuity::NewEpoch;
+use cluster::client::Call;
+
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Let the nodes follow servers that went back in time
+///
+/// When the only server, or a majority of the servers, returns from a snapshot, the cluster lacks commits that its
+/// nodes run. These nodes keep what they run. This command declares the servers' history the valid one: all nodes
+/// go to the servers' revisions. Running rollouts and confirmations are paused.
+///
+/// `eccfg doctor` names the lost commits. Push them again first if the nodes shall keep them.
+#[derive(clap::Args, Debug)]
+pub struct Args {}
+
+pub async fn run(cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let begun: NewEpoch = client.api().send(Call::post("/api/v1/epochs")).await?.json().await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&begun)?;
+        return Ok(0);
+    }
+    let revisions: Vec<String> = begun.revisions.iter().map(|(repo, number)| format!("{repo} r{number}")).collect();
+    cx.ui.line(format!("Epoch {} has begun at {}", begun.epoch, revisions.join(", ")))?;
+    for paused in &begun.paused {
+        cx.ui.line(format!("  paused: {paused}"))?;
+    }
+    cx.ui.note("passwords, tokens and removed nodes are those of the snapshot: change, revoke and remove them again");
+    Ok(0)
+}

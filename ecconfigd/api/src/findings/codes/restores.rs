@@ -1,0 +1,20 @@
+//! The findings about machines that went back in time, or were copied.
+
+use super::{Kind, bad, kinds, topic, warn};
+
+kinds! {
+    SERVERS_WENT_BACK = bad("servers-went-back", topic::TARGET,
+        "A node is ahead of the servers, which went back in time",
+        "Push the lost commits again if you want to keep them. Then run `eccfg cluster new-epoch`, and all nodes follow \
+         the servers again.");
+    COMMITS_LOST = warn("commits-lost", topic::REPLICAS,
+        "A machine has commits that the cluster has lost",
+        "In a clone, fetch the commit from that machine, merge it and push. The finding ends with the push, or after a \
+         week.");
+    CONFIRMATION_PAUSED = warn("confirmation-paused", topic::ROLLOUT,
+        "A restore has paused the confirmation of a commit",
+        "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");
+    SERVER_CLONED = warn("server-cloned", topic::IDENTITY,
+        "A copy of a running server calls the cluster",
+        "Stop the copy, or cut it off from the cluster's network. If it starts while {NODE} is down, it takes its place.");
+}

@@ -1,0 +1,287 @@
+//! Runs in which a minority of the machines returns from snapshots, under load.
+//!
+//! The product's comparison of histories and the reconciler's steps run on every node. A machine is restored at the
+//! worst moment: another voter has just been cut off, so that the two could elect a leader which lacks commits.
+//!
+//! Non-goals: losing, in that same moment, the only members that remember. No protocol could keep the commits then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster::sync::locked;
+use futures::FutureExt as _;
+use openraft::AsyncRuntime as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use super::cluster::Simulation;
+use super::net::{NetworkConditions, Peer};
+use super::node::Node;
+use super::plan::Plan;
+use super::rng::Rng;
+use super::run::run;
+use super::runtime::{Scheduler, SimConfig, now, sleep_us};
+use crate::commit::{Propose as _, Proposer};
+use crate::continuity::exchange::{Exchange, Request, Response, Sender, Transport};
+use crate::core::reconciler::{due_step, take_step};
+use crate::entry::{MemberRecord, Op, RepoName};
+use crate::peer::Target;
+
+const ROUNDS: usize = 2;
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+const STEP_US: u64 = 50_000;
+/// A rebuild takes at most this time for the timers of calls, comparisons and an election, …
+const REBUILD_TIMERS: Duration = Duration::from_secs(6);
+/// … and so many syncs and round trips.
+const REBUILD_STEPS: u64 = 60;
+
+/// The machines of a run. A rebuilt one has a new id, and keeps its name.
+#[derive(Clone)]
+struct Fleet {
+    sim: Simulation,
+    names: Arc<Mutex<BTreeMap<u64, String>>>,
+}
+
+struct SimTransport {
+    fleet: Fleet,
+    from: u64,
+    proposer: Proposer<SimConfig>,
+}
+
+/// Takes the place of the nemesis, and ends the load when it is done.
+pub(super) async fn play(sim: &Simulation, dir: &Path) {
+    let names = sim.machines().into_iter().map(|id| (id, format!("n{id}"))).collect();
+    let fleet = Fleet { sim: sim.clone(), names: Arc::new(Mutex::new(names)) };
+    let mut rng = Rng::new(sim.plan.seed).fork(40);
+    fleet.record_members().await;
+    sim.running().into_iter().for_each(|node| fleet.spawn_tasks(node));
+    for _ in 0..ROUNDS {
+        if !sim.stopping() {
+            fleet.round(&mut rng, dir).await;
+        }
+    }
+    sim.stop();
+}
+
+impl Fleet {
+    async fn round(&self, rng: &mut Rng, dir: &Path) {
+        let sim = &self.sim;
+        let mut others = sim.machines();
+        let count = rng.between(1, sim.plan.voters / 2);
+        let victims: Vec<u64> =
+            (0..count).map(|_| others.remove(rng.between(1, others.len() as u64) as usize - 1)).collect();
+        sleep_us(rng.between(500_000, 900_000)).await;
+        let mut snapshots = Vec::new();
+        for id in &victims {
+            sim.crash(*id);
+            snapshots.push(sim.disk(*id).snapshot());
+            self.start(*id).await;
+        }
+        // The victims vote and acknowledge, and the others see that. An ordinary crash must not look like a restore.
+        let crashed = *rng.pick(&sim.machines()).expect("there are machines");
+        sim.crash(crashed);
+        self.start(crashed).await;
+        self.commit(vec![Op::Tick]).await;
+        if let Some(leader) = sim.leader().filter(|_| rng.chance(500)) {
+            drop(leader.raft.trigger().transfer_leader(victims[0]).await);
+        }
+        sleep_us(2_500_000).await;
+        let laggard = *rng.pick(&others).expect("the victims are a minority");
+        sim.net().block_links(sim.machines().into_iter().flat_map(|id| [(id, laggard), (laggard, id)]).collect());
+        sleep_us(rng.between(0, 800_000)).await;
+        for (id, snapshot) in victims.iter().zip(snapshots) {
+            sim.trace(|| format!("n{id} returns from its snapshot"));
+            sim.remove_machine(*id);
+            sim.add_machine(*id, dir);
+            sim.disk(*id).restore(snapshot);
+        }
+        sim.net().block_links(BTreeSet::new());
+        for id in &victims {
+            self.start(*id).await;
+        }
+        self.await_rebuilds(&victims, dir).await;
+    }
+
+    /// Progress: in time, all victims vote again under new ids. Safety: one at a time, and no other member.
+    async fn await_rebuilds(&self, victims: &[u64], dir: &Path) {
+        let sim = &self.sim;
+        let step = Duration::from_micros(sim.plan.sync_us.1 + 2 * sim.plan.network.delay_us.1);
+        let bound = (REBUILD_TIMERS + step * REBUILD_STEPS as u32) * victims.len() as u32;
+        let end = now() + bound;
+        while !sim.stopping() {
+            for node in sim.running() {
+                if !victims.contains(&node.id) && node.guard.trouble().is_some() {
+                    return sim.fail(format!("n{} has left service, and did not go back", node.id));
+                }
+                if let Some(successor) = node.guard.successor().now_or_never() {
+                    self.rebuild(node.id, successor, dir).await;
+                }
+            }
+            if let Some(view) = sim.leader().map(|leader| leader.state.view()) {
+                let voters: Vec<u64> = view.membership.voter_ids().collect();
+                if view.members.values().filter(|member| !voters.contains(&member.raft_id)).count() > 1 {
+                    return sim.fail("two members are rebuilt at the same time".into());
+                }
+                if voters == sim.machines() && !voters.iter().any(|id| victims.contains(id)) {
+                    return self.commit(vec![Op::Tick]).await;
+                }
+            }
+            if now() > end {
+                return sim.fail(format!("{victims:?} are not rebuilt within {bound:?}"));
+            }
+            sleep_us(STEP_US).await;
+        }
+    }
+
+    async fn rebuild(&self, former: u64, successor: u64, dir: &Path) {
+        self.sim.trace(|| format!("n{former} is rebuilt as n{successor}"));
+        let name = self.target(former).node;
+        if locked(&self.names).insert(successor, name).is_some() {
+            self.sim.fail(format!("the Raft id {successor} is used again"));
+        }
+        self.sim.remove_machine(former);
+        self.sim.add_machine(successor, dir);
+        self.start(successor).await;
+    }
+
+    /// Gives the members their records, and the cluster the version at which they compare their histories.
+    async fn record_members(&self) {
+        let record = |raft_id| {
+            let Target { node, address, .. } = self.target(raft_id);
+            let node = node.parse().expect("it is a name");
+            Op::PutMember(MemberRecord {
+                node,
+                raft_id,
+                address,
+                voter: true,
+                key_sha256: [0; 32],
+                token: String::new(),
+                token_sha256: [0; 32],
+                replacement_token: None,
+            })
+        };
+        self.commit(self.sim.machines().into_iter().map(record).collect()).await;
+        let members: BTreeSet<u64> = self.sim.machines().into_iter().collect();
+        // A client's commit to `global` refuses an attempt.
+        while !self.sim.stopping() && !self.sim.running().iter().any(|node| node.guard.is_active()) {
+            let head = self.sim.leader().and_then(|leader| leader.state.view().head(&RepoName::global()));
+            let global = head.map_or(0, |head| head.revision);
+            let raise = |version| Op::RaiseVersion { version, members: members.clone(), global };
+            self.commit((2..=cluster::version::NEWEST).map(raise).collect()).await;
+        }
+    }
+
+    async fn commit(&self, ops: Vec<Op>) {
+        let end = now() + REBUILD_TIMERS;
+        while now() < end {
+            if let Some(leader) = self.sim.leader()
+                && let Ok(Ok(_)) =
+                    Scheduler::timeout(CALL_TIMEOUT, leader.proposer.propose(ops.clone(), Vec::new())).await
+            {
+                return;
+            }
+            sleep_us(STEP_US).await;
+        }
+        self.sim.fail(format!("nothing is committed within {REBUILD_TIMERS:?}"));
+    }
+
+    async fn start(&self, id: u64) {
+        self.sim.start(id).await;
+        self.sim.node(id).into_iter().for_each(|node| self.spawn_tasks(node));
+    }
+
+    fn spawn_tasks(&self, node: Node) {
+        let exchange = self.exchange(node.id, node.peer());
+        node.scope.spawn(async move { exchange.run().await });
+        node.scope.spawn(reconcile(self.sim.clone(), node.clone()));
+    }
+
+    fn exchange(&self, id: u64, peer: Peer) -> Exchange<SimConfig, SimTransport> {
+        let transport = SimTransport { fleet: self.clone(), from: id, proposer: peer.proposer };
+        Exchange { guard: peer.guard, raft: peer.raft, transport, own: self.target(id) }
+    }
+
+    fn target(&self, raft_id: u64) -> Target {
+        let node = locked(&self.names)[&raft_id].clone();
+        Target { raft_id, address: format!("{node}:1"), node }
+    }
+
+    /// Answers a call. Boxed, because the answer may take a call of its own.
+    fn serve(
+        self,
+        (from, to): (u64, u64),
+        peer: Peer,
+        request: Request,
+    ) -> futures::future::BoxFuture<'static, Option<Response>> {
+        Box::pin(async move {
+            let node = self.target(from).node;
+            self.exchange(to, peer).serve(Sender { raft_id: from, node: &node, is_certified: true }, request).await.ok()
+        })
+    }
+}
+
+/// The loop of the product's reconciler.
+async fn reconcile(sim: Simulation, node: Node) {
+    loop {
+        sleep_us(2 * STEP_US).await;
+        let metrics = node.raft.metrics().borrow_watched().clone();
+        let view = node.state.view();
+        let alive = sim.machines().into_iter().filter(|id| *id == node.id || node.guard.admit(*id).is_ok()).collect();
+        let is_current = view.applied.is_some_and(|applied| applied.leader_id == metrics.vote.leader_id);
+        if let Ok(Some(step)) = due_step(&view, &metrics, alive)
+            && metrics.state.is_leader()
+            && is_current
+        {
+            drop(Scheduler::timeout(CALL_TIMEOUT, take_step(&node.proposer, step)).await);
+        }
+    }
+}
+
+impl Transport for SimTransport {
+    async fn call(&self, target: &Target, request: Request) -> Option<Response> {
+        let link = (self.from, target.raft_id);
+        let fleet = self.fleet.clone();
+        self.fleet.sim.net().call_once(link, CALL_TIMEOUT, move |peer| fleet.serve(link, peer, request)).await.ok()
+    }
+
+    async fn propose(&self, op: Op) {
+        drop(self.proposer.propose_one(op).await);
+    }
+
+    /// The simulated network delivers by id.
+    fn set_address(&self, _raft_id: u64, _address: &str) {}
+}
+
+fn seeds_pass(seeds: std::ops::Range<u64>) {
+    let only = tiers::setting::<u64>("ECC_SIM_SEED");
+    for seed in only.map_or(seeds, |seed| seed..seed + 1) {
+        let drawn = Plan::new(seed);
+        let plan = Plan {
+            restores: true,
+            verbose: only.is_some(),
+            voters: if seed % 3 == 2 { 5 } else { 3 },
+            clients: 2,
+            think_us: (50_000, 400_000),
+            load_ms: 0,
+            network: NetworkConditions { loss_permille: 0, ..drawn.network.clone() },
+            membership: false,
+            damage: None,
+            ..drawn
+        };
+        let report = run(plan, None);
+        assert_eq!(report.failure, None, "{}\nreplay it with ECC_SIM_SEED={seed}", report.lines.join("\n"));
+        assert!(report.acks > 0, "seed {seed} has committed nothing");
+    }
+}
+
+#[test]
+fn restored_minority_is_rebuilt_and_loses_nothing() {
+    seeds_pass(0..3);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn more_seeds_with_restores_pass() {
+    seeds_pass(3..24);
+}
