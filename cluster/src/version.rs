@@ -60,6 +60,9 @@ pub enum Feature {
     Trust,
     /// Between servers: pulses, measured sync times and round trips, and transfers that report progress and resume.
     Pulses,
+    /// Servers compare their histories, and rebuild one that went back in time. Also the command for a new epoch, and
+    /// the settings of other servers in a backup.
+    Continuity,
     /// In `duravip.toml`: required and named hooks, and checks that rank. Also the messages between members that these
     /// need.
     RequiredHooks,
@@ -74,7 +77,6 @@ impl Feature {
     /// The cluster version from which on it may be used.
     pub const fn version(self) -> u32 {
         match self {
-            Self::Trust => 3,
             Self::DuravipKey
             | Self::DottedNodeNames
             | Self::UnknownNodes
@@ -92,6 +94,8 @@ impl Feature {
             | Self::DeleteSubcluster => 2,
             Self::Plans
             | Self::Diagnosis
+            | Self::Trust
+            | Self::Continuity
             | Self::Pulses
             | Self::RequiredHooks
             | Self::LogRetention

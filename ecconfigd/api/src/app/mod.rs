@@ -7,8 +7,8 @@ mod client_names;
 pub mod metrics;
 pub(crate) mod node_repos;
 pub(crate) mod required_daemons;
-mod virtual_addresses;
 mod server_list;
+mod virtual_addresses;
 
 use std::path::Path;
 use std::sync::Arc;

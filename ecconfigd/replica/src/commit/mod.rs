@@ -14,8 +14,8 @@
 //! among all waiting requests.
 
 mod access;
-mod authority;
 mod addresses;
+mod authority;
 mod build;
 mod dry_run;
 mod floor;

@@ -20,10 +20,12 @@ use super::options::{Bootstrap, CoreOptions, Readiness};
 use super::peers::PeerService;
 use super::reports::ReportQueue;
 use super::{
-    Core, Inner, audit, contacts, delegation, disk, health, keeping_up, leadership, maintenance, readiness, reconciler,
-    reports, rollout_task, version,
+    Core, Inner, audit, contacts, continuity, delegation, disk, health, keeping_up, leadership, maintenance, readiness,
+    rebuild, reconciler, reports, rollout_task, version,
 };
 use crate::commit::{BatchBuilder, CommitQueue, Decision, NewRepo, Proposer};
+use crate::continuity::Guard;
+use crate::continuity::network::Guarded;
 use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome};
 use crate::error::{Error, Result};
 use crate::peer;
@@ -56,6 +58,7 @@ pub(super) struct Tasks {
     health: JoinHandle<()>,
     objects: JoinHandle<()>,
     contacts: JoinHandle<()>,
+    continuity: JoinHandle<()>,
     version: JoinHandle<()>,
     rollouts: JoinHandle<()>,
     audit: JoinHandle<()>,
@@ -153,7 +156,9 @@ impl Core {
 
     async fn open_as(options: CoreOptions, tls: Option<Arc<ReloadingIdentity>>) -> Result<Core> {
         let data = options.data.clone();
-        let identity = blocking(move || data_dir::read_identity(&data)).await.map_err(Error::internal)??;
+        let node = options.node.clone();
+        let read = move || rebuild::finish(&data, &node).and_then(|()| data_dir::read_identity(&data));
+        let identity = blocking(read).await.map_err(Error::internal)??;
         if identity.node != options.node.as_str() {
             let text = format!("{} belongs to node {}, not {}", options.data.display(), identity.node, options.node);
             return Err(Error::Invalid(text));
@@ -184,13 +189,17 @@ impl Core {
             peer::Client::new(identity, raft_id, &options.address, options.peers.clone(), log.timing())
         });
         let (network, machine) = (Network::new(client.clone(), election.clone()), StateMachine::new(state.clone()));
-        let raft = Raft::new(raft_id, config, network.clone(), log.clone(), machine).await.map_err(Error::internal)?;
+        let run = u128::from_le_bytes(state.environment().random().map_err(Error::internal)?) as u64;
+        let guard = Guard::new(raft_id, run, state.clone(), log.clone());
+        let guarded = Guarded { network: network.clone(), guard: guard.clone() };
+        let raft = Raft::new(raft_id, config, guarded, log.clone(), machine).await.map_err(Error::internal)?;
         let disk_full = watch::Sender::new(None);
         let leader_contact = Arc::<LeaderContact>::default();
         let service = PeerService::new(
             raft.clone(),
             raft_id,
             state.clone(),
+            guard.clone(),
             options.data.clone(),
             disk_full.subscribe(),
             leader_contact.clone(),
@@ -223,6 +232,7 @@ impl Core {
             leader_contact,
             connectivity: Connectivity::default(),
             keeping_up: Default::default(),
+            guard,
             contacts: contacts::ContactBook::default(),
             delegation: delegation::Delegation::default(),
             tasks: tokio::sync::Mutex::new(None),
@@ -251,6 +261,7 @@ impl Core {
             health: spawn(health::run(core.clone()).boxed()),
             objects: spawn(health::objects::run(core.clone()).boxed()),
             contacts: spawn(contacts::run(core.clone()).boxed()),
+            continuity: spawn(continuity::run(core.clone()).boxed()),
             version: spawn(version::run(core.clone()).boxed()),
             rollouts: spawn(rollout_task::run(core.clone()).boxed()),
             audit: spawn(audit::run(core.clone()).boxed()),
@@ -319,6 +330,7 @@ impl Core {
             ("health", tasks.health),
             ("objects", tasks.objects),
             ("contacts", tasks.contacts),
+            ("the comparison of histories", tasks.continuity),
             ("the cluster version", tasks.version),
             ("rollouts", tasks.rollouts),
             ("the audit log", tasks.audit),
@@ -357,6 +369,7 @@ impl Core {
         let _ = (tasks.health.await, tasks.objects.await, tasks.contacts.await, tasks.version.await);
         tasks.pacemaker.abort();
         let _ = (tasks.probe.await, tasks.pacemaker.await);
+        let _ = tasks.continuity.await;
         let _ = tasks.rollouts.await;
         let _ = tasks.audit.await;
         let _ = inner.log.close().await;

@@ -41,6 +41,7 @@ mod oracle;
 mod plan;
 mod progress;
 mod pushes;
+mod restores;
 mod rng;
 mod run;
 mod runtime;

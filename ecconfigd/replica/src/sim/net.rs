@@ -58,6 +58,7 @@ pub(super) struct Peer {
     pub(super) raft: Raft<SimConfig>,
     pub(super) state: Arc<State>,
     pub(super) scope: Arc<Scope>,
+    pub(super) guard: Arc<crate::continuity::Guard>,
     pub(super) disk: Arc<super::disk::Disk>,
     pub(super) proposer: Proposer<SimConfig>,
     pub(super) queue: CommitQueue,
@@ -385,6 +386,7 @@ impl RaftNetworkV2<SimConfig> for Link {
     ) -> Result<VoteResponse<SimConfig>, RPCError<SimConfig>> {
         let work = move |peer: Peer| -> BoxFuture<'static, _> {
             Box::pin(async move {
+                peer.guard.admit_vote(rpc.vote.leader_id.node_id, &rpc).ok()?;
                 match peer.proposer.election.admit_vote(rpc) {
                     Ok(rpc) => peer.raft.vote(rpc).await.ok(),
                     Err(refusal) => Some(refusal),
@@ -484,6 +486,7 @@ impl SnapshotBundle {
 }
 
 async fn install_snapshot(peer: Peer, vote: Vote, bundle: Arc<SnapshotBundle>) -> Option<SnapshotResponse<SimConfig>> {
+    peer.guard.admit(vote.leader_id.node_id).ok()?;
     let snapshot_file = bundle.unpack(&peer).ok()?;
     // As in the product, reading the snapshot for its objects detects corruption before openraft sees it.
     let file = snapshot_file.file.try_clone().ok()?;

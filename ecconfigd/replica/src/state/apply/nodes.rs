@@ -137,7 +137,7 @@ impl Applying<'_, '_> {
 
     /// A Raft id that no member has or ever had: a reused one would make openraft take a new, empty log for
     /// the old one.
-    fn next_raft_id(&self) -> Result<u64, StateError> {
+    pub(super) fn next_raft_id(&self) -> Result<u64, StateError> {
         let assigned: u64 = self.table.get(keys::RAFT_IDS)?.unwrap_or(0);
         // The first members are in the group before they have records.
         let present = self.view.membership.membership().nodes().map(|(id, _)| *id).max().unwrap_or(0);
