@@ -146,7 +146,9 @@ impl<C: RaftTypes, T: Transport> Exchange<C, T> {
         loop {
             let targets = self.targets();
             let waited = self.guard.state.environment().monotonic().saturating_sub(started);
-            if waited > FIRST_ROUND_TIMEOUT || targets.iter().all(|target| asked.contains(&target.raft_id)) {
+            if waited > self.guard.log.timing().stretch(FIRST_ROUND_TIMEOUT)
+                || targets.iter().all(|target| asked.contains(&target.raft_id))
+            {
                 self.guard.ledger().note_all_asked();
             }
             for target in targets {
@@ -275,7 +277,7 @@ impl<C: RaftTypes, T: Transport> Exchange<C, T> {
         }
         tracing::warn!(node = sender.node, "a server's log does not continue the cluster's: it is rebuilt");
         let op = Op::RebuildMember { node: record.node.clone(), former: record.raft_id, run, lost };
-        drop(C::timeout(REBUILD_TIMEOUT, self.transport.propose(op)).await);
+        drop(C::timeout(self.guard.log.timing().stretch(REBUILD_TIMEOUT), self.transport.propose(op)).await);
         Ok(())
     }
 

@@ -19,8 +19,11 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
 use super::{Barred, Guard};
+use crate::raft::election::Pulse;
+use crate::raft::pacemaker::Calls;
 use crate::raft::{RaftNode, RaftTypes, Vote};
 
+#[derive(Clone)]
 pub(crate) struct Guarded<N> {
     pub network: N,
     pub guard: Arc<Guard>,
@@ -51,6 +54,28 @@ impl<C: RaftTypes, N: RaftNetworkFactory<C, Network: RaftNetworkV2<C>>> RaftNetw
 
     async fn new_snapshot_client(&mut self, member: u64, node: &RaftNode) -> Self::Network {
         GuardedLink { link: self.network.new_snapshot_client(member, node).await, guard: self.guard.clone(), member }
+    }
+}
+
+impl<C: RaftTypes, N: Calls<C>> Calls<C> for Guarded<N> {
+    fn pulse(&self, to: u64, node: &RaftNode, pulse: Pulse) -> BoxFuture<'static, Option<Pulse>> {
+        match self.guard.admit(to) {
+            // A pulse decides nothing, and measures the line for the comparison.
+            Ok(()) | Err(Barred::NotCompared) => self.network.pulse(to, node, pulse),
+            Err(_) => futures::future::ready(None).boxed(),
+        }
+    }
+
+    fn pre_vote(
+        &self,
+        to: u64,
+        node: &RaftNode,
+        request: VoteRequest<C>,
+    ) -> BoxFuture<'static, Option<VoteResponse<C>>> {
+        match self.guard.admit_vote(to, &request) {
+            Ok(()) => self.network.pre_vote(to, node, request),
+            Err(_) => futures::future::ready(None).boxed(),
+        }
     }
 }
 
@@ -119,11 +144,6 @@ impl<C: RaftTypes, L: RaftNetworkV2<C>> RaftNetworkV2<C> for GuardedLink<L> {
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Rpc<VoteResponse<C>, C> {
         self.guard.admit_vote(self.member, &rpc).map_err(barred)?;
         self.link.vote(rpc, option).await
-    }
-
-    async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Rpc<VoteResponse<C>, C> {
-        self.guard.admit_vote(self.member, &rpc).map_err(barred)?;
-        self.link.pre_vote(rpc, option).await
     }
 
     async fn full_snapshot(

@@ -92,6 +92,7 @@ impl Continuity<'_> {
 impl Transport for Continuity<'_> {
     async fn call(&self, target: &Target, request: Request) -> Option<Response> {
         let within = if matches!(request, Request::Compare(_)) { COMPARE_TIMEOUT } else { IDENTIFY_TIMEOUT };
+        let within = self.core.timing().stretch(within);
         let body = serde_json::to_vec(&request).ok()?;
         let response = self.core.inner.client.as_ref()?.call(target, Method::CONTINUITY, body.into(), within).await;
         let response = response.inspect_err(|error| tracing::debug!(%error, "histories are compared later")).ok()?;

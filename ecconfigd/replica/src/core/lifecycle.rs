@@ -191,8 +191,8 @@ impl Core {
         let (network, machine) = (Network::new(client.clone(), election.clone()), StateMachine::new(state.clone()));
         let run = u128::from_le_bytes(state.environment().random().map_err(Error::internal)?) as u64;
         let guard = Guard::new(raft_id, run, state.clone(), log.clone());
-        let guarded = Guarded { network: network.clone(), guard: guard.clone() };
-        let raft = Raft::new(raft_id, config, guarded, log.clone(), machine).await.map_err(Error::internal)?;
+        let network = Guarded { network, guard: guard.clone() };
+        let raft = Raft::new(raft_id, config, network.clone(), log.clone(), machine).await.map_err(Error::internal)?;
         let disk_full = watch::Sender::new(None);
         let leader_contact = Arc::<LeaderContact>::default();
         let service = PeerService::new(

@@ -306,7 +306,8 @@ fn due_work(proposer: &Proposer, raft_id: u64, options: &CoreOptions) -> Result<
     if view.members.is_empty() {
         return Ok(Some(Due::FirstRecord(first_member(options, raft_id))));
     }
-    Ok(due_step(&view, &metrics, alive_members(&metrics, raft_id, ALIVE_TIMEOUT))?.map(Due::Step))
+    let alive = alive_members(&metrics, raft_id, proposer.timing().stretch(ALIVE_TIMEOUT));
+    Ok(due_step(&view, &metrics, alive)?.map(Due::Step))
 }
 
 /// The next step of the leader with these metrics.

@@ -282,12 +282,12 @@ impl LinkFactory {
     fn ask<T: Send + 'static>(
         &self,
         to: u64,
-        answer: impl FnOnce(&Election) -> T + Clone + Send + 'static,
+        answer: impl FnOnce(&Peer) -> Option<T> + Clone + Send + 'static,
     ) -> BoxFuture<'static, Option<T>> {
         let (net, link) = (self.net.clone(), (self.from, to));
         let work = move |peer: Peer| -> BoxFuture<'static, Option<T>> {
             let runs = peer.raft.metrics().borrow_watched().running_state.is_ok();
-            Box::pin(std::future::ready(runs.then(|| answer(&peer.proposer.election))))
+            Box::pin(std::future::ready(runs.then(|| answer(&peer)).flatten()))
         };
         Box::pin(async move { net.call_once(link, CALL_TIMEOUT, work).await.ok() })
     }
@@ -296,7 +296,7 @@ impl LinkFactory {
 impl Calls<SimConfig> for LinkFactory {
     fn pulse(&self, to: u64, _: &RaftNode, pulse: Pulse) -> BoxFuture<'static, Option<Pulse>> {
         let from = self.from;
-        self.ask(to, move |election| election.answer_pulse(from, pulse))
+        self.ask(to, move |peer| Some(peer.proposer.election.answer_pulse(from, pulse)))
     }
 
     fn pre_vote(
@@ -305,7 +305,10 @@ impl Calls<SimConfig> for LinkFactory {
         _: &RaftNode,
         request: VoteRequest<SimConfig>,
     ) -> BoxFuture<'static, Option<VoteResponse<SimConfig>>> {
-        self.ask(to, move |election| election.answer_pre_vote(&request))
+        self.ask(to, move |peer| {
+            peer.guard.admit_vote(request.vote.leader_id.node_id, &request).ok()?;
+            Some(peer.proposer.election.answer_pre_vote(&request))
+        })
     }
 }
 
@@ -343,6 +346,7 @@ impl Link {
         self.net.transfer((self.from, self.to), bytes).await;
         let work = move |peer: Peer| -> BoxFuture<'static, _> {
             Box::pin(async move {
+                peer.guard.admit_append(rpc.vote.leader_id.node_id, &rpc).ok()?;
                 peer.proposer.election.hear(&rpc.vote);
                 // As in the product: a node whose state is being replaced accepts no entries.
                 if !rpc.entries.is_empty() && peer.disk.outage() == Some(Component::State) {

@@ -154,13 +154,13 @@ impl Node {
         let config = config("sim", compact_entries / 2)?;
         let election = Election::new(log.clone());
         let links = LinkFactory { net: sim.net(), from: id, election: election.clone() };
-        let calls = links.clone();
         let guard = Guard::new(id, rng.fork(40).next() ^ now().as_nanos() as u64, state.clone(), log.clone());
         let links = Guarded { network: links, guard: guard.clone() };
+        let calls = links.clone();
         let raft = Raft::<SimConfig>::new(id, config, links, log.clone(), StateMachine::new(state.clone())).await;
         let raft = raft.context("raft does not start")?;
         // Some runs are of a cluster whose version has no pulses.
-        let knows_pulses = sim.plan.hardware.is_some() || !sim.plan.seed.is_multiple_of(5);
+        let knows_pulses = sim.plan.hardware.is_some() || sim.plan.restores || !sim.plan.seed.is_multiple_of(5);
         scope.spawn(pacemaker::run(raft.clone(), election.clone(), calls, move || knows_pulses));
         let proposer = Proposer { raft: raft.clone(), state: state.clone(), election };
         let (queue, committer) = CommitQueue::new(proposer.clone(), Default::default(), 64);
