@@ -1,7 +1,7 @@
 //! Servers with default settings at the limits of `docs/sizing.md`.
 
 use std::io::Read as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster::api::NodeRole;
 use lab::servers::Lab;
@@ -130,4 +130,24 @@ fn server_far_behind_is_not_ready() {
     eventually("it is not ready", || (!lab.is_ready(&behind)).then_some(()));
     lab.machine(&behind).wire().set(Line::default());
     lab.wait_ready(&behind);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn operator_sets_the_election_timeout() {
+    let (mut lab, names) = cluster();
+    for name in &names {
+        lab.kill(name);
+        let file = lab.machine(name).data().join("ecconfigd.toml");
+        let rest = std::fs::read_to_string(&file).unwrap();
+        let set = |timeout| std::fs::write(&file, format!("limits.election_timeout = '{timeout}'\n{rest}")).unwrap();
+        set("150ms");
+        let refusal = String::from_utf8(lab.run_to_end(name).stderr).unwrap();
+        assert!(refusal.contains("ecconfigd.toml:1") && refusal.contains("four times heartbeat_interval"), "{refusal}");
+        set("3s");
+    }
+    let begun = Instant::now();
+    names.iter().for_each(|name| lab.start(name));
+    lab.wait_ready(&names[0]);
+    assert!(begun.elapsed() >= Duration::from_secs(3));
 }

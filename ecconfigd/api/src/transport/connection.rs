@@ -232,7 +232,8 @@ impl<H: Handler> Acceptor<H> {
             .max_send_buf_size(64 << 10)
             .max_frame_size(16 << 10)
             .keep_alive_interval(Duration::from_secs(30))
-            .keep_alive_timeout(Duration::from_secs(20));
+            // On a thin line, the ping waits behind megabytes of a download.
+            .keep_alive_timeout(Duration::from_secs(90));
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let mut closing = false;
         let close = async {

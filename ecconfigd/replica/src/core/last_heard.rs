@@ -36,3 +36,20 @@ impl LastHeard {
         self.0.iter().filter_map(|(node, time_ms)| Some((node.clone(), ago(*time_ms)?))).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_back_and_damage_ignored() {
+        let (dir, hour) = (tempfile::tempdir().unwrap(), Duration::from_secs(3600));
+        let node: NodeName = "web1".parse().unwrap();
+        LastHeard::write(dir.path(), &[(node.clone(), hour)].into()).unwrap();
+        assert!((hour..2 * hour).contains(&LastHeard::read(dir.path()).ago()[&node]));
+        for damaged in ["", "{\"web1\":", "[]", "{\"web1\":18446744073709551615}"] {
+            std::fs::write(dir.path().join(FILE), damaged).unwrap();
+            assert!(LastHeard::read(dir.path()).ago().is_empty(), "{damaged}");
+        }
+    }
+}
