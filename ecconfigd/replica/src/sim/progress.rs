@@ -32,7 +32,7 @@ pub(super) struct Hardware {
 }
 
 impl Hardware {
-    fn round(self) -> Duration {
+    pub(super) fn round(self) -> Duration {
         Duration::from_micros(self.sync_us + self.round_trip_us)
     }
 }

@@ -19,6 +19,7 @@ use super::cluster::Simulation;
 use super::net::{NetworkConditions, Peer};
 use super::node::Node;
 use super::plan::Plan;
+use super::progress::{self, Hardware};
 use super::rng::Rng;
 use super::run::run;
 use super::runtime::{Scheduler, SimConfig, now, sleep_us};
@@ -29,12 +30,11 @@ use crate::entry::{MemberRecord, Op, RepoName};
 use crate::peer::Target;
 
 const ROUNDS: usize = 2;
-const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const STEP_US: u64 = 50_000;
 /// A rebuild takes at most this time for the timers of calls, comparisons and an election, …
-const REBUILD_TIMERS: Duration = Duration::from_secs(6);
+const REBUILD_TIMERS: Duration = Duration::from_secs(12);
 /// … and so many syncs and round trips.
-const REBUILD_STEPS: u64 = 60;
+const REBUILD_STEPS: u32 = 60;
 
 /// The machines of a run. A rebuilt one has a new id, and keeps its name.
 #[derive(Clone)]
@@ -49,12 +49,17 @@ struct SimTransport {
     proposer: Proposer<SimConfig>,
 }
 
+/// Gives the members their records, before the load begins.
+pub(super) async fn prepare(sim: &Simulation) {
+    if sim.plan.restores {
+        Fleet::new(sim).record_members().await;
+    }
+}
+
 /// Takes the place of the nemesis, and ends the load when it is done.
 pub(super) async fn play(sim: &Simulation, dir: &Path) {
-    let names = sim.machines().into_iter().map(|id| (id, format!("n{id}"))).collect();
-    let fleet = Fleet { sim: sim.clone(), names: Arc::new(Mutex::new(names)) };
+    let fleet = Fleet::new(sim);
     let mut rng = Rng::new(sim.plan.seed).fork(40);
-    fleet.record_members().await;
     sim.running().into_iter().for_each(|node| fleet.spawn_tasks(node));
     for _ in 0..ROUNDS {
         if !sim.stopping() {
@@ -65,13 +70,18 @@ pub(super) async fn play(sim: &Simulation, dir: &Path) {
 }
 
 impl Fleet {
+    fn new(sim: &Simulation) -> Self {
+        let names = sim.machines().into_iter().map(|id| (id, format!("n{id}"))).collect();
+        Self { sim: sim.clone(), names: Arc::new(Mutex::new(names)) }
+    }
+
     async fn round(&self, rng: &mut Rng, dir: &Path) {
         let sim = &self.sim;
         let mut others = sim.machines();
         let count = rng.between(1, sim.plan.voters / 2);
         let victims: Vec<u64> =
             (0..count).map(|_| others.remove(rng.between(1, others.len() as u64) as usize - 1)).collect();
-        sleep_us(rng.between(500_000, 900_000)).await;
+        Scheduler::sleep(stretched(sim, Duration::from_millis(rng.between(500, 900)), 4)).await;
         let mut snapshots = Vec::new();
         for id in &victims {
             sim.crash(*id);
@@ -86,10 +96,10 @@ impl Fleet {
         if let Some(leader) = sim.leader().filter(|_| rng.chance(500)) {
             drop(leader.raft.trigger().transfer_leader(victims[0]).await);
         }
-        sleep_us(2_500_000).await;
+        Scheduler::sleep(stretched(sim, Duration::from_millis(2500), 12)).await;
         let laggard = *rng.pick(&others).expect("the victims are a minority");
         sim.net().block_links(sim.machines().into_iter().flat_map(|id| [(id, laggard), (laggard, id)]).collect());
-        sleep_us(rng.between(0, 800_000)).await;
+        Scheduler::sleep(stretched(sim, Duration::from_millis(800), 3) * rng.between(0, 10) as u32 / 10).await;
         for (id, snapshot) in victims.iter().zip(snapshots) {
             sim.trace(|| format!("n{id} returns from its snapshot"));
             sim.remove_machine(*id);
@@ -106,8 +116,7 @@ impl Fleet {
     /// Progress: in time, all victims vote again under new ids. Safety: one at a time, and no other member.
     async fn await_rebuilds(&self, victims: &[u64], dir: &Path) {
         let sim = &self.sim;
-        let step = Duration::from_micros(sim.plan.sync_us.1 + 2 * sim.plan.network.delay_us.1);
-        let bound = (REBUILD_TIMERS + step * REBUILD_STEPS as u32) * victims.len() as u32;
+        let bound = stretched(sim, REBUILD_TIMERS, REBUILD_STEPS) * victims.len() as u32;
         let end = now() + bound;
         while !sim.stopping() {
             for node in sim.running() {
@@ -163,27 +172,25 @@ impl Fleet {
         };
         self.commit(self.sim.machines().into_iter().map(record).collect()).await;
         let members: BTreeSet<u64> = self.sim.machines().into_iter().collect();
-        // A client's commit to `global` refuses an attempt.
-        while !self.sim.stopping() && !self.sim.running().iter().any(|node| node.guard.is_active()) {
-            let head = self.sim.leader().and_then(|leader| leader.state.view().head(&RepoName::global()));
-            let global = head.map_or(0, |head| head.revision);
-            let raise = |version| Op::RaiseVersion { version, members: members.clone(), global };
-            self.commit((2..=cluster::version::NEWEST).map(raise).collect()).await;
-        }
+        let head = self.sim.leader().and_then(|leader| leader.state.view().head(&RepoName::global()));
+        let global = head.map_or(0, |head| head.revision);
+        let raise = |version| Op::RaiseVersion { version, members: members.clone(), global };
+        self.commit((2..=cluster::version::NEWEST).map(raise).collect()).await;
     }
 
     async fn commit(&self, ops: Vec<Op>) {
-        let end = now() + REBUILD_TIMERS;
+        let bound = stretched(&self.sim, REBUILD_TIMERS, REBUILD_STEPS);
+        let end = now() + bound;
         while now() < end {
             if let Some(leader) = self.sim.leader()
                 && let Ok(Ok(_)) =
-                    Scheduler::timeout(CALL_TIMEOUT, leader.proposer.propose(ops.clone(), Vec::new())).await
+                    Scheduler::timeout(call_timeout(&self.sim), leader.proposer.propose(ops.clone(), Vec::new())).await
             {
                 return;
             }
             sleep_us(STEP_US).await;
         }
-        self.sim.fail(format!("nothing is committed within {REBUILD_TIMERS:?}"));
+        self.sim.fail(format!("nothing is committed within {bound:?}"));
     }
 
     async fn start(&self, id: u64) {
@@ -221,6 +228,16 @@ impl Fleet {
     }
 }
 
+/// A time, and so many syncs and round trips of the run's slowest hardware.
+fn stretched(sim: &Simulation, time: Duration, steps: u32) -> Duration {
+    let usual = Duration::from_micros(sim.plan.sync_us.1 + 2 * sim.plan.network.delay_us.1);
+    time + steps * (usual + sim.plan.hardware.map_or(Duration::ZERO, Hardware::round))
+}
+
+fn call_timeout(sim: &Simulation) -> Duration {
+    stretched(sim, Duration::from_secs(1), 8)
+}
+
 /// The loop of the product's reconciler.
 async fn reconcile(sim: Simulation, node: Node) {
     loop {
@@ -233,7 +250,7 @@ async fn reconcile(sim: Simulation, node: Node) {
             && metrics.state.is_leader()
             && is_current
         {
-            drop(Scheduler::timeout(CALL_TIMEOUT, take_step(&node.proposer, step)).await);
+            drop(Scheduler::timeout(call_timeout(&sim), take_step(&node.proposer, step)).await);
         }
     }
 }
@@ -242,7 +259,12 @@ impl Transport for SimTransport {
     async fn call(&self, target: &Target, request: Request) -> Option<Response> {
         let link = (self.from, target.raft_id);
         let fleet = self.fleet.clone();
-        self.fleet.sim.net().call_once(link, CALL_TIMEOUT, move |peer| fleet.serve(link, peer, request)).await.ok()
+        self.fleet
+            .sim
+            .net()
+            .call_once(link, call_timeout(&self.fleet.sim), move |peer| fleet.serve(link, peer, request))
+            .await
+            .ok()
     }
 
     async fn propose(&self, op: Op) {
@@ -253,16 +275,16 @@ impl Transport for SimTransport {
     fn set_address(&self, _raft_id: u64, _address: &str) {}
 }
 
-fn seeds_pass(seeds: std::ops::Range<u64>) {
+fn seeds_pass(seeds: std::ops::Range<u64>, draw: fn(u64) -> Plan) {
     let only = tiers::setting::<u64>("ECC_SIM_SEED");
     for seed in only.map_or(seeds, |seed| seed..seed + 1) {
-        let drawn = Plan::new(seed);
+        let drawn = draw(seed);
         let plan = Plan {
             restores: true,
             verbose: only.is_some(),
             voters: if seed % 3 == 2 { 5 } else { 3 },
             clients: 2,
-            think_us: (50_000, 400_000),
+            think_us: (50_000, 8 * drawn.think_us.1),
             load_ms: 0,
             network: NetworkConditions { loss_permille: 0, ..drawn.network.clone() },
             membership: false,
@@ -277,11 +299,17 @@ fn seeds_pass(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn restored_minority_is_rebuilt_and_loses_nothing() {
-    seeds_pass(0..3);
+    seeds_pass(0..3, Plan::new);
 }
 
 #[test]
 #[ignore = "system tier"]
 fn more_seeds_with_restores_pass() {
-    seeds_pass(3..24);
+    seeds_pass(3..24, Plan::new);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn restores_on_slow_hardware_pass() {
+    seeds_pass(0..6, progress::plan);
 }

@@ -94,6 +94,7 @@ async fn run_cluster(sim: &Simulation, dir: &Path) -> u64 {
         if sim.plan.damage == Some(Damage::Row) {
             drop(Scheduler::spawn(health::ticks(sim.clone())));
         }
+        super::restores::prepare(sim).await;
         progress::slow_down(sim);
         run_load(sim, dir).await;
         nemesis::heal(sim).await;
