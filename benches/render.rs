@@ -6,6 +6,7 @@
 //! The servers are three ecconfigd with TLS. The nodes are enrolled, and report that their services install
 //! the directory of the templates; no agent runs. Every tenth node has variables of its own. Meanwhile
 //! another client commits small files to the same repository, alone first and then beside the large commits.
+//! At the end an account with limits does so, whose commits are judged by their effect.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::fmt::Write as _;
@@ -64,7 +65,16 @@ async fn run(count: usize) {
     stop.store(true, Ordering::Relaxed);
     print("small commits beside the templates", &beside.await.unwrap());
     print(&format!("{TEMPLATES} templates for {count} nodes"), &times);
+    let limited = limited_client(&cluster, leader).await;
+    print("small commits without control", &small_commits(&limited, 0, |done| done < ROUNDS).await);
     assert_eq!(cluster.leader().await, leader, "the leader has changed");
+}
+
+async fn limited_client(cluster: &Ecconfigd, leader: usize) -> ApiClient {
+    let (own, password) = (["default:default/other"], "correct horse");
+    let account = serde_json::json!({"role": "committer", "paths": own, "read": own, "password": password});
+    cluster.client(leader).send(Call::post("/api/v1/users/dev").json(&account).unwrap()).await.unwrap();
+    cluster.client_of(leader, "dev", password)
 }
 
 /// Gives the nodes different entries in `cluster.toml`, and variables.
@@ -113,7 +123,7 @@ async fn report(client: &ApiClient, node: &String) {
         repos: Default::default(),
         state: ReportState::Healthy,
         detail: String::new(),
-        steps: StepReport::installs(["app"]).into_iter().collect(),
+        steps: StepReport::installs(["app"]).map(|step| step.with_commands(["app"])).into_iter().collect(),
         search_path: None,
         version: cluster::version::of_program(),
         time: None,

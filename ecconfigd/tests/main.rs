@@ -9,6 +9,7 @@ mod audit;
 mod auth;
 mod commands;
 mod console;
+mod effects;
 mod enrolment;
 mod git;
 mod hostile;

@@ -142,7 +142,11 @@ impl Ecconfigd {
     /// A client of one server, with its own connection.
     pub fn client(&self, number: usize) -> ApiClient {
         let password = std::fs::read_to_string(self.data(0).join("admin-password")).unwrap().trim_end().to_owned();
-        let credentials = Credentials::Basic { username: "admin".into(), password: password.into() };
+        self.client_of(number, "admin", &password)
+    }
+
+    pub fn client_of(&self, number: usize, user: &str, password: &str) -> ApiClient {
+        let credentials = Credentials::Basic { username: user.into(), password: password.to_owned().into() };
         let ca = std::fs::read_to_string(self.data(0).join("ca.pem")).unwrap();
         ApiClient::new(vec![self.url(number).parse().unwrap()], &ca, credentials).unwrap()
     }

@@ -448,6 +448,16 @@ fn commit_wipes_no_directory_of_the_machine() {
 }
 
 #[test]
+fn entry_installs_only_the_files_that_it_names() {
+    let mut machine = Machine::new(false);
+    machine.update(&[("default/app/own", "1"), ("default/app/earlier", "1")]).unwrap();
+    machine.targets[0].install.files = Some(vec!["own".parse().unwrap()]);
+    machine.update(&[("default/app/own", "2"), ("default/app/earlier", "2"), ("default/app/cron.d/own", "2")]).unwrap();
+    let found = ["own", "earlier", "cron.d/own"].map(|name| machine.read(name));
+    assert_eq!(found, [Some("2".into()), Some("1".into()), None]);
+}
+
+#[test]
 fn narrow_mode_lasts_until_the_entry_sets_one() {
     let mut machine = Machine::new(false);
     machine.targets[0].own = OwnKeys::default();
