@@ -71,6 +71,8 @@ pub enum Feature {
     /// In `cidr.toml`: thresholds over all nodes, ready patterns and cidr's own firewall table. Also the messages
     /// between cidr daemons that these need.
     ClusterBlocks,
+    /// `.templates.toml`, which switches Ansible's rules on, and the agent's command for facts.
+    AnsibleRules,
 }
 
 impl Feature {
@@ -97,6 +99,7 @@ impl Feature {
             | Self::Trust
             | Self::Continuity
             | Self::Pulses
+            | Self::AnsibleRules
             | Self::RequiredHooks
             | Self::LogRetention
             | Self::ClusterBlocks => 3,

@@ -1,6 +1,7 @@
 //! The public interface of `cluster`.
 #![allow(clippy::unwrap_used)]
 
+mod ansible;
 mod common;
 mod content;
 mod control;

@@ -195,3 +195,51 @@ fn spent_time_is_a_note() {
     let note = report.notes[0].to_string();
     assert!(note.starts_with("default/nginx/a.conf.j2: not all templates were checked for 2 nodes"), "{note}");
 }
+
+const SWITCH: (&str, &str) = (".templates.toml", "rules = \"ansible\"");
+
+#[test]
+fn inputs_and_results_count_once_switched_on() {
+    for (path, text, reason) in [
+        ("n1/facts.toml", "fqdn = \"a\\nb\"", "this fact must be text"),
+        ("n1/facts.toml", "password = 'x'", "no known fact"),
+        ("default/vars.yml", "- a", "expected variables"),
+        ("default/vars.yml", "port: 1", "also set in"),
+        ("default/nginx/.files.toml", "a.wen = 'x'", "wen"),
+        ("default/nginx/a.json.j2", "{{ [node.name] }}", "the rendered a.json is invalid in line 1"),
+    ] {
+        let check = |before, change| Fleet::new(&[before]).check(&[change], None, Duration::MAX).to_string();
+        assert_eq!(check(("README", "x"), (path, text)), "");
+        for report in [check(SWITCH, (path, text)), check((path, text), SWITCH)] {
+            assert!(report.contains(reason), "{text}: {report}");
+        }
+    }
+}
+
+#[test]
+fn variables_of_other_nodes_are_inputs() {
+    let fleet = Fleet::new(&[SWITCH, ("n3/vars.yml", "id: 3"), ("n1/nginx/a.j2", "{{ hostvars.n3.id }}")]);
+    let report = fleet.check(&[("n3/vars.yml", "")], None, Duration::MAX).to_string();
+    assert!(report.contains("hostvars.n3.id is undefined"), "{report}");
+}
+
+#[test]
+fn reference_in_toml_gets_a_note() {
+    let change = ("n1/vars.toml", "a = '{{ port }}'\nb = '{{ $labels.job }} {{ other }}'");
+    let report = Fleet::new(&[SWITCH]).check(&[change], None, Duration::MAX);
+    assert!(
+        report.is_pass() && matches!(&report.notes[..], [note] if note.message.contains("reference to port")),
+        "{report:?}"
+    );
+}
+
+#[test]
+fn dense_documents_are_refused_with_the_limit() {
+    for (path, text, limit) in [
+        ("default/own.toml", format!("a = [{}]", "1,".repeat(500_000)), "500000 keys and values"),
+        ("default/cidr.toml", format!("as_logger.series_include = [{}]", "'a',".repeat(1001)), "at most 1000"),
+    ] {
+        let report = Fleet::new(&[]).check(&[(path, &text)], None, Duration::MAX).to_string();
+        assert!(report.contains(limit), "{report}");
+    }
+}

@@ -87,7 +87,8 @@ pub mod agent {
     /// Servers send it only for a client that has `control`: an edit may be what keeps a node running.
     pub static DISCARD: Declaration =
         change("discard", "save and drop edits by hand, or those of one service", &[optional("service", Text)]);
-    pub(super) static ALL: &[&Declaration] = &[&STATUS, &UPDATE, &RETRY, &TRY, &DISCARD];
+    pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);
+    pub(super) static ALL: &[&Declaration] = &[&STATUS, &UPDATE, &RETRY, &TRY, &DISCARD, &FACTS];
 }
 
 pub mod cidr {

@@ -6,14 +6,14 @@
 //! Invariants: a plan depends on nothing but the tree, the node's name and its declared services. The part of a plan
 //! that a change can touch is found from the changed paths, so a comparison costs what changes.
 //!
-//! Non-goals: places, owners and modes. The machine decides those.
+//! Non-goals: places, owners and modes. The machine decides those, and `.files.toml` can only narrow a mode.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use globset::GlobSetBuilder;
 
-use super::templates::{EXTENSION, LayerFile, Renderer, install_set, rendered_name};
+use super::rights::Patterns;
+use super::templates::{EXTENSION, FILE_RULES, LayerFile, RULES_FILE, Renderer, rendered_name};
 use crate::api::ServiceDeclaration;
 use crate::documents::schema::values::PathGlob;
 use crate::documents::{ConfError, DocumentKind, FileKind, Files, FilesError, NodeConf};
@@ -49,18 +49,28 @@ impl<'a> Planner<'a> {
         names: Option<&BTreeSet<String>>,
     ) -> Result<BTreeMap<String, LayerFile>, ConfError> {
         let Some(names) = names else { return self.renderer.install_set(from) };
-        let mut set = install_set(&Only { files: self.files, names }, self.conf().search_path(), from)?;
+        let is_whole = !names.is_empty() && self.renderer.has_file_rules(from)?;
+        let only = Only { files: self.files, names };
+        let mut set = self.renderer.install_set_among(if is_whole { self.files } else { &only }, from)?;
         set.retain(|name, _| names.contains(name));
         Ok(set)
     }
 
     /// What the node gets of a file: a template is rendered, and of a link it is the target.
     pub fn content(&mut self, file: &LayerFile) -> Result<Vec<u8>, ConfError> {
-        Ok(match &file.kind {
-            FileKind::Link(target) => target.clone(),
-            FileKind::File { .. } if file.is_template() => self.renderer.render(&file.path)?.into_bytes(),
-            FileKind::File { .. } => self.files.read(&file.path)?.unwrap_or_default(),
-        })
+        self.renderer.content(file)
+    }
+
+    /// Whether a template, a `vars.yml` or a `.files.toml` may read one of these paths of the tree on this node. The
+    /// file that switches the rules does not count: it has no text that a template could show.
+    pub fn is_input(&self, template: &str, paths: &BTreeSet<String>) -> bool {
+        let names = self.renderer.changed_names(paths.iter().filter(|path| *path != RULES_FILE));
+        self.renderer.may_read(template, &names).unwrap_or(true)
+    }
+
+    /// Whether any file of a directory may differ after a change of these paths, also one that it no longer has.
+    pub fn is_reshaped(&self, from: &str, changed: &BTreeSet<String>) -> bool {
+        self.renderer.is_reshaped(from, &self.changed_names(changed)).unwrap_or(true)
     }
 
     /// See [`Renderer::is_worth_retrying`].
@@ -75,7 +85,8 @@ impl<'a> Planner<'a> {
     }
 
     /// The names in a directory of the layers whose files may differ after a change of these paths, unless the node
-    /// [has other layers](Self::has_other_layers). `templates` are the paths of the directory's templates.
+    /// [has other layers](Self::has_other_layers). `templates` are the paths of the directory's templates. If it
+    /// [is reshaped](Self::is_reshaped), the caller has to add the names that it had before.
     pub fn touched<'t>(
         &self,
         from: &str,
@@ -86,6 +97,12 @@ impl<'a> Planner<'a> {
         let mut touched = BTreeSet::new();
         if names.is_empty() {
             return touched;
+        }
+        if self.is_reshaped(from, changed) {
+            // With that name, a directory that cannot be planned fails when its files are asked for.
+            touched.insert(FILE_RULES.to_owned());
+            let set = self.renderer.install_set(from).map(|set| set.into_keys().collect());
+            touched.extend(set.unwrap_or_else(|_| self.listed(from)));
         }
         for name in names.iter().filter_map(|name| below(name, from)) {
             // A link keeps the ending of a template.
@@ -101,15 +118,15 @@ impl<'a> Planner<'a> {
         touched
     }
 
-    /// The changed paths that are in the node's layers, without the layer.
-    fn changed_names<'c>(&self, changed: &'c BTreeSet<String>) -> BTreeSet<&'c str> {
-        let layers = self.conf().search_path().directories();
-        let parts = changed.iter().filter_map(|path| path.split_once('/'));
-        parts.filter(|(layer, _)| layers.iter().any(|own| own == layer)).map(|(_, name)| name).collect()
+    /// The names that the node's layers have in a directory.
+    fn listed(&self, from: &str) -> Vec<String> {
+        let paths =
+            self.conf().search_path().layers_of(from).flat_map(|directory| self.files.list(&directory)).flatten();
+        paths.filter_map(|path| Some(below(path.split_once('/')?.1, from)?.to_owned())).collect()
     }
 
-    pub fn is_input(&self, template: &str, paths: &BTreeSet<String>) -> bool {
-        self.renderer.may_read(template, &self.changed_names(paths)).unwrap_or(true)
+    fn changed_names<'c>(&self, changed: &'c BTreeSet<String>) -> BTreeSet<&'c str> {
+        self.renderer.changed_names(changed)
     }
 
     pub(super) fn conf(&self) -> &NodeConf<'a> {
@@ -149,30 +166,36 @@ impl Files for Only<'_> {
     }
 }
 
+type FileSet = BTreeMap<String, LayerFile>;
+
 /// Compares the plans of nodes before and after a change.
 pub struct Difference<'a> {
     before: Planner<'a>,
     after: Planner<'a>,
     /// Paths of a working copy.
     changed: &'a BTreeSet<String>,
-    /// The templates after the change, by the directory of a layer: many nodes have the same ones.
-    templates: RefCell<BTreeMap<String, Vec<String>>>,
+    patterns: Patterns,
 }
 
 impl<'a> Difference<'a> {
     pub fn new(before: &'a dyn Files, after: &'a dyn Files, changed: &'a BTreeSet<String>) -> Result<Self, ConfError> {
         let (before, after) = (Planner::new(before, "", None)?, Planner::new(after, "", None)?);
-        Ok(Self { before, after, changed, templates: RefCell::default() })
+        Ok(Self { before, after, changed, patterns: Patterns::default() })
+    }
+
+    /// A node before and after the change.
+    pub(super) fn planners(&self, node: &str, subcluster: &str) -> (Planner<'a>, Planner<'a>) {
+        (self.before.for_node(node, subcluster), self.after.for_node(node, subcluster))
     }
 
     /// The services of a node whose plans differ. A daemon is named by its document, such as `logd.toml`. A plan that
     /// cannot be made counts as another one.
     pub fn changed_services(&self, node: &str, subcluster: &str, services: &[ServiceDeclaration]) -> BTreeSet<String> {
-        let (mut before, mut after) = (self.before.for_node(node, subcluster), self.after.for_node(node, subcluster));
+        let (mut before, mut after) = self.planners(node, subcluster);
         let has_other_layers = before.conf().search_path() != after.conf().search_path();
         let mut changed = BTreeSet::new();
         for service in services {
-            let mut differs = |from: &String| self.differs(from, &mut before, &mut after, has_other_layers);
+            let mut differs = |from: &String| self.differs(service, from, &mut before, &mut after);
             if self.reads_changed_path(service) || service.installs.iter().any(|from| differs(from).unwrap_or(true)) {
                 changed.insert(service.name.clone());
             }
@@ -187,22 +210,6 @@ impl<'a> Difference<'a> {
         changed
     }
 
-    pub(super) fn planners(&self, node: &str, subcluster: &str) -> (Planner<'a>, Planner<'a>) {
-        (self.before.for_node(node, subcluster), self.after.for_node(node, subcluster))
-    }
-
-    #[allow(clippy::type_complexity)]
-    pub(super) fn candidates(
-        &self,
-        from: &str,
-        before: &Planner<'_>,
-        after: &Planner<'_>,
-    ) -> Result<(BTreeMap<String, LayerFile>, BTreeMap<String, LayerFile>), ConfError> {
-        let has_other_layers = before.conf().search_path() != after.conf().search_path();
-        let names = if has_other_layers { None } else { Some(self.touched(from, after)?) };
-        Ok((before.layer_files(from, names.as_ref())?, after.layer_files(from, names.as_ref())?))
-    }
-
     fn reads_changed_path(&self, service: &ServiceDeclaration) -> bool {
         let mut patterns = GlobSetBuilder::new();
         for pattern in service.paths.iter().filter_map(|pattern| pattern.parse::<PathGlob>().ok()) {
@@ -213,38 +220,39 @@ impl<'a> Difference<'a> {
 
     fn differs(
         &self,
+        service: &ServiceDeclaration,
         from: &str,
         before: &mut Planner<'_>,
         after: &mut Planner<'_>,
-        has_other_layers: bool,
     ) -> Result<bool, ConfError> {
-        let names = if has_other_layers { None } else { Some(self.touched(from, after)?) };
-        let (was, is) = (before.layer_files(from, names.as_ref())?, after.layer_files(from, names.as_ref())?);
+        let (mut was, mut is) = self.candidates(from, before, after)?;
+        for set in [&mut was, &mut is] {
+            set.retain(|name, _| self.patterns.installs(service, from, name));
+        }
         if !was.keys().eq(is.keys()) {
             return Ok(true);
         }
         for (old, new) in was.values().zip(is.values()) {
             let is_untouched = old == new && !new.is_template() && !self.changed.contains(&new.path);
-            if old.kind != new.kind || (!is_untouched && before.content(old)? != after.content(new)?) {
+            if !old.is_installed_like(new) || (!is_untouched && before.content(old)? != after.content(new)?) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    fn touched(&self, from: &str, after: &Planner<'_>) -> Result<BTreeSet<String>, ConfError> {
-        let layers = after.conf().search_path().directories();
-        let directories: Vec<String> = layers.iter().map(|layer| format!("{layer}/{from}")).collect();
-        let mut known = self.templates.borrow_mut();
-        for directory in &directories {
-            if !known.contains_key(directory) {
-                let mut paths = after.files.list(directory)?;
-                paths.retain(|path| rendered_name(path).is_some());
-                known.insert(directory.clone(), paths);
-            }
+    /// The parts of both plans of a directory that may differ.
+    pub(super) fn candidates(
+        &self,
+        from: &str,
+        before: &Planner<'_>,
+        after: &Planner<'_>,
+    ) -> Result<(FileSet, FileSet), ConfError> {
+        if before.conf().search_path() != after.conf().search_path() || after.is_reshaped(from, self.changed) {
+            return Ok((before.layer_files(from, None)?, after.layer_files(from, None)?));
         }
-        let templates = directories.iter().flat_map(|directory| &known[directory]).map(String::as_str);
-        Ok(after.touched(from, self.changed, templates))
+        let names = after.touched(from, self.changed, after.renderer.templates_in(from)?.iter().map(String::as_str));
+        Ok((before.layer_files(from, Some(&names))?, after.layer_files(from, Some(&names))?))
     }
 }
 

@@ -157,7 +157,7 @@ fn lfs_pointer(path: &str, data: &[u8]) -> Option<Finding> {
 }
 
 /// Of a well-formed file.
-fn duplicate_keys(path: &str, data: &[u8]) -> Vec<Finding> {
+pub(super) fn duplicate_keys(path: &str, data: &[u8]) -> Vec<Finding> {
     let text = std::str::from_utf8(data).unwrap_or_default();
     match Language::of(path) {
         Some(Language::Json) => duplicates::in_json(path, text),

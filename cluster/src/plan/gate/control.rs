@@ -68,7 +68,7 @@ const RULES: &[Rule] = &[
 pub fn controls(repo: &str, path: &[u8]) -> Controls {
     // No program reads a file with another name.
     let Ok(path) = std::str::from_utf8(path) else { return Controls::Nothing };
-    if path == ROLLOUT {
+    if path == ROLLOUT || path == crate::plan::templates::RULES_FILE {
         return Controls::Everything;
     }
     let in_layer = if repo == GLOBAL { path } else { path.split_once('/').map_or("", |(_, inner)| inner) };

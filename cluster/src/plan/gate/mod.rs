@@ -21,13 +21,16 @@ mod block_lists;
 mod cidr;
 mod content;
 mod control;
+mod density;
 mod duplicates;
 mod layers;
 mod nodes;
 mod paths;
+mod rendered;
 mod rings;
 mod rules;
 mod syntax;
+mod template_inputs;
 mod templates;
 mod tree;
 mod unread;
@@ -183,9 +186,15 @@ pub fn check_for(proposal: &Proposal<'_>, limits: &GateLimits, may_quote: bool) 
     paths::check(proposal, limits, &mut collector);
     if collector.is_empty() {
         // A change that exceeds a limit is not read at all.
+        density::check(proposal, &mut collector)?;
+    }
+    if collector.is_empty() {
         content::check(proposal, &mut collector)?;
         block_lists::check(proposal, &mut collector)?;
         nodes::check(proposal, &mut collector)?;
+    }
+    if collector.is_empty() {
+        template_inputs::check(proposal, &mut collector)?;
     }
     if collector.is_empty() {
         // Templates of invalid documents would only repeat their findings.

@@ -13,9 +13,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::nodes::in_repo;
+use super::rendered::RenderedSyntax;
 use super::{Collector, Files, FilesError, Finding, GLOBAL, GateLimits, Proposal, ProposedRepo, RegisteredNode};
-use crate::documents::{ConfError, DocumentKind, Findings, MemoryFiles, Mounted, Overlay, SearchPath};
-use crate::plan::templates::{Renderer, rendered_name};
+use crate::documents::{ConfError, Findings, MemoryFiles, Mounted, Overlay, SearchPath};
+use crate::plan::node::CLUSTER_FILE;
+use crate::plan::templates::{FILE_RULES, LayerFile, RULES_FILE, Renderer, rendered_name};
 use crate::units::HumanDuration;
 
 pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mut Collector) -> Result<(), FilesError> {
@@ -26,7 +28,7 @@ pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mu
     for (subcluster, own) in proposal.repos.iter().filter(|(repo, _)| *repo != GLOBAL) {
         let installs = |node: &&RegisteredNode| node.subcluster == *subcluster && !node.installs.is_empty();
         let nodes: Vec<&RegisteredNode> = proposal.nodes.iter().filter(installs).collect();
-        let changed = Changed::new(own, global);
+        let changed = Changed(changed_paths(own, Some(global)));
         let meanwhile = proposal.meanwhile.as_ref().map(|paths| Changed::of_paths(subcluster, paths));
         let is_unaffected = changed.is_empty() || meanwhile.as_ref().is_some_and(Changed::is_empty);
         let Some(first) = nodes.first().filter(|_| !is_unaffected) else { continue };
@@ -39,6 +41,7 @@ pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mu
             now,
             files: &files,
             existing: HashMap::new(),
+            syntax: RenderedSyntax::new(own.files, global.files),
             former: &former,
             before: OnceCell::new(),
             changed,
@@ -81,56 +84,57 @@ impl Budget {
     }
 }
 
-/// Changed names by the directory of the layers that has them.
-#[derive(Default)]
-struct Changed(BTreeMap<String, BTreeSet<String>>);
+/// The changed paths, as a working copy of a subcluster has them.
+pub(super) fn changed_paths(own: &ProposedRepo<'_>, global: Option<&ProposedRepo<'_>>) -> BTreeSet<String> {
+    let mounted = |mount: &str, repo: &ProposedRepo<'_>| -> Vec<String> {
+        repo.changes
+            .iter()
+            .filter_map(|change| Some([mount, std::str::from_utf8(&change.path).ok()?].concat()))
+            .collect()
+    };
+    mounted("", own).into_iter().chain(global.into_iter().flat_map(|global| mounted("global/", global))).collect()
+}
+
+/// Changed paths of a working copy.
+struct Changed(BTreeSet<String>);
 
 impl Changed {
-    fn new(own: &ProposedRepo<'_>, global: &ProposedRepo<'_>) -> Self {
-        let mut changed = Self::default();
-        for (repo, is_global) in [(own, false), (global, true)] {
-            let paths = repo.changes.iter().filter_map(|change| std::str::from_utf8(&change.path).ok());
-            paths.for_each(|path| changed.add(path, is_global));
-        }
-        changed
-    }
-
     fn of_paths(subcluster: &str, paths: &BTreeMap<String, Vec<String>>) -> Self {
-        let mut changed = Self::default();
-        for (repo, is_global) in [(subcluster, false), (GLOBAL, true)] {
-            paths.get(repo).into_iter().flatten().for_each(|path| changed.add(path, is_global));
-        }
-        changed
-    }
-
-    fn add(&mut self, path: &str, is_global: bool) {
-        let layer = if is_global { Some((GLOBAL, path)) } else { path.split_once('/') };
-        if let Some((directory, name)) = layer {
-            self.0.entry(directory.to_owned()).or_default().insert(name.to_owned());
-        }
+        let global = paths.get(GLOBAL).into_iter().flatten().map(|path| format!("{GLOBAL}/{path}"));
+        Self(paths.get(subcluster).into_iter().flatten().cloned().chain(global).collect())
     }
 
     fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        !self.0.iter().any(|path| path.contains('/') || path == RULES_FILE)
     }
 
     /// The nodes and their groups may have changed.
     fn has_cluster(&self) -> bool {
-        self.0.get(GLOBAL).is_some_and(|names| names.contains(DocumentKind::Cluster.file_name()))
+        self.0.contains(CLUSTER_FILE)
     }
 
-    /// The changed names in the directories of a node.
-    fn of_node(&self, renderer: &Renderer<'_>) -> BTreeSet<&str> {
-        let directories = renderer.conf().search_path().directories();
-        directories.iter().filter_map(|directory| self.0.get(directory)).flatten().map(String::as_str).collect()
+    fn has_directory(&self, directory: &str) -> bool {
+        // `0` follows `/`.
+        self.0.range(format!("{directory}/")..format!("{directory}0")).next().is_some()
     }
+
+    fn of_node(&self, renderer: &Renderer<'_>) -> BTreeSet<&str> {
+        renderer.changed_names(&self.0)
+    }
+}
+
+/// A template as a node installs it.
+struct Installed<'a> {
+    from: &'a str,
+    name: String,
+    file: LayerFile,
 }
 
 /// A node, and the templates that a change affects on it.
 struct Work<'a> {
     node: &'a RegisteredNode,
     now: Renderer<'a>,
-    templates: Rc<[String]>,
+    templates: Rc<[Installed<'a>]>,
 }
 
 /// Nodes that find the same files: they have the same directories, apart from those that do not exist.
@@ -140,6 +144,8 @@ struct Alike<'a> {
     installs: &'a [String],
     /// The change gives them other directories.
     has_moved: bool,
+    /// The node, if a `.files.toml` may give it other files than any other node.
+    only: Option<&'a str>,
 }
 
 struct Checker<'a, 'c> {
@@ -148,6 +154,7 @@ struct Checker<'a, 'c> {
     files: &'a dyn Files,
     /// Which directories exist or were changed.
     existing: HashMap<String, bool>,
+    syntax: RenderedSyntax<'a>,
     /// The files before the change.
     former: &'a dyn Files,
     /// Made when something fails; `None` if `cluster.toml` was invalid.
@@ -168,8 +175,12 @@ impl<'a> Checker<'a, '_> {
         for &node in nodes {
             groups.entry(self.alike(node)?).or_default().push(node);
         }
-        let mut works = Vec::new();
+        let (mut works, mut unchecked) = (Vec::new(), BTreeMap::new());
         for (alike, nodes) in groups {
+            if let Some(node) = alike.only.filter(|_| budget.is_spent()) {
+                unchecked.insert(node, ".".to_owned());
+                continue;
+            }
             let templates = self.affected(&alike, &nodes)?;
             let work = |&node: &&'a RegisteredNode| {
                 let now = self.now.for_node(&node.name, self.subcluster);
@@ -177,29 +188,22 @@ impl<'a> Checker<'a, '_> {
             };
             works.extend(nodes.iter().filter(|_| !templates.is_empty()).map(work));
         }
-        // Each template for its first node, then each for its second one.
-        let mut order: Vec<(usize, usize, String)> = Vec::new();
-        let mut turns: BTreeMap<&str, usize> = BTreeMap::new();
-        for (index, work) in works.iter().enumerate() {
-            for path in work.templates.iter() {
-                let turn = turns.entry(path).or_default();
-                order.push((*turn, index, path.clone()));
-                *turn += 1;
+        // Each template for its first node, then all others of each node together.
+        let (mut seen, mut first, mut later) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let templates: Vec<_> = works.iter().map(|work| Rc::clone(&work.templates)).collect();
+        for (index, templates) in templates.iter().enumerate() {
+            let (new, known): (Vec<_>, Vec<_>) =
+                templates.iter().partition(|template| seen.insert(&template.file.path));
+            first.extend(new.into_iter().map(|template| (index, vec![template])));
+            later.push((index, known));
+        }
+        for (index, templates) in first.into_iter().chain(later) {
+            let work = &mut works[index];
+            if let Some(path) = self.check_batch(work, templates, budget)? {
+                unchecked.entry(work.node.name.as_str()).or_insert(path);
             }
         }
-        order.sort();
-        for (number, (_, index, path)) in order.iter().enumerate() {
-            if budget.is_spent() {
-                self.note_rest(&order[number..], budget);
-                break;
-            }
-            let work = &mut works[*index];
-            match work.now.check(path) {
-                Ok(()) => {}
-                Err(ConfError::Files(error)) => return Err(error),
-                Err(error) => self.failed(work.node, path, findings_of(error))?,
-            }
-        }
+        self.note_rest(&unchecked, budget);
         for (finding, nodes) in self.new {
             self.collector.add_for(finding, &nodes.into_iter().map(str::to_owned).collect::<Vec<_>>());
         }
@@ -207,6 +211,32 @@ impl<'a> Checker<'a, '_> {
             self.collector.note(finding.on_nodes(nodes));
         }
         Ok(())
+    }
+
+    /// Checks templates of one node. Returns the first one for which there was no time.
+    fn check_batch(
+        &mut self,
+        work: &mut Work<'a>,
+        mut templates: Vec<&Installed<'a>>,
+        budget: &Budget,
+    ) -> Result<Option<String>, FilesError> {
+        let is_parsed = |template: &&Installed<'_>| RenderedSyntax::applies(&work.now, &template.name);
+        let plain: Vec<_> =
+            templates.iter().filter(|template| !is_parsed(template)).map(|template| &template.file).collect();
+        if plain.len() > 1 && !budget.is_spent() && work.now.check_all(plain).is_ok() {
+            templates.retain(is_parsed);
+        }
+        for template in templates {
+            if budget.is_spent() {
+                return Ok(Some(template.file.path.clone()));
+            }
+            match self.syntax.check(&mut work.now, &template.name, &template.file) {
+                Ok(()) => {}
+                Err(ConfError::Files(error)) => return Err(error),
+                Err(error) => self.failed(work, template, findings_of(error))?,
+            }
+        }
+        Ok(None)
     }
 
     fn alike(&mut self, node: &'a RegisteredNode) -> Result<Alike<'a>, FilesError> {
@@ -221,7 +251,9 @@ impl<'a> Checker<'a, '_> {
                 directories.push(directory.clone());
             }
         }
-        Ok(Alike { directories, installs: &node.installs, has_moved })
+        let now = self.now.for_node(&node.name, self.subcluster);
+        let is_ruled = node.installs.iter().any(|from| now.has_file_rules(from).unwrap_or(true));
+        Ok(Alike { directories, installs: &node.installs, has_moved, only: is_ruled.then_some(&node.name) })
     }
 
     /// False for a directory that neither exists nor was changed.
@@ -229,7 +261,7 @@ impl<'a> Checker<'a, '_> {
         if let Some(known) = self.existing.get(directory) {
             return Ok(*known);
         }
-        let is_changed = |changed: &Changed| changed.0.contains_key(directory);
+        let is_changed = |changed: &Changed| changed.has_directory(directory);
         let matters = ["default", GLOBAL].contains(&directory)
             || is_changed(&self.changed)
             || self.meanwhile.as_ref().is_some_and(is_changed)
@@ -240,7 +272,7 @@ impl<'a> Checker<'a, '_> {
 
     /// The templates that a change affects on nodes that are alike. Reports what their services cannot
     /// install.
-    fn affected(&mut self, alike: &Alike<'a>, nodes: &[&'a RegisteredNode]) -> Result<Rc<[String]>, FilesError> {
+    fn affected(&mut self, alike: &Alike<'a>, nodes: &[&'a RegisteredNode]) -> Result<Rc<[Installed<'a>]>, FilesError> {
         let Some(first) = nodes.first() else { return Ok(Rc::default()) };
         let now = self.now.for_node(&first.name, self.subcluster);
         let names = self.changed.of_node(&now);
@@ -250,24 +282,29 @@ impl<'a> Checker<'a, '_> {
         if !alike.has_moved && names.is_empty() || meanwhile.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(Rc::default());
         }
-        let (mut templates, mut conflicts) = (BTreeSet::new(), Vec::new());
+        let (mut templates, mut conflicts) = (Vec::new(), Vec::new());
         for from in alike.installs {
+            let is_whole = alike.has_moved || now.is_reshaped(from, &names).unwrap_or(true);
+            if !is_whole && now.has_file_rules(from).unwrap_or(false) {
+                continue;
+            }
             let set = match now.install_set(from) {
                 Ok(set) => set,
                 Err(ConfError::Files(error)) => return Err(error),
                 Err(error) => {
                     let is_inside =
                         |name: &&str| name.strip_prefix(from.as_str()).is_some_and(|rest| rest.starts_with('/'));
-                    if alike.has_moved || names.iter().any(is_inside) {
+                    if is_whole || names.iter().any(is_inside) {
                         conflicts.push((from, findings_of(error)));
                     }
                     continue;
                 }
             };
-            for file in set.into_values().filter(|file| file.is_template()) {
+            let meanwhile = meanwhile.as_ref().filter(|names| !now.is_reshaped(from, names).unwrap_or(true));
+            for (name, file) in set.into_iter().filter(|(_, file)| file.is_template()) {
                 let affects = |names: &BTreeSet<&str>| is_affected_by(&now, &file.path, names);
-                if (alike.has_moved || affects(&names)?) && meanwhile.as_ref().map_or(Ok(true), affects)? {
-                    templates.insert(file.path);
+                if (is_whole || affects(&names)?) && meanwhile.map_or(Ok(true), affects)? {
+                    templates.push(Installed { from, name, file });
                 }
             }
         }
@@ -298,21 +335,36 @@ impl<'a> Checker<'a, '_> {
 
     /// Reports a template that cannot be rendered. It is an old failure if it failed before as well, and not
     /// by a new mistake in a file of this change.
-    fn failed(&mut self, node: &'a RegisteredNode, path: &str, findings: Findings) -> Result<(), FilesError> {
-        let before = self.before(node)?.map(|mut before| former_findings(&mut before, path)).transpose()?;
-        let before = before.unwrap_or_default();
-        for finding in findings {
+    fn failed(&mut self, work: &Work<'a>, template: &Installed<'_>, findings: Findings) -> Result<(), FilesError> {
+        let node = work.node;
+        let before = match self.before(node)?.map(|mut before| self.check_former(&mut before, template)) {
+            Some(Err(ConfError::Files(error))) => return Err(error),
+            Some(Err(error)) => findings_of(error),
+            _ => Findings::new(),
+        };
+        let is_part = is_included(&work.now, template);
+        for mut finding in findings {
+            if is_part {
+                let (from, name) = (template.from, &template.name);
+                finding.hint =
+                    Some(format!("if {name}.j2 is only included, give it install = false in {from}/{FILE_RULES}"));
+            }
             let is_known =
                 before.iter().any(|known| (&known.file, &known.message) == (&finding.file, &finding.message));
-            let is_old = is_known || !before.is_empty() && !self.is_changed(&finding.file);
+            let is_old = is_known || !before.is_empty() && !self.changed.0.contains(&finding.file);
             self.report(finding, &node.name, is_old);
         }
         Ok(())
     }
 
-    fn is_changed(&self, file: &str) -> bool {
-        let layer = file.split_once('/');
-        layer.is_some_and(|(directory, name)| self.changed.0.get(directory).is_some_and(|names| names.contains(name)))
+    /// Checks the template that gave a file before the change, if there was one.
+    fn check_former(&mut self, before: &mut Renderer<'_>, template: &Installed<'_>) -> Result<(), ConfError> {
+        let Installed { from, name, file } = template;
+        let former = match before.has_file_rules(from)? {
+            true => before.install_set(from)?.remove(name).filter(LayerFile::is_template),
+            false => before.locate(&format!("{from}/{name}.j2"))?.map(|path| LayerFile::new(path, file.kind.clone())),
+        };
+        former.map_or(Ok(()), |former| self.syntax.check(before, name, &former))
     }
 
     fn report(&mut self, finding: Finding, node: &'a str, is_old: bool) {
@@ -320,9 +372,9 @@ impl<'a> Checker<'a, '_> {
         findings.entry(in_repo(self.subcluster, finding)).or_default().insert(node);
     }
 
-    fn note_rest(&mut self, rest: &[(usize, usize, String)], budget: &Budget) {
-        let Some((_, _, path)) = rest.first() else { return };
-        let nodes: BTreeSet<usize> = rest.iter().map(|(_, index, _)| *index).collect();
+    /// `nodes` has a template of each node that was not checked.
+    fn note_rest(&mut self, nodes: &BTreeMap<&str, String>, budget: &Budget) {
+        let Some(path) = nodes.values().next() else { return };
         let time = HumanDuration::from_millis(u64::try_from(budget.time.as_millis()).unwrap_or(u64::MAX));
         let message =
             format!("not all templates were checked for {} nodes: that takes longer than {time}", nodes.len());
@@ -345,19 +397,13 @@ fn is_affected_by(renderer: &Renderer<'_>, path: &str, names: &BTreeSet<&str>) -
     }
 }
 
-/// Why a template could not be rendered before the change; empty if it could be, or did not exist.
-fn former_findings(before: &mut Renderer<'_>, path: &str) -> Result<Findings, FilesError> {
-    let name = path.split_once('/').map_or(path, |(_, name)| name);
-    let checked = match before.locate(name) {
-        Ok(Some(path)) => before.check(&path),
-        Ok(None) => Ok(()),
-        Err(error) => Err(error),
-    };
-    match checked {
-        Ok(()) => Ok(Findings::new()),
-        Err(ConfError::Files(error)) => Err(error),
-        Err(error) => Ok(findings_of(error)),
-    }
+/// Whether another template of the directory may include this one.
+fn is_included(renderer: &Renderer<'_>, template: &Installed<'_>) -> bool {
+    let own = &template.file.path;
+    let names = renderer.changed_names([own]);
+    let includes = |path: &String| path != own && renderer.may_read(path, &names).unwrap_or(false);
+    renderer.follows_ansible().unwrap_or(false)
+        && renderer.templates_in(template.from).is_ok_and(|all| all.iter().any(includes))
 }
 
 fn findings_of(error: ConfError) -> Findings {

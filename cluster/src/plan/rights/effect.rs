@@ -132,7 +132,7 @@ impl<'a> Judge<'a> {
         let (was, is) = candidates.map_err(|error| Stop::failed(&format!("default/{from}"), error))?;
         for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
             let sides = [was.get(name), is.get(name)];
-            let is_data = sides.iter().flatten().all(|file| file.kind == PLAIN)
+            let is_data = sides.iter().flatten().all(|file| file.kind == PLAIN && !file.is_absent)
                 && self.data.has(service, planners.1.conf().search_path(), from, name)?;
             self.file(planners, name, sides, is_data)?;
         }

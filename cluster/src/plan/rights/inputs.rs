@@ -7,6 +7,7 @@ use super::working_copy::ReadPaths;
 use crate::api::ServiceDeclaration;
 use crate::documents::{ConfError, Files, SearchPath};
 use crate::plan::node::{CLUSTER_FILE, Planner};
+use crate::plan::templates::FILE_RULES;
 
 /// Answers for the nodes of one subcluster.
 pub struct Inputs<'a> {
@@ -42,8 +43,12 @@ impl<'a> Inputs<'a> {
             }
         }
         for from in &service.installs {
+            for rules in planner.conf().layers(&format!("{from}/{FILE_RULES}"))? {
+                let is_input = |path: &&String| **path == rules || planner.is_input(&rules, &[(*path).clone()].into());
+                found.extend(paths.iter().filter(is_input).cloned());
+            }
             for (name, file) in planner.layer_files(from, None)? {
-                let is_data = file.kind == PLAIN && self.data.has(service, layers, from, &name)?;
+                let is_data = file.kind == PLAIN && !file.is_absent && self.data.has(service, layers, from, &name)?;
                 if is_data || !self.data.patterns.installs(service, from, &name) {
                     continue;
                 }

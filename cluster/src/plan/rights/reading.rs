@@ -11,9 +11,7 @@ use super::Comparison;
 use crate::documents::{ConfError, FileKind, Files, FilesError};
 use crate::plan::gate::GLOBAL;
 use crate::plan::node::{CLUSTER_FILE, Planner};
-use crate::plan::templates::{Renderer, rendered_name};
-
-const RULES_FILE: &str = ".files.toml";
+use crate::plan::templates::{FILE_RULES, Renderer, rendered_name};
 
 /// What an author may learn from the templates that a change affects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +92,7 @@ fn layer_of(path: &str) -> &str {
 
 /// Whether a file of an installed directory is evaluated although no template includes it.
 fn is_evaluated(path: &str) -> bool {
-    rendered_name(path).is_some() || path.rsplit('/').next() == Some(RULES_FILE)
+    rendered_name(path).is_some() || path.rsplit('/').next() == Some(FILE_RULES)
 }
 
 /// Only a computed name can be one that no file can have.

@@ -57,7 +57,7 @@ fn ipaddr(text: String, query: Option<Value>) -> Result<Value, Error> {
 }
 
 /// The address at an index in a network; negative indices count from its end.
-fn nth(network: &IpNet, index: i64) -> Result<IpAddr, Error> {
+pub(super) fn nth(network: &IpNet, index: i64) -> Result<IpAddr, Error> {
     let base = if index < 0 { network.broadcast() } else { network.network() };
     // -1 is the last address.
     let offset = if index < 0 { index + 1 } else { index };
@@ -66,7 +66,7 @@ fn nth(network: &IpNet, index: i64) -> Result<IpAddr, Error> {
         .ok_or_else(|| refused(format!("{} has no address {index}", network.trunc())))
 }
 
-fn moved(address: IpAddr, offset: i64) -> Option<IpAddr> {
+pub(super) fn moved(address: IpAddr, offset: i64) -> Option<IpAddr> {
     match address {
         IpAddr::V4(address) => {
             let number = i64::from(u32::from(address)).checked_add(offset)?;
@@ -76,14 +76,14 @@ fn moved(address: IpAddr, offset: i64) -> Option<IpAddr> {
     }
 }
 
-fn ipmath(text: String, offset: i64) -> Result<String, Error> {
+pub(super) fn ipmath(text: String, offset: i64) -> Result<String, Error> {
     let address = network(&text)?.addr();
     let moved = moved(address, offset).ok_or_else(|| refused(format!("there is no address {address} + {offset}")))?;
     Ok(moved.to_string())
 }
 
 /// The subnet with this prefix length and index.
-fn ipsubnet(text: String, prefix: u8, index: Option<u32>) -> Result<String, Error> {
+pub(super) fn ipsubnet(text: String, prefix: u8, index: Option<u32>) -> Result<String, Error> {
     let outer = network(&text)?;
     let index = index.unwrap_or(0);
     let bits = prefix.checked_sub(outer.prefix_len()).filter(|_| prefix <= outer.max_prefix_len());

@@ -1,4 +1,4 @@
-//! The template engine, set up once for all templates and nodes of a tree.
+//! The template engine with the basic rules, set up once for all templates and nodes of a tree.
 //!
 //! A template is compiled once, under its path with a `/` in front: `/default/nginx/nginx.conf.j2`. What an
 //! included name means depends on the node, so it is replaced by such a path whenever it is used. Names
@@ -6,7 +6,8 @@
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::error::Error as _;
+use std::sync::{Arc, LazyLock, Mutex};
 
 use minijinja::syntax::SyntaxConfig;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
@@ -19,17 +20,17 @@ use crate::sync::locked;
 /// their settings takes a third of it.
 pub(super) const FUEL: u64 = 3_000_000;
 /// Includes and macros within each other: an include counts 10, a macro 4. This is the most that the engine allows.
-const MAX_RECURSION: usize = 500;
+pub(super) const MAX_RECURSION: usize = 500;
 
 /// Texts by path. The environment's loader needs them, too.
-type Texts = Arc<Mutex<HashMap<String, Arc<str>>>>;
+pub(super) type Texts = Arc<Mutex<HashMap<String, Arc<str>>>>;
 /// The variables of the rendering in progress. Functions and included templates need them, too.
 type Current = Arc<Mutex<Option<Arc<Scope>>>>;
 
 pub(super) struct Engine {
     environment: Environment<'static>,
     current: Current,
-    texts: Texts,
+    pub texts: Texts,
 }
 
 impl Engine {
@@ -110,4 +111,28 @@ pub(super) fn joined(name: &str, parent: &str) -> String {
         }
     }
     parts.join("/")
+}
+
+/// An include wraps the error of the included template.
+pub(super) fn innermost(mut error: &Error) -> &Error {
+    while let Some(inner) = error.source().and_then(|inner| inner.downcast_ref::<Error>())
+        && inner.line().is_some()
+    {
+        error = inner;
+    }
+    error
+}
+
+/// The message of an error, with the limit if it is about recursion.
+pub(super) fn message_of(error: &Error) -> String {
+    // That error has no kind of its own. It is what the engine says about an example, in whichever words.
+    static RECURSION: LazyLock<Option<Error>> = LazyLock::new(|| {
+        let mut environment = Environment::empty();
+        environment.set_recursion_limit(1);
+        environment.render_str("{% with %}{% with %}{% endwith %}{% endwith %}", ()).err()
+    });
+    if RECURSION.as_ref().is_some_and(|example| example.detail() == error.detail()) {
+        return "recursion limit exceeded: at most about 40 includes or 80 macros can be within each other".to_owned();
+    }
+    error.detail().map_or_else(|| error.kind().to_string(), str::to_owned)
 }

@@ -11,12 +11,15 @@ use minijinja::value::{Object, Serde};
 use minijinja::{Error, ErrorKind, Value};
 use serde_json::json;
 
+use super::ansible::variables::{Hosts, Parsed, Variables};
 use crate::documents::schema::cluster::{Cluster, Node};
 use crate::documents::{DocumentKind, NodeConf};
 use crate::sync::locked;
 
 /// The document for values of the users' own. It has no schema.
 pub(crate) const VARIABLES: &str = "vars.toml";
+/// Variables with Ansible's types, which may refer to each other.
+pub const YAML_VARIABLES: &str = "vars.yml";
 
 /// An input that a template asked for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,6 +28,13 @@ pub(super) enum Input {
     Template(String),
     /// An effective document.
     Document(String),
+    /// The variables of the node's layers, by Ansible's rules.
+    Layers,
+    Facts,
+    /// The groups of the subcluster.
+    Groups,
+    /// The variables and facts of all its nodes.
+    Hosts,
 }
 
 /// The inputs of a rendering that decide its result, beside the template and the list of nodes.
@@ -63,6 +73,10 @@ pub(super) struct Inputs {
     documents: BTreeMap<String, Option<Value>>,
     variables: Option<Value>,
     addresses: Option<Value>,
+    pub layers: Option<Variables>,
+    pub facts: Option<Parsed<Option<Value>>>,
+    pub groups: Option<Value>,
+    pub hosts: Option<Hosts>,
 }
 
 impl Inputs {
@@ -80,6 +94,10 @@ impl Inputs {
             documents: BTreeMap::new(),
             variables: None,
             addresses: None,
+            layers: None,
+            facts: None,
+            groups: None,
+            hosts: None,
         }
     }
 
@@ -106,7 +124,7 @@ pub(super) fn nodes_of(cluster: &Cluster) -> Value {
 
 /// A node as templates see it: the entry of `cluster.toml` with its defaults. Without an address the key is
 /// missing, so that its use is an error.
-fn value_of(node: &Node) -> serde_json::Value {
+pub(super) fn value_of(node: &Node) -> serde_json::Value {
     let mut value = json!({
         "name": node.name,
         "subcluster": node.subcluster,
@@ -204,14 +222,35 @@ impl Scope {
         if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
             return refused(format!("document(\"{name}\"): a document is named as in the layers, such as {VARIABLES}"));
         }
-        let input = Input::Document(name.to_owned());
-        let Some(document) = self.inputs.documents.get(name) else {
-            locked(&self.missing).insert(input);
-            // This only ends the attempt.
-            return refused("not read yet".to_owned());
-        };
-        locked(&self.used).insert(input);
+        let document = self.input(Input::Document(name.to_owned()), self.inputs.documents.get(name))?;
         document.clone().map_or_else(|| refused(format!("no layer of this node has {name}")), Ok)
+    }
+
+    pub(super) fn node(&self) -> Value {
+        self.has_used_node.store(true, Relaxed);
+        self.inputs.node.clone()
+    }
+
+    pub(super) fn layers(&self) -> Result<Variables, Error> {
+        self.input(Input::Layers, self.inputs.layers.clone())
+    }
+
+    pub(super) fn facts(&self) -> Result<Parsed<Option<Value>>, Error> {
+        self.input(Input::Facts, self.inputs.facts.clone())
+    }
+
+    pub(super) fn groups(&self) -> Result<Value, Error> {
+        self.input(Input::Groups, self.inputs.groups.clone())
+    }
+
+    pub(super) fn hosts(&self) -> Result<Hosts, Error> {
+        self.input(Input::Hosts, self.inputs.hosts.clone())
+    }
+
+    /// The error only ends the attempt.
+    fn input<T>(&self, input: Input, value: Option<T>) -> Result<T, Error> {
+        locked(if value.is_some() { &self.used } else { &self.missing }).insert(input);
+        value.ok_or_else(|| Error::new(ErrorKind::InvalidOperation, "not read yet"))
     }
 
     /// A document that is a variable. Without its value the attempt is void.
@@ -232,10 +271,7 @@ impl Object for Scope {
     fn get_value_by_str(self: &Arc<Self>, key: &str) -> Option<Value> {
         let inputs = &self.inputs;
         match key {
-            "node" => {
-                self.has_used_node.store(true, Relaxed);
-                Some(inputs.node.clone())
-            }
+            "node" => Some(self.node()),
             "nodes" => Some(inputs.nodes.clone()),
             "vars" => self.variable(VARIABLES, inputs.variables.as_ref(), &self.has_used_variables),
             "vips" => {

@@ -1,14 +1,14 @@
 //! Which files a service installs on a node: one directory of all layers of the node's search path.
 //!
-//! Invariants: the gate, the agent and the command line call [`install_set`], so they agree on which layer's
-//! file counts, and on what cannot be installed. A rendered name belongs to one file, whichever layer it is
+//! Invariants: the gate, the agent and the command line call `Renderer::install_set`, so they agree on which
+//! layer's file counts, and on what cannot be installed. A rendered name belongs to one file, whichever layer it is
 //! from and whether it is a template there. A relative link stays inside the directory.
 //!
 //! Non-goals: rendering, and writing files.
 
 use std::collections::BTreeMap;
 
-use super::rendered_name;
+use super::{Item, rendered_name};
 use crate::documents::{ConfError, FileKind, Files, Finding, SearchPath};
 
 /// Names that mean something to git alone.
@@ -20,11 +20,21 @@ pub struct LayerFile {
     /// In the working copy: `default/nginx/nginx.conf.j2`.
     pub path: String,
     pub kind: FileKind,
+    /// The permissions that it may have at most.
+    pub mode: Option<u32>,
+    /// The node must not have a file of this name. `path` is that of the `.files.toml` that says so.
+    pub is_absent: bool,
+    pub item: Option<Item>,
 }
 
 impl LayerFile {
+    pub fn new(path: String, kind: FileKind) -> Self {
+        Self { path, kind, mode: None, is_absent: false, item: None }
+    }
+
+    /// Whether two files differ at most in their source and their content.
     pub fn is_installed_like(&self, other: &Self) -> bool {
-        self.kind == other.kind
+        (&self.kind, self.mode, self.is_absent) == (&other.kind, other.mode, other.is_absent)
     }
 
     /// True if the file is rendered for each node. A link is none, whatever its name.
@@ -34,12 +44,23 @@ impl LayerFile {
 }
 
 /// The files of a directory of the layers by their name on the node, relative to where they are installed.
-/// Per name the file of the most specific layer counts.
+/// Per name the file of the most specific layer counts. This is the set without `.files.toml`, which
+/// [`Renderer::install_set`](super::Renderer::install_set) applies.
 pub fn install_set(
     files: &dyn Files,
     search_path: &SearchPath,
     from: &str,
 ) -> Result<BTreeMap<String, LayerFile>, ConfError> {
+    let (set, findings) = most_specific(files, search_path, from)?;
+    validated(set, findings)
+}
+
+/// The files that count, and the names that one layer has twice.
+pub(super) fn most_specific(
+    files: &dyn Files,
+    search_path: &SearchPath,
+    from: &str,
+) -> Result<(BTreeMap<String, LayerFile>, Vec<Finding>), ConfError> {
     let mut set: BTreeMap<String, LayerFile> = BTreeMap::new();
     let mut findings = Vec::new();
     for layer in search_path.directories() {
@@ -51,7 +72,7 @@ pub fn install_set(
                 continue;
             }
             let Some(kind) = files.kind(&path)? else { continue };
-            let file = LayerFile { path: path.clone(), kind };
+            let file = LayerFile::new(path.clone(), kind);
             let name = if file.is_template() { rendered_name(name).unwrap_or(name) } else { name };
             if let Some(other) = own.insert(name.to_owned(), file) {
                 let message = format!("{path} and {} are both {name} on a node", other.path);
@@ -62,6 +83,13 @@ pub fn install_set(
             set.entry(name).or_insert(file);
         }
     }
+    Ok((set, findings))
+}
+
+pub(super) fn validated(
+    set: BTreeMap<String, LayerFile>,
+    mut findings: Vec<Finding>,
+) -> Result<BTreeMap<String, LayerFile>, ConfError> {
     findings.extend(files_that_are_directories(&set));
     findings.extend(set.iter().filter_map(|(name, file)| link_that_leaves(name, file)));
     if findings.is_empty() { Ok(set) } else { Err(ConfError::Refused(findings.into())) }
@@ -149,7 +177,7 @@ mod tests {
         for target in ["../../x", "../..", "b/../../x", "b/..", "./../../x"] {
             assert!(!stays_inside("conf.d/a", target.as_bytes()), "{target}");
         }
-        let link = |target: &[u8]| LayerFile { path: "default/nginx/a".into(), kind: FileKind::Link(target.to_vec()) };
+        let link = |target: &[u8]| LayerFile::new("default/nginx/a".into(), FileKind::Link(target.to_vec()));
         assert_eq!(link_that_leaves("a", &link(b"/dev/null")), None);
         let finding = link_that_leaves("a", &link(b"../x")).unwrap().to_string();
         assert!(finding.starts_with("default/nginx/a: it is a link to ../x, outside"), "{finding}");

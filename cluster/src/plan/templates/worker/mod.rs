@@ -18,7 +18,7 @@ use std::time::Duration;
 
 pub use self::pool::use_workers;
 pub(super) use self::pool::{Session, WorkerError};
-pub(super) use self::protocol::{Node, Task};
+pub(super) use self::protocol::{Node, Task, Work};
 pub use self::serve::main as worker_main;
 use crate::documents::schema::boot::{TEMPLATE_MEMORY, TEMPLATE_TIME};
 use crate::sync::locked;

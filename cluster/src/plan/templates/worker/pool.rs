@@ -23,6 +23,8 @@ const MAX_WORKERS: usize = 4;
 /// A worker that holds more memory after a session is ended. An allocator rarely returns it.
 const MAX_IDLE_BYTES: u64 = 64 << 20;
 
+const NO_SESSION: u64 = 0;
+
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 static POOL: Mutex<Pool> = Mutex::new(Pool { idle: Vec::new(), lent: 0 });
 static RETURNED: Condvar = Condvar::new();
@@ -54,7 +56,7 @@ pub(in crate::plan::templates) struct Session(u64);
 impl Session {
     /// `None` in a process without workers.
     pub fn new() -> Option<Self> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
+        static NEXT: AtomicU64 = AtomicU64::new(NO_SESSION + 1);
         IS_ENABLED.load(Relaxed).then(|| Self(NEXT.fetch_add(1, Relaxed)))
     }
 
@@ -86,7 +88,10 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         let is_large = |worker: &mut Worker| worker.session == self.0 && worker.private_bytes() > MAX_IDLE_BYTES;
-        let large: Vec<Worker> = locked(&POOL).idle.extract_if(.., is_large).collect();
+        let mut pool = locked(&POOL);
+        let large: Vec<Worker> = pool.idle.extract_if(.., is_large).collect();
+        pool.idle.iter_mut().filter(|worker| worker.session == self.0).for_each(|worker| worker.session = NO_SESSION);
+        drop(pool);
         // Not while the pool is locked: it waits for their end.
         drop(large);
     }
@@ -126,9 +131,9 @@ impl Loan {
             return Err(io::Error::other("all are busy"));
         }
         pool.lent += 1;
-        // Otherwise the one that has been idle for longest, whose session is the likeliest to be over.
-        let own = pool.idle.iter().rposition(|worker| worker.session == session);
-        let index = own.or((!pool.idle.is_empty()).then_some(0));
+        // A comparison alternates between two sessions. So another session loses its worker only if no more may start.
+        let of = |session| pool.idle.iter().rposition(|worker| worker.session == session);
+        let index = of(session).or(of(NO_SESSION)).or((pool.lent + pool.idle.len() > MAX_WORKERS).then_some(0));
         Ok(Self(index.map(|index| pool.idle.remove(index))))
     }
 }
@@ -147,7 +152,7 @@ struct Worker {
     process: Child,
     socket: BufReader<UnixStream>,
     memory: HumanSize,
-    /// That of its last task.
+    /// That of its last task, until it is over.
     session: u64,
 }
 
@@ -159,7 +164,7 @@ impl Worker {
         command.arg0("eccluster").args([WORKER_ARGUMENT, &memory.bytes().to_string()]);
         command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH"));
         let process = command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Self { process, socket: BufReader::new(socket), memory, session: 0 })
+        Ok(Self { process, socket: BufReader::new(socket), memory, session: NO_SESSION })
     }
 
     /// Sends a task, and answers the worker's questions until it has the result.

@@ -8,14 +8,36 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::documents::Finding;
+use crate::plan::templates::reads::Role;
+use crate::plan::templates::{Item, Rule};
 
-/// A template to render.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::plan::templates) struct Task {
     pub node: Node,
-    pub path: String,
-    /// False if only a failure is of interest.
-    pub wants_text: bool,
+    pub work: Work,
+}
+
+/// All that parses or evaluates a template.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::plan::templates) enum Work {
+    Render(String, Option<Item>),
+    /// Only a failure is of interest.
+    Check(Vec<(String, Option<Item>)>),
+    /// The names that a rule of `.files.toml` gives.
+    Names(Box<Rule>),
+    /// What a file mentions.
+    Scan(String, Role),
+}
+
+impl Work {
+    /// The files that are at fault if it exceeds a limit.
+    pub fn paths(&self) -> Vec<&str> {
+        match self {
+            Self::Render(path, _) | Self::Scan(path, _) => vec![path],
+            Self::Check(templates) => templates.iter().map(|(path, _)| path.as_str()).collect(),
+            Self::Names(rule) => vec![&rule.key.file],
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

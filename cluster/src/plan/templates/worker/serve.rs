@@ -47,9 +47,13 @@ fn serve(parent: &Parent) -> io::Result<()> {
                 Err(ConfError::Refused(findings)) => {
                     parent.send(&ToParent::Refused(findings.into_iter().collect()), &[])?
                 }
-                Err(error) => {
-                    parent.send(&ToParent::Refused(vec![Finding::whole(&task.path, error.to_string())]), &[])?
-                }
+                Err(error) => parent.send(
+                    &ToParent::Refused(vec![Finding::whole(
+                        task.work.paths().first().unwrap_or(&"."),
+                        error.to_string(),
+                    )]),
+                    &[],
+                )?,
             }
             (session, task) = parent.next_task()?;
         }
@@ -63,14 +67,14 @@ struct Renderers<'a> {
 }
 
 impl Renderers<'_> {
-    fn run(&mut self, Task { node, path, wants_text }: &Task) -> Result<String, ConfError> {
+    fn run(&mut self, Task { node, work }: &Task) -> Result<String, ConfError> {
         let renderer = match self.last.take() {
             Some((last, renderer)) if last == *node => renderer,
             Some((_, other)) => other.for_node(&node.name, &node.subcluster),
             None => Renderer::new(self.files, &node.name, Some(&node.subcluster))?,
         };
         let (_, renderer) = self.last.insert((node.clone(), renderer));
-        if *wants_text { renderer.render(path) } else { renderer.check(path).map(|()| String::new()) }
+        renderer.perform_here(work)
     }
 }
 

@@ -1,0 +1,191 @@
+//! Writes the tags of a template.
+
+use minijinja::machinery::ast::{Expr, ForLoop, IfCond, Macro, Stmt};
+
+use super::expressions::{constant_text, extent};
+use super::{Form, NO_FILES, Writer, quoted};
+
+/// Ansible does not take their results for literals.
+const TEXT_FILTERS: [&str; 5] = ["string", "to_json", "to_nice_json", "to_yaml", "to_nice_yaml"];
+
+impl<'a> Writer<'a> {
+    pub(super) fn statement(&mut self, statement: &Stmt<'a>) -> &mut Self {
+        let outer = self.bound.len();
+        match statement {
+            Stmt::Template(template) => self.body(&template.children),
+            Stmt::EmitRaw(text) => {
+                self.out.gives_text &= text.raw.is_empty();
+                let text = quoted(&text.raw.replace('\n', self.newline));
+                self.put("{{ ").put(&text).put(" }}")
+            }
+            Stmt::EmitExpr(emit) => self.print(&emit.expr),
+            Stmt::IfCond(condition) => self.put("{% if ").condition(condition),
+            Stmt::ForLoop(each) => self.each(each),
+            Stmt::Set(set) => self.put("{% set ").assignment(&set.target, &set.expr).put(" %}"),
+            Stmt::SetBlock(set) => {
+                self.put("{% set ").target(&set.target);
+                if let Some(filter) = &set.filter {
+                    self.put("|").optional(filter);
+                }
+                self.put(" %}").body(&set.body).put("{% endset %}").bind(&set.target)
+            }
+            Stmt::WithBlock(with) => {
+                self.put("{% with ");
+                for (number, (target, value)) in with.assignments.iter().enumerate() {
+                    self.put(if number > 0 { "," } else { "" }).assignment(target, value);
+                }
+                self.put(" %}").body(&with.body).put("{% endwith %}").unbind(outer)
+            }
+            Stmt::FilterBlock(block) => {
+                self.put("{% filter ").optional(&block.filter).put(" %}").body(&block.body).put("{% endfilter %}")
+            }
+            Stmt::AutoEscape(block) => {
+                self.put("{{ ").refuse("autoescape is not supported; write `| escape`", extent(&block.enabled));
+                self.put(" if ").required(&block.enabled).put(" else '' }}").body(&block.body)
+            }
+            Stmt::Block(block) => self
+                .put("{% block ")
+                .put(block.name)
+                .put(" %}")
+                .apart(|out| out.body(&block.body))
+                .put("{% endblock %}"),
+            Stmt::Extends(parent) => self.reading("extends ", &parent.name).put(" %}"),
+            // What an included file sets stays inside of it.
+            Stmt::Include(file) => {
+                self.put("{% with %}").reading("include ", &file.name);
+                self.put(if file.ignore_missing { " ignore missing" } else { "" }).put(" %}{% endwith %}")
+            }
+            Stmt::Import(file) => {
+                self.reading("import ", &file.expr).put(" as ").target(&file.name).put(" %}").bind(&file.name)
+            }
+            Stmt::FromImport(file) => {
+                self.reading("from ", &file.expr).put(" import ");
+                for (name, alias) in &file.names {
+                    let alias = alias.as_ref().unwrap_or(name);
+                    self.target(name).put(" as ").target(alias).put(",").bind(alias);
+                }
+                self.put(" %}")
+            }
+            Stmt::Macro(definition) => {
+                self.bound.push(definition.name);
+                self.put("{% macro ")
+                    .put(definition.name)
+                    .parameters(definition)
+                    .macro_body(definition)
+                    .put("{% endmacro %}")
+            }
+            Stmt::CallBlock(block) => {
+                self.put("{% call").parameters(&block.macro_decl).call(&block.call);
+                self.macro_body(&block.macro_decl).put("{% endcall %}")
+            }
+            Stmt::Do(action) => self.put("{% if ").call(&action.call).put(" %}{% endif %}"),
+            Stmt::Continue(_) => self.put("{% continue %}"),
+            Stmt::Break(_) => self.put("{% break %}"),
+        }
+    }
+
+    fn body(&mut self, statements: &[Stmt<'a>]) -> &mut Self {
+        let outer = self.bound.len();
+        statements.iter().fold(self, Self::statement).unbind(outer)
+    }
+
+    fn print(&mut self, value: &Expr<'a>) -> &mut Self {
+        let is_text = |name: &str| TEXT_FILTERS.contains(&name.trim_start_matches("ansible.builtin."));
+        self.out.gives_text &= matches!(value, Expr::Filter(filter) if is_text(filter.name));
+        self.keeps_backslashes = self.form == Form::Value;
+        self.put("{{ ").optional(value).put("|").mark(extent(value)).put("operator_printed }}").keeps_backslashes =
+            false;
+        self
+    }
+
+    fn condition(&mut self, condition: &IfCond<'a>) -> &mut Self {
+        self.required(&condition.expr).put(" %}").body(&condition.true_body);
+        match &condition.false_body[..] {
+            [Stmt::IfCond(next)] => self.put("{% elif ").condition(next),
+            otherwise => self.put("{% else %}").body(otherwise).put("{% endif %}"),
+        }
+    }
+
+    fn each(&mut self, each: &ForLoop<'a>) -> &mut Self {
+        let outer = self.bound.len();
+        self.put("{% for ").target(&each.target).put(" in ").optional(&each.iter);
+        self.put("|").mark(extent(&each.iter)).put("filter_list").bind(&each.target);
+        if let Some(condition) = &each.filter_expr {
+            self.put(" if ").required(condition);
+        }
+        self.bound.push("loop");
+        self.put(if each.recursive { " recursive %}" } else { " %}" }).body(&each.body).unbind(outer);
+        self.put(if each.else_body.is_empty() { "" } else { "{% else %}" }).body(&each.else_body).put("{% endfor %}")
+    }
+
+    fn assignment(&mut self, target: &Expr<'a>, value: &Expr<'a>) -> &mut Self {
+        self.target(target).put(" = ").optional(value).bind(target)
+    }
+
+    fn target(&mut self, target: &Expr<'a>) -> &mut Self {
+        match target {
+            Expr::Var(variable) => self.put(variable.id),
+            Expr::List(all) => all
+                .items
+                .iter()
+                .fold(self.mark(extent(target)).put("("), |out, item| out.target(item).put(","))
+                .put(")"),
+            attribute => self.optional(attribute),
+        }
+    }
+
+    fn bind(&mut self, target: &Expr<'a>) -> &mut Self {
+        match target {
+            Expr::Var(variable) => {
+                self.bound.push(variable.id);
+                self.assigned.insert(variable.id);
+            }
+            Expr::List(all) => return all.items.iter().fold(self, Self::bind),
+            _ => {}
+        }
+        self
+    }
+
+    fn unbind(&mut self, outer: usize) -> &mut Self {
+        self.bound.truncate(outer);
+        self
+    }
+
+    /// Begins a tag that reads another file.
+    fn reading(&mut self, tag: &str, name: &Expr<'a>) -> &mut Self {
+        self.put("{%").mark(extent(name)).put(tag);
+        if !self.may_read_files() {
+            return self.refuse(NO_FILES, extent(name));
+        }
+        self.out.mentions.templates.insert(constant_text(name));
+        self.required(name)
+    }
+
+    fn parameters(&mut self, definition: &Macro<'a>) -> &mut Self {
+        let plain = definition.args.len() - definition.defaults.len();
+        self.put("(");
+        for (number, parameter) in definition.args.iter().enumerate() {
+            self.target(parameter);
+            if let Some(index) = number.checked_sub(plain) {
+                self.put("=").apart(|out| out.optional(&definition.defaults[index]));
+            }
+            self.put(",");
+        }
+        self.put(")")
+    }
+
+    fn macro_body(&mut self, definition: &Macro<'a>) -> &mut Self {
+        // The engine gives a macro only the outer variables that it finds in it, and overlooks some, as in `set a = a`.
+        let outer = Vec::from_iter(self.assigned.iter().copied()).join(",");
+        self.put(" %}{% if false %}{{ [").put(&outer).put("] }}{% endif %}");
+        self.apart(|out| definition.args.iter().fold(out, Self::bind).body(&definition.body))
+    }
+
+    /// Writes code that runs elsewhere, and so may not see what is set here.
+    fn apart(&mut self, write: impl FnOnce(&mut Self) -> &mut Self) -> &mut Self {
+        let outer = (std::mem::take(&mut self.bound), self.assigned.clone());
+        write(self);
+        (self.bound, self.assigned) = outer;
+        self
+    }
+}
