@@ -78,7 +78,7 @@ fn check_changes(
         _ => ChangeKind::File { size: Some(size) },
     };
     let changes = changes.into_iter().map(|(path, mode, size)| Change { path, kind: kind(mode, size) }).collect();
-    let files = &Checkout::new(root);
+    let files = &crate::plain_tree::open(root);
     let of_working_copy;
     let before: Option<&dyn Files> = match committed {
         Committed::Nothing => None,

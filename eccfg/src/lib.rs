@@ -33,6 +33,7 @@ mod one_hyphen;
 pub mod options;
 pub mod output;
 pub mod ownership;
+mod plain_tree;
 pub mod prompt;
 mod push;
 pub mod settings;

@@ -60,6 +60,8 @@ pub struct Difference {
     pub file: String,
     pub before: Option<Content>,
     pub after: Option<Content>,
+    /// What `.files.toml` changes beside the content.
+    pub remark: Option<String>,
     pub nodes: Vec<String>,
 }
 
@@ -99,7 +101,7 @@ pub struct Comparison<'a> {
     pub templates_only: bool,
 }
 
-type Contents = (String, Option<Content>, Option<Content>);
+type Contents = (String, Option<Content>, Option<Content>, Option<String>);
 
 impl Comparison<'_> {
     pub fn differences(&self, nodes: &[RegisteredNode]) -> Result<Differences, ConfError> {
@@ -124,7 +126,7 @@ impl Comparison<'_> {
             }
             of_node.into_iter().for_each(|contents| files.entry(contents).or_default().push(node.name.clone()));
         }
-        let difference = |((file, before, after), nodes)| Difference { file, before, after, nodes };
+        let difference = |((file, before, after, remark), nodes)| Difference { file, before, after, remark, nodes };
         let failure = |(finding, nodes): (Finding, Vec<String>)| finding.on_nodes(nodes);
         Ok(Differences {
             files: files.into_iter().map(difference).collect(),
@@ -149,23 +151,28 @@ impl Comparison<'_> {
         };
         // What could not be installed before has no former content.
         let was = was.unwrap_or_default();
-        let edited = self.edited_names(after);
+        let edited = after.changed_names(self.edited);
         let mut failures = Findings::new();
         for name in was.keys().chain(will_be.keys()).collect::<BTreeSet<_>>() {
             let (old, new) = (was.get(name), will_be.get(name));
-            if old == new && !self.is_affected(new, after, &edited)? {
+            if old == new
+                && before.conf().search_path() == after.conf().search_path()
+                && !self.is_affected(new, after, &edited)?
+            {
                 continue;
             }
             if self.templates_only && ![old, new].into_iter().flatten().any(LayerFile::is_template) {
                 continue;
             }
-            let old = old.map(|file| content(file, before, self.before)).transpose();
-            match new.map(|file| content(file, after, self.after)).transpose() {
+            let remark = remark(old, new);
+            let [old, new] = [old, new].map(|file| file.filter(|file| !file.is_absent));
+            let old = old.map(|file| content(file, before)).transpose();
+            match new.map(|file| content(file, after)).transpose() {
                 Ok(new) => {
                     // A template that failed before has no former content either.
                     let old = old.unwrap_or_default();
-                    if old != new {
-                        found.insert((format!("{from}/{name}"), old, new));
+                    if old != new || remark.is_some() {
+                        found.insert((format!("{from}/{name}"), old, new, remark));
                     }
                 }
                 Err(ConfError::Refused(findings)) => failures.extend(self.without_old(findings, &old)),
@@ -184,16 +191,6 @@ impl Comparison<'_> {
         findings.into_iter().filter(is_new).collect::<Vec<_>>().into()
     }
 
-    /// The edited names in the directories of a node.
-    fn edited_names(&self, node: &Renderer<'_>) -> BTreeSet<&str> {
-        let directories = node.conf().search_path().directories();
-        let names = self.edited.iter().filter_map(|path| path.split_once('/'));
-        names
-            .filter(|(layer, _)| directories.iter().any(|directory| directory == layer))
-            .map(|(_, name)| name)
-            .collect()
-    }
-
     fn is_affected(
         &self,
         file: Option<&LayerFile>,
@@ -201,16 +198,26 @@ impl Comparison<'_> {
         edited: &BTreeSet<&str>,
     ) -> Result<bool, ConfError> {
         let Some(file) = file else { return Ok(false) };
-        Ok(self.edited.contains(&file.path) || file.is_template() && node.may_read(&file.path, edited)?)
+        Ok(self.edited.contains(&file.path) || file.is_template() && node.may_read(&file.path, edited).unwrap_or(true))
     }
 }
 
-fn content(file: &LayerFile, node: &mut Renderer<'_>, files: &dyn Files) -> Result<Content, ConfError> {
-    let data = match &file.kind {
-        FileKind::Link(target) => return Ok(Content::Link(target.clone())),
-        FileKind::File { .. } if file.is_template() => node.render(&file.path)?.into_bytes(),
-        FileKind::File { .. } => files.read(&file.path)?.unwrap_or_default(),
-    };
+fn remark(old: Option<&LayerFile>, new: Option<&LayerFile>) -> Option<String> {
+    let [was, is] = [old, new].map(|file| file.map_or((false, None), |file| (file.is_absent, file.mode)));
+    match (was, is) {
+        _ if was == is => None,
+        (_, (true, _)) => Some("must be absent".to_owned()),
+        (_, (_, Some(mode))) => Some(format!("gets at most the mode {mode:04o}")),
+        ((true, _), _) => Some("may exist again".to_owned()),
+        _ => new.map(|_| "gets the mode of its service".to_owned()),
+    }
+}
+
+fn content(file: &LayerFile, node: &mut Renderer<'_>) -> Result<Content, ConfError> {
+    let data = node.content(file)?;
+    if matches!(file.kind, FileKind::Link(_)) {
+        return Ok(Content::Link(data));
+    }
     Ok(Content::File { data, executable: file.kind == FileKind::File { executable: true } })
 }
 

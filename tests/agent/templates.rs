@@ -1,13 +1,15 @@
 //! No template ends a server or an agent: both render in worker processes with limits.
 
 use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use super::eventually;
 use super::install::Service;
+use super::{eventually, ok};
 
+const RULES: &str = "default/app/.files.toml";
 const TEMPLATE: &str = "default/app/main.conf.j2";
 
 /// A service with a template, and a server with these limits.
@@ -140,5 +142,80 @@ fn inputs_over_the_limit_are_refused() {
     ] {
         let refusal = refusal(&service, &[(TEMPLATE, template), (input, &large)]);
         assert!(refusal.contains(input) && refusal.contains("8MiB"), "{refusal}");
+    }
+}
+
+#[test]
+fn recursion_is_refused_with_its_limit() {
+    let refusal = refusal(&started(""), &[(TEMPLATE, "{% include 'main.conf.j2' %}")]);
+    assert!(refusal.contains("40 includes"), "{refusal}");
+}
+
+#[test]
+fn generated_files_follow_their_list() {
+    let service = started("");
+    let rules = "['site.j2']\neach = 'sites'\nname = 'sites/{{ item }}'\nmode = '0660'";
+    service.commit(&[(RULES, rules), ("default/app/site.j2", "{{ item }}"), ("default/vars.yml", "sites: [a, b]")]);
+    eventually("the files are installed", || (service.read("sites/a") == "a").then_some(()));
+    service.node.wait_healthy(service.commit(&[("n1/vars.yml", "sites: [b, c]")]));
+    let exists = ["sites/a", "sites/b", "sites/c", "site", ".files.toml"].map(|name| service.etc.join(name).exists());
+    assert_eq!(exists, [false, true, true, false, false]);
+    assert_eq!(service.etc.join("sites/c").metadata().unwrap().mode() & 0o777, 0o640);
+}
+
+#[test]
+fn absent_file_stays_away_until_a_revert() {
+    let service = started("");
+    let file = service.etc.join("00-machine.conf");
+    let revision = service.commit(&[(RULES, "'00-machine.conf'.absent = true")]);
+    service.node.wait_healthy(revision);
+    assert!(!file.exists());
+    std::fs::write(service.etc.join("new"), "of a package\n").unwrap();
+    std::fs::rename(service.etc.join("new"), &file).unwrap();
+    eventually("it is removed again", || (!file.exists()).then_some(()));
+    ok(service.eccfg().args(["revert", "--commit", &revision.to_string()]));
+    eventually("it is restored", || (service.read("00-machine.conf") == "of a package\n").then_some(()));
+}
+
+#[test]
+fn committed_facts_reach_templates() {
+    let service = started("");
+    let directory = service.node.agent.config.join("facts.d");
+    std::fs::create_dir(&directory).unwrap();
+    for (name, mode) in [("site.fact", 0o644), ("script.fact", 0o755), ("private.fact", 0o600)] {
+        std::fs::write(directory.join(name), "[place]\nRack = {{ 7 }}\n").unwrap();
+        std::fs::set_permissions(directory.join(name), std::fs::Permissions::from_mode(mode)).unwrap();
+    }
+    let text = "{{ ansible_system }} {{ ansible_local.site }} {{ ansible_local | intersect(['script', 'private']) }}";
+    assert!(refusal(&service, &[(TEMPLATE, text)]).contains("eccfg node facts --commit"));
+    ok(service.eccfg().args(["node", "facts", "--commit"]));
+    service.node.wait_healthy(service.commit(&[(TEMPLATE, text)]));
+    assert_eq!(service.read("main.conf"), "Linux {'place': {'rack': '{{ 7 }}'}} []");
+}
+
+#[test]
+fn imported_inventory_renders_without_a_server() {
+    let ini = "[web]\nw[01:02] id=7\n[site:children]\nweb\n[web:vars]\na=inventory\nb=web\n[site:vars]\nb=site\n";
+    let yaml = "site:\n  vars: {b: site}\n  children:\n    web:\n      vars: {a: inventory, b: web}\n      hosts:\n        w[01:02]: {id: 7}\n";
+    for inventory in [("old/hosts", ini), ("old/inventory/all.yml", yaml)] {
+        let dir = tempfile::tempdir().unwrap();
+        for (path, text) in [
+            inventory,
+            ("old/roles/app/defaults/main.yml", "a: role\nc: '{{ b }}!'"),
+            ("old/group_vars/all/main.yml", "a: all\nkey: !vault |\n  $ANSIBLE_VAULT;1.1;AES256\n  00\n"),
+            ("old/host_vars/w02.yml", "d: !unsafe '{{ a }}'"),
+            ("new/default/app/x.j2", "{{ a }} {{ c }} {{ d }} {{ id + 1 }} {{ groups.site }}"),
+        ] {
+            std::fs::create_dir_all(dir.path().join(path).parent().unwrap()).unwrap();
+            std::fs::write(dir.path().join(path), text).unwrap();
+        }
+        let run = |arguments: &str| {
+            let mut eccfg = std::process::Command::new(env!("CARGO_BIN_EXE_eccluster"));
+            eccfg.current_dir(dir.path().join("new")).env("HOME", dir.path()).env("ECCLUSTER_CONFIG", dir.path());
+            ok(eccfg.arg("eccfg").args(arguments.split(' ')))
+        };
+        assert!(run("import --json --ansible ../old --to .").contains("key has a vault value"));
+        assert_eq!(run("render --node w02 app/x"), "all web! {{ a }} 8 ['w01', 'w02']");
+        assert!(run("validate --json").contains("d is undefined"));
     }
 }

@@ -203,7 +203,8 @@ impl Agent {
                 biased;
                 event = &mut event => return event,
                 () = updater.written() => {
-                    if updater.report_edits(Scan::Watched).await && updater.retry_blocked() {
+                    let is_unblocked = updater.report_edits(Scan::Watched).await && updater.retry_blocked();
+                    if updater.notice_returned().await || is_unblocked {
                         return Wake::Target;
                     }
                 }

@@ -14,6 +14,7 @@ mod config;
 mod control;
 mod epoch;
 mod event_loop;
+mod facts;
 pub mod fault;
 mod follow;
 mod held;
@@ -186,7 +187,15 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         let metrics = metrics::Metrics::new(&node, Arc::clone(&status), outage.clone());
         shutdown.spawn(server.serve(move || metrics.render(), stop.clone()));
     }
+    let facts = Arc::new(facts::Gatherer {
+        node: node.clone(),
+        wc: options.wc.clone(),
+        config: options.config.clone(),
+        outdated: Mutex::default(),
+    });
+    tokio::spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&facts).watch()));
     let commands = Commands {
+        facts,
         status: Arc::clone(&status),
         outage,
         outbox: reporter.subscribe(),

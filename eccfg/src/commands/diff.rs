@@ -179,11 +179,12 @@ impl Patches {
     }
 
     fn render(&mut self, difference: Difference) -> Result<DifferenceJson, CommandError> {
-        let Difference { file, before, after, nodes } = difference;
+        let Difference { file, before, after, remark, nodes } = difference;
         let path =
             RepoPath::new(file.as_str()).map_err(|error| CommandError::caused_by("a name cannot be shown", error))?;
         let (before, after) = (self.tree(&path, before)?, self.tree(&path, after)?);
-        let text = self.draft.patch(Some(before), after, &self.options)?.text;
+        let mut text = remark.map(|remark| format!("# {file} {remark}\n").into_bytes()).unwrap_or_default();
+        text.extend(self.draft.patch(Some(before), after, &self.options)?.text);
         Ok(DifferenceJson { file, nodes, patch: String::from_utf8_lossy(&text).into_owned(), text })
     }
 

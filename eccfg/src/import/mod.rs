@@ -6,6 +6,7 @@
 //!
 //! Non-goals: everything that concerns mail. Those files are distributed as they are.
 
+pub mod ansible;
 mod bus;
 mod layer;
 mod syntax;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use cluster::documents::location::KeyPath;
+use cluster::plan::templates::{ANSIBLE_RULES, RULES_FILE};
 use repos::Mode;
 
 use crate::commit::TemplateFile;
@@ -16,6 +17,11 @@ macro_rules! packaged {
 /// The initial files of a subcluster's repository.
 pub fn subcluster() -> Vec<TemplateFile> {
     packaged!("subcluster", "README.md", "default/README.md")
+}
+
+/// The same, with Ansible's rules for templates if the cluster's version has them.
+pub fn subcluster_with_rules(are_supported: bool) -> Vec<TemplateFile> {
+    are_supported.then(|| file(RULES_FILE, ANSIBLE_RULES.into())).into_iter().chain(subcluster()).collect()
 }
 
 /// The initial files of `global`, with the first node in `cluster.toml`.

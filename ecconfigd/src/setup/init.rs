@@ -248,12 +248,13 @@ async fn state(
         port: advertise.port,
         subcluster: options.subcluster.clone(),
     };
+    let has_rules = cluster::version::known() >= cluster::version::Feature::AnsibleRules.version();
     let first = Bootstrap {
         cluster: options.cluster.trim().to_owned(),
         admin,
         subcluster: names.subcluster.clone(),
         repos: vec![
-            (names.subcluster.clone(), first_files::subcluster()),
+            (names.subcluster.clone(), first_files::subcluster_with_rules(has_rules)),
             (RepoName::global(), first_files::global(&first_node)),
         ],
     };

@@ -25,6 +25,7 @@ use crate::local_agent::AgentStatus;
 
 /// What the commands read, and whom they notify.
 pub(crate) struct Commands {
+    pub(crate) facts: Arc<super::facts::Gatherer>,
     pub(crate) status: Arc<Mutex<AgentStatus>>,
     pub(crate) outage: follow::Outage,
     pub(crate) outbox: watch::Receiver<Outbox>,
@@ -38,7 +39,7 @@ pub(crate) struct Commands {
 
 impl Commands {
     pub(crate) fn router(self) -> Router {
-        let Commands { status, outage, outbox, updates, retries, shutdown, wc, subcluster } = self;
+        let Commands { facts, status, outage, outbox, updates, retries, shutdown, wc, subcluster } = self;
         let (started, node) = (Instant::now(), locked(&status).node.clone());
         let now = move || {
             let mut status = locked(&status).clone();
@@ -50,10 +51,12 @@ impl Commands {
             status
         };
         let (info, symptoms) = (now.clone(), now.clone());
-        let router = Router::new()
+        let router = Arc::clone(&facts)
+            .add_command(Router::new())
             .command(symptoms::COMMAND, symptoms::HELP, move |_, _| {
-                let found = json!(symptoms_of(&symptoms()));
-                async { Ok(found) }
+                let mut found = symptoms_of(&symptoms());
+                found.extend(locked(&facts.outdated).clone());
+                async move { Ok(json!(found)) }
             })
             .declare(&programs::agent::STATUS, move |_, _| {
                 let status = now();

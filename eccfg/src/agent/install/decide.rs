@@ -13,6 +13,7 @@
 //! | nothing | as accepted | removed; a revert restores the [former](super::former) file |
 //! | nothing, `agent.toml` no longer has the entry or the name | anything | it stays, and is forgotten |
 
+mod absent;
 mod obstacles;
 
 use std::collections::BTreeSet;
@@ -59,7 +60,7 @@ struct Decision<'a> {
 pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> {
     // Also a link above one of the directories, which a file could replace.
     let is_own = |path: &&String| facts.own.iter().any(|own| is_within(path, own) || is_within(own, path));
-    if let Some(path) = facts.wanted.files.keys().find(is_own) {
+    if let Some(path) = facts.wanted.files.keys().chain(facts.wanted.absent.keys()).find(is_own) {
         return Err(Refusal::Own(path.clone()));
     }
     let (plan, edited, removed, written, restored) = Default::default();
@@ -70,6 +71,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> 
         decision.remove(path, installed)?;
     }
     decision.check_emptied()?;
+    decision.keep_absent()?;
     for (path, installed) in leaving.iter().filter(|(path, _)| facts.undone.covers(path)) {
         decision.restore_above(path, installed)?;
         decision.restore_below(path, installed);
@@ -153,7 +155,7 @@ impl<'a> Decision<'a> {
 
     /// The former file of a path, if the update brings it back.
     fn returning(&self, path: &str) -> Option<&'a Former> {
-        let former = self.facts.inventory.former.get(path)?;
+        let former = self.facts.inventory.former.get(path).filter(|_| !self.facts.wanted.absent.contains_key(path))?;
         (self.facts.undone.brings_back(former) && !self.facts.is_needed_otherwise(path)).then_some(former)
     }
 

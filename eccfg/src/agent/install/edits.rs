@@ -4,6 +4,9 @@ use super::adopt::Known;
 use super::inventory::below;
 use super::{InstallError, Installer, Target, access, change, decide};
 
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Returned(Vec<access::Stamp>);
+
 impl Installer {
     /// The installed files that were edited by hand. Those that were not touched since the last call are not
     /// read.
@@ -21,6 +24,11 @@ impl Installer {
             }
         }
         edited
+    }
+
+    /// The files that must be absent and are there. The result differs for each file that comes back.
+    pub(crate) fn returned(&mut self) -> Returned {
+        Returned(self.inventory.absent.keys().filter_map(|path| access::stamp(path).ok().flatten()).collect())
     }
 
     /// What `eccfg adopt` has to know about the files below these directories.

@@ -35,6 +35,22 @@ pub(crate) struct Inventory {
     /// `None` is a deletion, which may uncover the file of another layer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) adopted: BTreeMap<String, Option<FileState>>,
+    /// The paths at which `.files.toml` allows no file.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) absent: BTreeMap<String, AbsentFile>,
+}
+
+/// The entry of `install` that an absent file belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AbsentFile {
+    pub(crate) from: String,
+    pub(crate) to: String,
+}
+
+impl AbsentFile {
+    pub(crate) fn belongs_to(&self, target: &Target) -> bool {
+        self.from == target.install.from && self.to == target.install.to
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +104,7 @@ impl Inventory {
         self.directories.clone_from(&new.directories);
         is_other
             | replace(&mut self.files, &old.files, &new.files)
+            | replace(&mut self.absent, &old.absent, &new.absent)
             | replace(&mut self.former, &old.former, &new.former)
             | replace(&mut self.displaced, &old.displaced, &new.displaced)
     }

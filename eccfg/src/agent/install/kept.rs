@@ -69,6 +69,8 @@ impl Installer {
             wanted.files.insert(path.clone(), file);
             scope.insert(path.clone());
         }
+        wanted.absent.clone_from(&journal.plan.earlier.absent);
+        scope.extend(wanted.absent.keys().chain(journal.plan.inventory.absent.keys()).cloned());
         wanted.scope = Some(scope);
         let undone = Undone { is_everything: true, after: from.clone(), ..Undone::default() };
         self.replaceable.clear();

@@ -45,6 +45,7 @@ use access::{AccessError, Ownership, Stamp};
 pub(crate) use adopt::{AdoptedFile, DeletedFile, Found, Selection, deleted, find};
 use change::{Changer, Side};
 use decide::Facts;
+pub(crate) use edits::Returned;
 pub(crate) use former::Revisions;
 use former::Undone;
 use inventory::{Inventory, above, below};
@@ -163,7 +164,7 @@ impl Installer {
 
     /// True if nothing is installed.
     pub(crate) fn is_empty(&self) -> bool {
-        self.inventory.files.is_empty()
+        self.inventory.files.is_empty() && self.inventory.absent.is_empty()
     }
 
     /// Plans the installation of what a tree has for the node. Nothing changes yet.
@@ -192,8 +193,7 @@ impl Installer {
         let changed =
             request.changed.filter(|changed| self.discarded.is_empty() && !planner.has_other_layers(before, changed));
         let scope = changed.map(touched).filter(|scope| wanted::stand_alone(scope, &self.inventory));
-        let files = wanted::files_at(&mut planner, targets, scope.as_ref())?;
-        Ok((Wanted { files, scope }, undone))
+        Ok((wanted::files_at(&mut planner, targets, scope.as_ref())?, undone))
     }
 
     fn plan_wanted(

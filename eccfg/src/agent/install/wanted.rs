@@ -12,7 +12,7 @@ use cluster::plan::templates::{EXTENSION, LayerFile};
 use nix::unistd::{getegid, geteuid};
 
 use super::access::{FileState, Kind, hash};
-use super::inventory::{InstalledFile, Inventory, above, below};
+use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
 use crate::ownership::{self, OwnershipError};
 
 /// A directory of `agent.toml` that files are installed into, with what the machine says about its owner.
@@ -35,6 +35,7 @@ pub(crate) struct OwnKeys {
 pub(crate) struct Wanted {
     /// By their paths on the machine.
     pub(crate) files: BTreeMap<String, WantedFile>,
+    pub(crate) absent: BTreeMap<String, AbsentFile>,
     /// The paths that were planned. At all others the accepted plan holds. `None`: all paths.
     pub(crate) scope: Option<BTreeSet<String>>,
 }
@@ -58,6 +59,7 @@ pub(crate) struct WantedFile {
     pub(crate) state: FileState,
     /// Empty for a link.
     pub(crate) data: Vec<u8>,
+    /// Its source is no copy of it alone: it is a template, or one file for several.
     pub(crate) is_template: bool,
 }
 
@@ -127,7 +129,7 @@ pub(crate) fn wanted_files(
     if targets.is_empty() {
         return Ok(BTreeMap::new());
     }
-    files_at(&mut Planner::new(files, node, subcluster)?, targets, None)
+    files_at(&mut Planner::new(files, node, subcluster)?, targets, None).map(|wanted| wanted.files)
 }
 
 /// The paths of the machine whose files may differ from the accepted ones after a change of these paths of the working
@@ -146,6 +148,11 @@ pub(super) fn touched(
             installed.filter(|installed| installed.layer.ends_with(EXTENSION) && installed.belongs_to(target));
         let names = planner.touched(from, changed, templates.map(|installed| installed.layer.as_str()));
         paths.extend(names.into_iter().map(|name| format!("{to}/{name}")));
+        if planner.is_reshaped(from, changed) {
+            let installed =
+                below(&inventory.files, to).filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
+            paths.extend(installed.chain(below(&inventory.absent, to).map(|(path, _)| path)).cloned());
+        }
     }
     paths
 }
@@ -164,7 +171,8 @@ pub(super) fn files_at(
     planner: &mut Planner<'_>,
     targets: &[Target],
     scope: Option<&BTreeSet<String>>,
-) -> Result<BTreeMap<String, WantedFile>, WantedError> {
+) -> Result<Wanted, WantedError> {
+    let mut absent = BTreeMap::new();
     let mut wanted: BTreeMap<String, WantedFile> = BTreeMap::new();
     for target in targets {
         let Install { from, to, .. } = &target.install;
@@ -174,11 +182,12 @@ pub(super) fn files_at(
             continue;
         }
         let permissions = Permissions::of(target)?;
-        for (name, file) in planner.layer_files(from, names.as_ref())? {
+        for (name, file) in planner.layer_files(from, names.as_ref()).map_err(|error| failure(planner, error))? {
             let path = format!("{to}/{name}");
             if !target.install.covers(&path) {
                 continue;
             }
+            absent.extend(file.is_absent.then(|| (path.clone(), AbsentFile { from: from.clone(), to: to.clone() })));
             let file = read(planner, target, permissions, &name, file)?;
             if let Some(other) = wanted.get(&path) {
                 return Err(WantedError::Shared {
@@ -193,7 +202,13 @@ pub(super) fn files_at(
         }
     }
     refuse_nested(&wanted)?;
-    Ok(wanted)
+    // Until here an absent file has held its path against other services.
+    wanted.retain(|path, _| !absent.contains_key(path));
+    Ok(Wanted { files: wanted, absent, scope: scope.cloned() })
+}
+
+fn failure(planner: &Planner<'_>, error: ConfError) -> WantedError {
+    if planner.is_worth_retrying() { WantedError::Unfinished(error) } else { error.into() }
 }
 
 fn read(
@@ -203,7 +218,7 @@ fn read(
     name: &str,
     file: LayerFile,
 ) -> Result<WantedFile, WantedError> {
-    let is_template = file.is_template();
+    let is_template = file.is_template() || file.item.is_some();
     let (kind, data) = match &file.kind {
         FileKind::Link(link) => {
             let link = String::from_utf8_lossy(link).into_owned();
@@ -213,11 +228,11 @@ fn read(
             (Kind::Link { target: link }, Vec::new())
         }
         FileKind::File { executable } => {
-            let data = match planner.content(&file) {
-                Err(error) if is_template && planner.is_worth_retrying() => return Err(WantedError::Unfinished(error)),
-                data => data?,
-            };
-            (Kind::File { sha256: hash(&data), mode: permissions.file_mode(*executable) }, data)
+            let data = planner.content(&file).map_err(|error| failure(planner, error))?;
+            (
+                Kind::File { sha256: hash(&data), mode: permissions.file_mode(*executable) & file.mode.unwrap_or(!0) },
+                data,
+            )
         }
     };
     Ok(WantedFile {

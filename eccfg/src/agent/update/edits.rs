@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::error::UpdaterError;
 use super::updater::Updater;
-use crate::agent::install::{InstallError, Installer};
+use crate::agent::install::{InstallError, Installer, Returned};
 use crate::agent::services::Service;
 use crate::update;
 
@@ -38,6 +38,15 @@ impl Updater {
         let installed = self.with_installer(Installer::edited).await.unwrap_or_default();
         self.writes.scanned(begun, status.is_some(), &installed);
         status.is_some_and(|status| self.replace_step(EDITS_STEP, step_of(&status, installed)))
+    }
+
+    /// Makes an installation due if a file that must be absent has come back since the last call.
+    pub(crate) async fn notice_returned(&mut self) -> bool {
+        let returned = self.with_installer(Installer::returned).await.unwrap_or_default();
+        let is_new = returned != self.writes.returned && returned != Returned::default();
+        self.writes.returned = returned;
+        self.is_install_due |= is_new;
+        is_new
     }
 
     /// Saves the files of the working copy that were edited or added by hand at these paths. Returns the edited ones.
@@ -197,6 +206,7 @@ pub(crate) struct Writes {
     seen: u64,
     /// The installed files that were edited then.
     installed: Vec<String>,
+    returned: Returned,
     next_scan: Instant,
 }
 
@@ -207,7 +217,12 @@ const PAUSE_PER_SCAN: u32 = 50;
 
 impl Writes {
     pub(crate) fn new() -> Writes {
-        Writes { seen: u64::MAX, installed: Vec::new(), next_scan: Instant::now() + SCAN_INTERVAL }
+        Writes {
+            seen: u64::MAX,
+            installed: Vec::new(),
+            returned: Returned::default(),
+            next_scan: Instant::now() + SCAN_INTERVAL,
+        }
     }
 
     /// Waits for a write since the last scan.
@@ -215,8 +230,8 @@ impl Writes {
         tokio::time::sleep_until(self.next_scan).await;
         while updater.wc.writes() == self.seen {
             let begun = Instant::now();
-            let installed = updater.with_installer(Installer::edited).await;
-            if installed.is_ok_and(|installed| installed != self.installed) {
+            let installed = updater.with_installer(|installer| (installer.edited(), installer.returned())).await;
+            if installed.is_ok_and(|(edited, returned)| edited != self.installed || returned != self.returned) {
                 return;
             }
             tokio::time::sleep(SCAN_INTERVAL.max(begun.elapsed() * PAUSE_PER_SCAN)).await;

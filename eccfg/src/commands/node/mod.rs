@@ -3,6 +3,7 @@
 pub mod demote;
 pub mod discard;
 pub mod enroll;
+pub mod facts;
 pub mod list;
 pub mod promote;
 pub mod remove;
@@ -79,6 +80,7 @@ enum NodeCommand {
     Replace(replace::Args),
     Retry(retry::Args),
     Discard(discard::Args),
+    Facts(facts::Args),
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -91,6 +93,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         NodeCommand::Remove(args) => remove::run(args, cx).await,
         NodeCommand::Replace(args) => replace::run(args, cx).await,
         NodeCommand::Retry(args) => retry::run(args, cx).await,
+        NodeCommand::Facts(args) => facts::run(args, cx).await,
         NodeCommand::Discard(args) => discard::run(args, cx).await,
     }
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::api::{NodeFailure, NodeReport, Stop, Target};
+use cluster::documents::Files as _;
+use cluster::plan::templates::RULES_FILE;
 use cluster::sync::locked;
-use cluster::version::Reached;
+use cluster::version::{Feature, Reached};
 use ecconfigd_replica::applied::{Agent, Contacts, parse_reports};
 use ecconfigd_replica::core::{Core, Group, Review};
 use ecconfigd_replica::entry::{
@@ -18,6 +20,7 @@ use time::OffsetDateTime;
 use super::conditions::{OF_AGENT, OF_SERVER, Stored};
 use super::forgotten::Past;
 use crate::app::App;
+use crate::app::node_repos::NodeRepos;
 use crate::app::required_daemons::RequiredDaemons;
 use crate::findings::Survey;
 
@@ -48,6 +51,8 @@ pub(super) struct RepoFacts {
     pub name: RepoName,
     pub record: Arc<RepoRecord>,
     pub stops: Vec<Stop>,
+    /// It is from an earlier release, and has not chosen the rules of its templates.
+    pub lacks_template_rules: bool,
 }
 
 pub(super) struct NodeFacts {
@@ -67,7 +72,14 @@ impl Facts {
     /// Blocks.
     pub fn read(app: &App, contacts: &Contacts, needs: &RequiredDaemons) -> Result<Self> {
         let core = &app.core;
-        let repo = |(name, record)| Ok(RepoFacts { stops: core.rollouts().stops(&name)?, name, record });
+        let repo = |(name, record)| {
+            Ok(RepoFacts {
+                stops: core.rollouts().stops(&name)?,
+                lacks_template_rules: lacks_template_rules(app, &name),
+                name,
+                record,
+            })
+        };
         let node = |record| NodeFacts::read(core, record, contacts, needs);
         let survey = locked(&app.findings.survey).clone();
         Ok(Self {
@@ -89,6 +101,11 @@ impl Facts {
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,
         })
     }
+}
+
+fn lacks_template_rules(app: &App, repo: &RepoName) -> bool {
+    let lacks = |view: NodeRepos| view.open().is_ok_and(|files| matches!(files.kind(RULES_FILE), Ok(None)));
+    !repo.is_global() && app.core.supports(Feature::AnsibleRules) && NodeRepos::current(app, repo).is_ok_and(lacks)
 }
 
 impl NodeFacts {

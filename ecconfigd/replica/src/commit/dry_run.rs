@@ -105,7 +105,7 @@ fn file_of_node(
     let mut renderer = Renderer::new(files, node.as_str(), Some(subcluster.as_str()))?;
     if rendered_name(file).is_some() {
         let path = renderer.locate(file)?;
-        let text = path.as_ref().map(|path| renderer.render(path)).transpose()?;
+        let text = path.as_ref().map(|path| renderer.preview(path)).transpose()?;
         return Ok((path, text));
     }
     Ok(match renderer.conf().file(file)? {

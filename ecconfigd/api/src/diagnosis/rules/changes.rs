@@ -15,9 +15,19 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     verdicts.found.extend(facts.owed_reverts.iter().filter_map(blocked));
     verdicts.found.extend(facts.rollouts.iter().filter_map(paused));
     verdicts.found.extend(facts.confirmations.iter().filter_map(|waiting| awaited(waiting, facts.clock_ms)));
+    template_rules(facts, verdicts);
 }
 
-fn repository(facts: &Facts, RepoFacts { name, record, stops }: &RepoFacts, verdicts: &mut Verdicts) {
+/// Nothing is wrong with the basic rules, so this is no finding, and an upgrade raises no alert.
+fn template_rules(facts: &Facts, verdicts: &mut Verdicts) {
+    if facts.repos.iter().any(|repo| repo.lacks_template_rules) {
+        let message = "a repository has no .templates.toml, so its templates keep the basic rules; to switch to Ansible's, \
+                       commit that file with rules = \"ansible\"";
+        verdicts.pass(&facts.own, "templates", message);
+    }
+}
+
+fn repository(facts: &Facts, RepoFacts { name, record, stops, .. }: &RepoFacts, verdicts: &mut Verdicts) {
     if record.frozen {
         let found = Found::new(&codes::REPOSITORY_FROZEN, format!("{name} is in CONFLICT and takes no commits"));
         verdicts.add(found.about_revision(name.as_str(), record.head.revision));

@@ -52,6 +52,10 @@ kinds! {
         "Files were edited by hand",
         "`eccfg node discard {NODE}` saves and drops the edits. To keep them, run `eccfg adopt SERVICE` or `eccfg \
          commit` on the node.");
+    FACTS_OUTDATED = warn("facts-outdated", topic::TARGET,
+        "The committed facts of a node differ from its machine",
+        "Run `eccfg node facts {NODE} --commit`.")
+        .reported();
     SERVICE_FAILING = bad("service-failing", topic::SERVICES,
         "A service fails its health check",
         "Read the log of {SUBJECT} on {NODE}, and start or mend the service. The agent does not restart it.");

@@ -6,7 +6,6 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster::api::{Problem, RenderedFile};
-use cluster::documents::{FileKind, Files as _};
 use cluster::plan::templates::Renderer;
 use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::entry::{NodeName, RepoName};
@@ -49,7 +48,7 @@ async fn list(
         let mut found = Vec::new();
         for directory in directories {
             let set = renderer.install_set(&directory).map_err(document_error)?;
-            found.extend(set.into_iter().map(|(name, file)| RenderedFile {
+            found.extend(set.into_iter().filter(|(_, file)| !file.is_absent).map(|(name, file)| RenderedFile {
                 name: format!("{directory}/{name}"),
                 template: file.is_template(),
                 path: file.path,
@@ -84,15 +83,8 @@ async fn file(
         let (directory, name) = directories.iter().find_map(within).ok_or_else(missing)?;
         let mut renderer = Renderer::new(&files, node.as_str(), Some(subcluster.as_str())).map_err(document_error)?;
         let set = renderer.install_set(&directory).map_err(document_error)?;
-        let found = set.get(name).ok_or_else(missing)?;
-        let data = match &found.kind {
-            _ if found.is_template() => renderer.render(&found.path).map_err(document_error)?.into_bytes(),
-            FileKind::Link(target) => target.clone(),
-            FileKind::File { .. } => {
-                let data = files.read(&found.path).map_err(|error| ApiError::internal(&error))?;
-                data.ok_or_else(missing)?
-            }
-        };
+        let found = set.get(name).filter(|found| !found.is_absent).ok_or_else(missing)?;
+        let data = renderer.content(found).map_err(document_error)?;
         let is_text = std::str::from_utf8(&data).is_ok();
         let content_type = if is_text { "text/plain; charset=utf-8" } else { "application/octet-stream" };
         let headers = [

@@ -91,7 +91,8 @@ async fn create(
     let head = if request.empty {
         app.core.subclusters().create_empty(&caller.actor(), &name).await?
     } else {
-        app.core.subclusters().create(&caller.actor(), &name, &author, first_files::subcluster(), key).await?
+        let files = first_files::subcluster_with_rules(app.core.supports(cluster::version::Feature::AnsibleRules));
+        app.core.subclusters().create(&caller.actor(), &name, &author, files, key).await?
     };
     let info =
         RepoInfo { name: name.to_string(), revision: head.revision, commit: head.commit.to_string(), frozen: false };
