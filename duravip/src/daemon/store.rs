@@ -124,6 +124,13 @@ mod tests {
     }
 
     #[test]
+    fn a_released_state_has_reserved_no_terms() {
+        let mut body = postcard::to_allocvec(&state()).unwrap();
+        body.pop();
+        assert_eq!(postcard::from_bytes(&body), Ok(HardState { reserved_term: 0, ..state() }));
+    }
+
+    #[test]
     #[ignore = "system tier"]
     fn a_full_disk_takes_the_next_state() {
         let top = tempfile::tempdir().unwrap();

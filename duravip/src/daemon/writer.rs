@@ -16,7 +16,7 @@ use super::store::Store;
 /// Pause after a failed write.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The state changes rarely, so the disk is measured in between.
-const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a daemon that ends waits for its last write.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The file, and then its directory.
@@ -33,8 +33,8 @@ pub struct Writer {
 #[derive(Debug, Default)]
 struct Disk {
     fails: bool,
-    /// The last two sync times. The shorter one counts, since a single slow sync is no slow disk.
-    syncs: [Option<Duration>; 2],
+    /// The last three sync times. The shortest counts, since a busy moment is no slow disk.
+    syncs: [Option<Duration>; 3],
     busy_since: Option<Instant>,
 }
 
@@ -73,7 +73,7 @@ impl Writer {
     pub fn sync_time(&self) -> Option<Duration> {
         let disk = locked(&self.disk);
         let hanging = disk.busy_since.map(|since| since.elapsed()).filter(|busy| *busy > END_TIMEOUT);
-        disk.syncs.into_iter().flatten().min().max(hanging)
+        disk.syncs.into_iter().min().flatten().max(hanging)
     }
 
     /// Waits for the queued states, unless the disk hangs.
@@ -123,7 +123,7 @@ impl Worker {
         let mut disk = locked(&self.disk);
         disk.busy_since = None;
         if written.is_ok() {
-            disk.syncs = [disk.syncs[1], Some(begun.elapsed() / syncs)];
+            disk.syncs = [disk.syncs[1], disk.syncs[2], Some(begun.elapsed() / syncs)];
         }
         written
     }
