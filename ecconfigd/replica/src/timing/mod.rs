@@ -122,7 +122,7 @@ impl Timing {
 
     /// Waits for work that involves other servers. The stretched timeout begins again whenever a long transfer from
     /// or to a voter moves: the log is ordered, so everything waits behind a large entry.
-    pub fn within<'a, T: Send + 'a>(
+    pub fn within<'a, T: 'a>(
         &'a self,
         base: Duration,
         work: impl Future<Output = T> + Send + 'a,
