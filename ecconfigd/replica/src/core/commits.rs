@@ -125,7 +125,7 @@ impl Core {
     }
 
     /// Hands a job to the Committer and waits for its answer.
-    pub(super) async fn enqueue<T>(
+    pub(super) async fn enqueue<T: Send>(
         &self,
         actor: &Actor,
         job: impl FnOnce(oneshot::Sender<Result<T>>) -> Job,
