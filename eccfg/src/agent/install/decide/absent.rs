@@ -23,13 +23,13 @@ impl Decision<'_> {
             if wanted.covers(path) {
                 self.release(path, file);
             } else {
-                self.clear(path, file)?;
+                self.keep_away(path, file)?;
             }
         }
-        wanted.absent.iter().try_for_each(|(path, file)| self.clear(path, file))
+        wanted.absent.iter().try_for_each(|(path, file)| self.keep_away(path, file))
     }
 
-    fn clear(&mut self, path: &str, file: &AbsentFile) -> Result<(), Refusal> {
+    fn keep_away(&mut self, path: &str, file: &AbsentFile) -> Result<(), Refusal> {
         let Some(target) = self.facts.target_of_absent(path, file) else { return Ok(()) };
         let accepted = self.facts.inventory.absent.get(path);
         if accepted != Some(file) {
