@@ -14,6 +14,9 @@
 //!
 //! docs/decisions/http-api.md has the reasons.
 
+// The futures of a page nest deeper than the default allows.
+#![recursion_limit = "256"]
+
 mod accounts;
 mod addresses;
 mod api;

@@ -195,17 +195,15 @@ impl Core {
         let raft = Raft::new(raft_id, config, network.clone(), log.clone(), machine).await.map_err(Error::internal)?;
         let disk_full = watch::Sender::new(None);
         let leader_contact = Arc::<LeaderContact>::default();
+        let proposer = Proposer { raft: raft.clone(), state: state.clone(), election: election.clone() };
         let service = PeerService::new(
-            raft.clone(),
+            proposer.clone(),
             raft_id,
-            state.clone(),
             guard.clone(),
             options.data.clone(),
             disk_full.subscribe(),
             leader_contact.clone(),
-            election.clone(),
         );
-        let proposer = Proposer { raft: raft.clone(), state: state.clone(), election: election.clone() };
         let knows_pulses = move || state.view().version >= Feature::Pulses.version();
         let pacemaker = pacemaker::run(raft, election, network, knows_pulses);
         let (queue, committer) = CommitQueue::new(proposer.clone(), limits.gate, limits.commit_queue);

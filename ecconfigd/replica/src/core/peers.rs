@@ -164,7 +164,7 @@ fn is_alone_and_idle(proposer: &Proposer) -> bool {
 /// The leader's own ReadIndex: returns once a quorum has confirmed its leadership and everything committed
 /// before is applied here. The timeout is for a leader that is deposed meanwhile, which would wait forever.
 pub(super) async fn confirmed(proposer: &Proposer, timeout: Duration) -> Result<()> {
-    let confirmed = while_able(&proposer.election, proposer.raft.ensure_linearizable(ReadPolicy::ReadIndex));
+    let confirmed = while_able(&proposer.election, proposer.raft.ensure_linearizable(ReadPolicy::ReadIndex).boxed());
     match proposer.timing().within(timeout, confirmed).await {
         Ok(done) => done.map(drop).map_err(Error::Unavailable),
         Err(_) => Err(Error::Unavailable("no quorum of the servers has answered".into())),
@@ -172,11 +172,7 @@ pub(super) async fn confirmed(proposer: &Proposer, timeout: Duration) -> Result<
 }
 
 /// Waits for a leader's confirmation by a quorum, unless the leader turns out to be unable to work.
-async fn while_able<T, E: ToString>(
-    election: &Election,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, String> {
-    let mut work = std::pin::pin!(work);
+async fn while_able<T, E: ToString>(election: &Election, mut work: BoxFuture<'_, Result<T, E>>) -> Result<T, String> {
     loop {
         election.obstacle().map_or(Ok(()), Err)?;
         if let Ok(done) = tokio::time::timeout(RETRY_INTERVAL, &mut work).await {
@@ -214,14 +210,12 @@ fn unknown_method(method: Method) -> Refusal {
 
 impl PeerService {
     pub(super) fn new(
-        raft: Raft,
+        Proposer { raft, state, election }: Proposer,
         raft_id: u64,
-        state: Arc<State>,
         guard: Arc<Guard>,
         data: PathBuf,
         disk_full: tokio::sync::watch::Receiver<Option<String>>,
         leader_contact: Arc<LeaderContact>,
-        election: Arc<Election>,
     ) -> Arc<Self> {
         let core = std::sync::OnceLock::new();
         Arc::new(Self {
@@ -343,7 +337,7 @@ impl PeerService {
 
     /// Answers [`Method::READ_INDEX`]. Fails unless a quorum confirms that this node is the leader.
     async fn read_index(self: Arc<Self>) -> Result<Bytes, Refusal> {
-        let found = while_able(&self.election, self.raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
+        let found = while_able(&self.election, self.raft.get_read_log_id(ReadPolicy::ReadIndex).boxed()).await;
         let (read, _) = found.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
         Ok(wire::encode_log_id(read.log_id()))
     }
