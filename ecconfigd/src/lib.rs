@@ -2,6 +2,7 @@
 //!
 //! [`server::Server::start`] is the server as a library, [`setup`] makes its data directory, and [`main`] is the
 //! command line around both.
+#![recursion_limit = "256"]
 
 pub mod cli;
 mod control;

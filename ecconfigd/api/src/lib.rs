@@ -5,6 +5,7 @@
 //! ([`routes`]). Every failure becomes a problem document in [`problem`].
 //!
 //! Non-goals: HTML, which the console makes; Raft, which the replica hides.
+#![recursion_limit = "256"]
 
 pub mod accounts;
 pub mod alerts;
