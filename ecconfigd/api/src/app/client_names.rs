@@ -69,6 +69,9 @@ impl App {
     /// Those of the names that are virtual addresses, belong to servers, or are the names of other nodes.
     async fn reserved_among(&self, node: &NodeName, names: &[String]) -> Result<Reserved, ApiError> {
         let mut reserved = Reserved::new();
+        if names.is_empty() {
+            return Ok(reserved);
+        }
         let mut reserve = |taken: &str, why: &dyn Fn() -> String| {
             if names.iter().any(|name| name == taken) {
                 reserved.insert(taken.to_owned(), why());
