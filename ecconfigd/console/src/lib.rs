@@ -14,7 +14,6 @@
 //!
 //! docs/decisions/http-api.md has the reasons.
 #![recursion_limit = "256"]
-
 // The futures of a page nest deeper than the default allows.
 #![recursion_limit = "256"]
 
