@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use cluster::documents::{ConfError, FileKind, Files as _};
-use cluster::plan::templates::{EXTENSION, Renderer, rendered_name};
+use cluster::plan::node::CLUSTER_FILE;
+use cluster::plan::templates::{EXTENSION, RULES_FILE, Renderer, rendered_name};
 use repos::worktree::WorkingCopy;
 
 use super::effective::refused;
@@ -80,12 +81,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 fn tree(cx: &mut Context<'_>) -> Result<(PathBuf, Option<WorkingCopy>), CommandError> {
     let named = cx.settings()?.wc.clone().map(|dir| cx.environment.absolute(&dir));
     let here = cx.environment.current_dir();
-    // /etc has a directory `default`, too.
-    let has_layers =
-        |dir: &&Path| *dir != Path::new("/etc") && ["default", "global"].iter().any(|layer| dir.join(layer).is_dir());
+    let has_layers = |dir: &&Path| ["default", "global"].iter().any(|layer| dir.join(layer).is_dir());
+    // Other directories have a `default/` too, above all /etc.
+    let is_root = |dir: &&Path| {
+        [RULES_FILE, CLUSTER_FILE].iter().any(|file| dir.join(file).exists()) || (*dir == here && here != Path::new("/etc") && has_layers(dir))
+    };
     let plain = match &named {
         Some(dir) => Some(dir.as_path()).filter(|dir| has_layers(dir) && WorkingCopy::open(dir).is_err()),
-        None => here.ancestors().find(has_layers).filter(|_| WorkingCopy::discover(here).is_err()),
+        None => here.ancestors().find(is_root).filter(|_| WorkingCopy::discover(here).is_err()),
     };
     if let Some(root) = plain {
         return Ok((root.to_owned(), None));

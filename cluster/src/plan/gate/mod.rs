@@ -194,7 +194,7 @@ pub fn check_for(proposal: &Proposal<'_>, limits: &GateLimits, may_quote: bool) 
         nodes::check(proposal, &mut collector)?;
     }
     if collector.is_empty() {
-        template_inputs::check(proposal, &mut collector)?;
+        template_inputs::check(proposal, limits, &mut collector)?;
     }
     if collector.is_empty() {
         // Templates of invalid documents would only repeat their findings.

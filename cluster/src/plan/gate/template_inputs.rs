@@ -5,10 +5,11 @@
 //! rules has all of them validated.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use super::nodes::in_repo;
 use super::templates::changed_paths;
-use super::{Collector, Files, FilesError, Finding, GLOBAL, Proposal};
+use super::{Collector, Files, FilesError, Finding, GLOBAL, GateLimits, Proposal};
 use crate::documents::{ConfError, Document, Effective, FileKind, Item, MemoryFiles, Mounted, Value};
 use crate::plan::templates::{
     FILE_RULES, RULES_FILE, Renderer, Rule, Rules, SWITCH_HINT, VARIABLES, YAML_VARIABLES, facts, rendered_name,
@@ -18,7 +19,8 @@ use crate::version::Feature;
 /// They win over a variable of the same name.
 const OWN_NAMES: [&str; 6] = ["vars", "node", "nodes", "vips", "groups", "hostvars"];
 
-pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Result<(), FilesError> {
+pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mut Collector) -> Result<(), FilesError> {
+ let begun = Instant::now();
     let (nothing, global) = (MemoryFiles::default(), proposal.repos.get(GLOBAL));
     for (repo, own) in proposal.repos.iter().filter(|(repo, _)| *repo != GLOBAL) {
         let files =
@@ -35,6 +37,11 @@ pub(super) fn check(proposal: &Proposal<'_>, collector: &mut Collector) -> Resul
         let Ok(renderer) = Renderer::new(&files, "", None) else { continue };
         let checker = Checker { proposal, files: &files, renderer };
         for (path, input) in inputs {
+            // Each of these may take a worker's whole time. A template that reads one validates it, too.
+            if path.ends_with(YAML_VARIABLES) && begun.elapsed() > limits.render_time {
+                collector.note(in_repo(repo, Finding::whole(path, "it was not checked within render_time")));
+                continue;
+            }
             match checker.check(path, input) {
                 Ok(notes) => notes.into_iter().for_each(|note| collector.note(in_repo(repo, note))),
                 Err(ConfError::Refused(findings)) => {

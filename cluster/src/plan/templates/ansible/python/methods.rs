@@ -89,8 +89,17 @@ pub fn call(state: &mut State<'_, '_>, value: &Value, name: &str, arguments: &[V
         // The library would print an undefined argument as nothing.
         arguments.iter().try_for_each(|argument| text(argument).map(drop))?;
     }
-    let result = pycompat::unknown_method_callback(state, value, name, arguments)?;
+    // Without a precision, it would print only six digits of a fraction.
+    let has_plain_fields = name == "format" && value.as_str().is_some_and(|text| text.split('{').skip(1).all(is_plain_field));
+    let exact = |argument: &Value| if has_plain_fields && argument.is_number() { text(argument).map(Value::from) } else { Ok(argument.clone()) };
+    let arguments = arguments.iter().map(exact).collect::<Result<Vec<_>>>()?;
+    let result = pycompat::unknown_method_callback(state, value, name, &arguments)?;
     if is_list(&result) { items(&result).map(list) } else { Ok(result) }
+}
+
+/// Whether what follows a `{` in a format has no options.
+fn is_plain_field(rest: &str) -> bool {
+    rest.split_once('}').is_none_or(|(field, _)| !field.contains(':'))
 }
 
 fn changeable<'c, T: 'static>(call: &Call<'c>) -> Result<&'c T> {

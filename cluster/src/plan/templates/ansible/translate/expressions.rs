@@ -111,6 +111,10 @@ impl<'a> Writer<'a> {
         if !self.bound.contains(&name) {
             self.out.mentions.variables.insert(mention.to_owned());
         }
+        if name.starts_with("ansible_") && !self.assigned.contains(name) {
+            // The lookup of a fact can fail, and only in a list does it have a position of its own.
+            return self.mark(at).put("[").put(name).put("][0]");
+        }
         self.mark(at).put(name)
     }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use minijinja::machinery::{parse, parse_expr};
-use minijinja::{Error, ErrorKind};
+use minijinja::Error;
 use serde::{Deserialize, Serialize};
 
 use super::source::{Options, header_of};
@@ -48,6 +48,7 @@ pub struct Mentions {
 
 #[derive(Default)]
 pub(super) struct Translation {
+    /// One line: the engine loses the position of an expression that has several.
     pub code: String,
     pub mentions: Mentions,
     /// All that it prints are results of filters such as `to_json`, which a variable keeps as text.
@@ -55,7 +56,7 @@ pub(super) struct Translation {
     /// The original without its header, with plain line ends.
     text: String,
     has_header: bool,
-    /// Offsets in `code`, each with its part of `text`. Each mark begins a line of `code`.
+    /// Offsets in `code`, each with its part of `text`.
     marks: Vec<(usize, Range<usize>)>,
     last_newlines: usize,
     newline: String,
@@ -89,7 +90,7 @@ impl Translation {
 
     fn failing(message: &str, at: Range<usize>) -> Self {
         Self {
-            code: format!("{{{{\n{}|operator_refuse }}}}", quoted(message)),
+            code: format!("{{{{ {}|operator_refuse }}}}", quoted(message)),
             marks: vec![(0, at)],
             ..Self::default()
         }
@@ -103,10 +104,8 @@ impl Translation {
 
     /// Where an error is in the original, and the expression there.
     pub fn locate(&self, error: &Error) -> (Position, &str) {
-        let marks_before = match error.range().filter(|_| error.kind() != ErrorKind::UnknownMethod) {
-            Some(range) => self.marks.partition_point(|(offset, _)| *offset <= range.start),
-            None => error.line().unwrap_or(1).saturating_sub(1),
-        };
+        let start = error.range().map_or(0, |range| range.start);
+        let marks_before = self.marks.partition_point(|(offset, _)| *offset <= start);
         let range = self.marks.get(marks_before.saturating_sub(1)).map_or(0..0, |(_, range)| range.clone());
         let at = Lines::new(&self.text).position(range.start);
         (Position { line: at.line + u32::from(self.has_header), ..at }, self.text.get(range).unwrap_or_default())
@@ -162,7 +161,7 @@ impl<'a> Writer<'a> {
     /// Errors in the following code are about this part of the original.
     fn mark(&mut self, range: Range<usize>) -> &mut Self {
         self.out.marks.push((self.out.code.len(), range));
-        self.put("\n")
+        self.put(" ")
     }
 
     /// An expression that fails when it is evaluated.
