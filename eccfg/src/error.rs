@@ -259,11 +259,16 @@ fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
 
 /// Formats a finding as `file:line: message`.
 pub fn finding_line(finding: &Finding) -> String {
-    let file = Path::new(&finding.file).display();
-    let finding_shown = cluster::api::Finding::from(finding.clone());
+    let finding = cluster::api::Finding::from(finding.clone());
+    format!("{}: {}", place(&finding.file, &finding), finding.message)
+}
+
+/// A line of a template may have many expressions, so there the column is shown too.
+fn place(file: &str, finding: &cluster::api::Finding) -> String {
     match finding.line {
-        0 => format!("{file}: {}", finding_shown.message),
-        line => format!("{file}:{line}: {}", finding_shown.message),
+        0 => file.to_owned(),
+        line if file.ends_with(".j2") || file.ends_with("/vars.yml") => format!("{file}:{line}:{}", finding.column),
+        line => format!("{file}:{line}"),
     }
 }
 
@@ -329,7 +334,7 @@ fn with_reason(path: String, reason: &str) -> String {
 fn rejected_by_gate(problem: &Problem, shown: impl Fn(&str, &str) -> String) -> CommandError {
     let location = |finding: &cluster::api::Finding| {
         let file = if finding.repo.is_empty() { finding.file.clone() } else { shown(&finding.repo, &finding.file) };
-        if finding.line > 0 { format!("{file}:{}", finding.line) } else { file }
+        place(&file, finding)
     };
     let line = |finding: &cluster::api::Finding| match finding.file.as_str() {
         "" => finding.message.clone(),

@@ -84,7 +84,8 @@ fn tree(cx: &mut Context<'_>) -> Result<(PathBuf, Option<WorkingCopy>), CommandE
     let has_layers = |dir: &&Path| ["default", "global"].iter().any(|layer| dir.join(layer).is_dir());
     // Other directories have a `default/` too, above all /etc.
     let is_root = |dir: &&Path| {
-        [RULES_FILE, CLUSTER_FILE].iter().any(|file| dir.join(file).exists()) || (*dir == here && here != Path::new("/etc") && has_layers(dir))
+        [RULES_FILE, CLUSTER_FILE].iter().any(|file| dir.join(file).exists())
+            || (*dir == here && here != Path::new("/etc") && has_layers(dir))
     };
     let plain = match &named {
         Some(dir) => Some(dir.as_path()).filter(|dir| has_layers(dir) && WorkingCopy::open(dir).is_err()),

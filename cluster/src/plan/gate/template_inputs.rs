@@ -20,7 +20,7 @@ use crate::version::Feature;
 const OWN_NAMES: [&str; 6] = ["vars", "node", "nodes", "vips", "groups", "hostvars"];
 
 pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mut Collector) -> Result<(), FilesError> {
- let begun = Instant::now();
+    let begun = Instant::now();
     let (nothing, global) = (MemoryFiles::default(), proposal.repos.get(GLOBAL));
     for (repo, own) in proposal.repos.iter().filter(|(repo, _)| *repo != GLOBAL) {
         let files =

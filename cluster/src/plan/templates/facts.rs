@@ -18,6 +18,7 @@ const MAX_WORD_BYTES: usize = 255;
 enum Shape {
     Word,
     Words,
+    Path,
     Address,
     Count,
     Flag,
@@ -54,13 +55,14 @@ const FACTS: Fields = &[
     ("default_ipv4 default_ipv6", ADDRESS),
     ("all_ipv4_addresses all_ipv6_addresses", List(&Address)),
     ("interfaces", List(&Word)),
+    ("mounts", List(&Record(&[("mount device options", Path), ("fstype", Word)]))),
     ("systemd", Record(&[("version", Count)])),
     ("packages", Map(&List(&Record(&[("name version", Word)])))),
     ("local", Map(&Any)),
 ];
 /// Facts that Ansible has on every Linux machine, and we do not.
 const LEFT_OUT: &str = "apparmor bios_version cmdline date_time devices distribution_file_variety \
-    distribution_minor_version dns env fips is_chroot kernel_version lsb machine_id memfree_mb memory_mb mounts \
+    distribution_minor_version dns env fips is_chroot kernel_version lsb machine_id memfree_mb memory_mb \
     processor product_name product_serial product_uuid python python_version selinux ssh_host_key_ecdsa_public \
     ssh_host_key_ed25519_public ssh_host_key_rsa_public swapfree_mb system_capabilities system_capabilities_enforced \
     system_vendor uptime_seconds user_dir user_gid user_id user_uid userspace_architecture userspace_bits \
@@ -77,6 +79,11 @@ pub(super) fn is_left_out(name: &str) -> bool {
 /// Whether a text may be a name or a version.
 pub fn is_word(text: &str) -> bool {
     text.len() <= MAX_WORD_BYTES && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-+:~".contains(c))
+}
+
+/// Whether a text may be a path or the options of a mount.
+pub fn is_path(text: &str) -> bool {
+    text.split(['/', ',', '=', '@']).all(is_word)
 }
 
 /// The name of the fact that describes an interface.
@@ -126,6 +133,7 @@ fn check(item: &Item, shape: Shape, findings: &mut Findings) {
         (Any, _) | (Flag, Value::Boolean(_)) | (Count, Value::Integer(0..)) => return,
         (Word, Value::String(text)) if is_word(text) => return,
         (Words, Value::String(text)) if is_word(&text.replace(' ', "_")) => return,
+        (Path, Value::String(text)) if is_path(text) => return,
         (Address, Value::String(text)) if text.is_empty() || text.parse::<IpAddr>().is_ok() => return,
         (List(inner), Value::Array(items)) => return items.iter().for_each(|item| check(item, *inner, findings)),
         (Record(fields), Value::Table(table)) => return check_table(table, fields, &|_| None, findings),
@@ -133,6 +141,7 @@ fn check(item: &Item, shape: Shape, findings: &mut Findings) {
             return check_table(table, &[], &|name| is_word(name).then_some(*inner), findings);
         }
         (Word | Words, _) => "text of at most 255 letters, digits and ._-+:~",
+        (Path, _) => "text of letters, digits and ._-+:~/,=@",
         (Address, _) => "an IP address",
         (Count, _) => "a whole number from 0",
         (Flag, _) => "true or false",

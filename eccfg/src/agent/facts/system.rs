@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
-use cluster::plan::templates::facts::is_word;
+use cluster::plan::templates::facts::{is_path, is_word};
 use serde_json::{Value, json};
 
 use super::{Facts, facts_of, read};
@@ -98,8 +98,21 @@ fn hardware() -> Value {
         "processor_vcpus": threads,
         "processor_nproc": output(&mut Command::new("nproc")).parse::<usize>().unwrap_or(threads),
         "memtotal_mb": number(&memory, "MemTotal").map(|kib| kib / 1024),
+        "mounts": read("/proc/1/mounts").lines().filter_map(mount).collect::<Vec<_>>(),
         "swaptotal_mb": number(&memory, "SwapTotal").map(|kib| kib / 1024),
     })
+}
+
+/// A line of the table of mounts, if it is about a disk or a share that stays.
+fn mount(line: &str) -> Option<Value> {
+    const TRANSIENT: [&str; 6] =
+        ["/run/", "/tmp/", "/snap/", "/var/lib/docker/", "/var/lib/containers/", "/var/lib/kubelet/"];
+    let [device, mount, fstype, options, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let stays =
+        (device.starts_with('/') || device.contains(":/")) && !TRANSIENT.iter().any(|start| mount.starts_with(start));
+    let options = Some(options).filter(|options| is_path(options));
+    (stays && is_path(device) && is_path(mount))
+        .then(|| json!({ "mount": mount, "device": device, "fstype": word(fstype), "options": options }))
 }
 
 /// The packages that a service may have, beside the one of its own name.

@@ -51,7 +51,8 @@ struct Answer {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let (answers, status) = ask(&client, &args.nodes, cx).await?;
+    let nodes = if args.nodes.is_empty() { with_agents(&client).await? } else { args.nodes.clone() };
+    let (answers, status) = ask(&client, &nodes, cx).await?;
     if args.commit {
         let request = changes(&client, &answers).await?;
         if request.repos.is_empty() {
@@ -68,6 +69,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         format!("# {node}/{FILE}\n{}", answer.text).lines().try_for_each(|line| cx.ui.line(printable(line)))?;
     }
     Ok(status)
+}
+
+/// Empty if no agent has reported yet. Then all nodes are asked.
+async fn with_agents(client: &ConfigClient) -> Result<Vec<String>, CommandError> {
+    let mut nodes = client.nodes().await?;
+    nodes.retain(|node| node.reports.iter().any(|report| report.program == "agent"));
+    Ok(nodes.into_iter().map(|node| node.name).collect())
 }
 
 /// Returns the answers by node, and the exit status.

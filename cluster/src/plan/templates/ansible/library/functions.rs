@@ -31,6 +31,7 @@ pub(super) const OPERATORS: &[Entry] = &[
     ("required", "", |call| Ok(call.value.clone())),
     ("refuse", "", |call| Err(error(call.value))),
     ("printed", "", |call| if call.value.is_none() { Ok("".into()) } else { call.subject().map(Value::from) }),
+    ("missing", "", |call| Ok(call.value.is_undefined().into())),
     ("omitted", "", |_| Ok(Value::from_object(Omitted))),
     ("changeable", "", |call| match call.value {
         value if is_dict(value) => pairs(value).map(dict),

@@ -67,7 +67,10 @@ fn attribute(item: &Value, path: &Value) -> Result {
 }
 
 pub(super) fn descend(item: &Value, mut keys: impl Iterator<Item = Value>) -> Result {
-    keys.try_fold(item.clone(), |value, key| if value.is_undefined() { Ok(value) } else { defined(&value)?.get_item(&key) })
+    keys.try_fold(
+        item.clone(),
+        |value, key| if value.is_undefined() { Ok(value) } else { defined(&value)?.get_item(&key) },
+    )
 }
 
 /// What the arguments `attribute` and `default` choose of an item.

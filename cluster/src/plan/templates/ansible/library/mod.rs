@@ -68,7 +68,7 @@ impl Kind {
         let short = COLLECTIONS.iter().find_map(|collection| name.strip_prefix(collection)).unwrap_or(name);
         let short = match (self, short) {
             (Self::Filter, "d") => "default",
-            (Self::Filter, "e" | "forceescape") => "escape",
+            (Self::Filter, "e") => "escape",
             (Self::Filter, "count") => "length",
             (_, "==" | "equalto") => "eq",
             (_, "!=") => "ne",
@@ -90,6 +90,8 @@ impl Kind {
             "random" | "shuffle" | "random_mac" => "templates have no randomness: derive a number from the node, as in `(inventory_hostname | hash)[:8] | int(base=16) % 60`, or use secret()",
             "password_hash" | "vault" | "unvault" => "compute the value once, and read it with secret()",
             "strftime" | "to_datetime" => functions::NO_CLOCK,
+            "pprint" => "use to_nice_json or to_nice_yaml",
+            "attr" => "write value[NAME]",
             "json_query" => "use selectattr and map",
             "realpath" | "expanduser" | "expandvars" | "fileglob" | "exists" | "file" | "directory" | "link" => "templates read no machine: put the value into vars.yml, or into a local fact",
             _ => match nearest(name, self.entries().map(|entry| entry.0)) {
@@ -106,6 +108,7 @@ pub(super) fn takes_undefined(entry: &Entry) -> bool {
     matches!(
         entry.0,
         "default"
+            | "missing"
             | "mandatory"
             | "defined"
             | "undefined"

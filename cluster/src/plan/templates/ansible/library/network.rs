@@ -134,6 +134,7 @@ fn ipwrap(value: &Value) -> Result {
     Ok(match parse(&written) {
         Some(IpNet::V6(net)) if written.contains('/') => format!("[{}]/{}", net.addr(), net.prefix_len()).into(),
         Some(IpNet::V6(net)) => format!("[{}]", net.addr()).into(),
+        Some(net) if written.contains('/') => net.to_string().into(),
         _ => value.clone(),
     })
 }

@@ -64,6 +64,7 @@ fn round(call: &Call<'_>) -> Result {
     let rounded = match (call.text_or("method", "common")?.as_str(), usize::try_from(precision)) {
         ("ceil", _) => return Ok(((value * scale).ceil() / scale + 0.0).into()),
         ("floor", _) => return Ok(((value * scale).floor() / scale).into()),
+        ("common", Ok(_)) if call.value.is_integer() => return Ok(call.value.clone()),
         // Python rounds the exact decimal value, as printing does.
         ("common", Ok(digits)) => format!("{value:.digits$}").parse().map_err(error)?,
         ("common", Err(_)) => (value / 10_f64.powi(-precision)).round_ties_even() * 10_f64.powi(-precision),

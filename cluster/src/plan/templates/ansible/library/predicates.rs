@@ -50,7 +50,7 @@ pub(super) const TESTS: &[Entry] = &[
 ];
 
 fn is_same(one: &Value, other: &Value) -> Result {
-    Ok((one.kind() == other.kind() && one.as_object().is_none() && one == other).into())
+    Ok(minijinja::tests::is_sameas(one, other).into())
 }
 
 fn is_iterable(call: &Call<'_>) -> Result {

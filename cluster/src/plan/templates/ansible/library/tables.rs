@@ -39,6 +39,11 @@ pub(super) const FILTERS: &[Entry] = &[
         let entry = |item: &Value| Ok((member(item, &key)?, member(item, &value)?));
         items(call.value)?.iter().map(entry).collect::<Result<Vec<_>>>().map(dict)
     }),
+    ("rekey_on_member", "key", |call| {
+        let (all, key) = (items(call.value)?, call.text("key")?);
+        let table = dict(all.iter().map(|item| Ok((member(item, &key)?, item.clone()))).collect::<Result<Vec<_>>>()?);
+        if table.len() == Some(all.len()) { Ok(table) } else { Err(error(format!("two items have the same {key}"))) }
+    }),
     ("combine", "* recursive list_merge", |call| {
         let tables = flatten(&list([call.value].into_iter().chain(call.rest).cloned()), 1, true)?;
         tables.iter().rev().try_fold(dict(Vec::<(Value, Value)>::new()), |high, low| merge(call, low, &high))

@@ -9,7 +9,7 @@ use super::{Call, Entry, patterns};
 
 pub(super) const FILTERS: &[Entry] = &[
     ("string", "", |call| call.subject().map(Value::from)),
-    ("safe", "", |call| call.subject().map(Value::from)),
+    ("safe", "", |call| call.subject().map(Value::from_safe_string)),
     ("lower", "", |call| Ok(call.subject()?.to_lowercase().into())),
     ("upper", "", |call| Ok(call.subject()?.to_uppercase().into())),
     ("capitalize", "", |call| Ok(capitalized(&call.subject()?).into())),
@@ -38,7 +38,11 @@ pub(super) const FILTERS: &[Entry] = &[
     ("wordcount", "", |call| Ok(patterns::find_all(r"\w+", &call.subject()?)?.len().into())),
     ("comment", "style newline beginning prefix prefix_count decoration postfix postfix_count end", comment),
     ("quote", "", quote),
-    ("escape", "", |call| escaped(call.value).map(Value::from)),
+    ("escape", "", |call| {
+        if call.value.is_safe() { call.subject() } else { escaped(call.value) }.map(Value::from_safe_string)
+    }),
+    ("forceescape", "", |call| escaped(call.value).map(Value::from_safe_string)),
+    ("striptags", "", striptags),
     ("xmlattr", "autospace", xmlattr),
     ("urlencode", "", urlencode),
     ("urldecode", "", |call| {
@@ -165,6 +169,22 @@ fn quote(call: &Call<'_>) -> Result {
 fn escaped(value: &Value) -> Result<String> {
     let entities = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")];
     Ok(entities.into_iter().fold(text(value)?, |text, (character, entity)| text.replace(character, entity)))
+}
+
+fn striptags(call: &Call<'_>) -> Result {
+    let mut plain = String::new();
+    for part in patterns::find_all(r"(?s)<!--.*?-->|<.*?>|&#?\w+;|.", &call.subject()?)? {
+        plain.push_str(match part {
+            "&amp;" | "&" => "&",
+            "&lt;" | "<" => "<",
+            "&gt;" => ">",
+            "&quot;" => "\"",
+            _ if part.starts_with('&') => return Err(error(format!("the entity {part} is unknown; replace it first"))),
+            _ if part.starts_with('<') => "",
+            _ => part,
+        });
+    }
+    Ok(plain.split_whitespace().collect::<Vec<_>>().join(" ").into())
 }
 
 fn xmlattr(call: &Call<'_>) -> Result {

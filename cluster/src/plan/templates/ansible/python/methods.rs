@@ -4,7 +4,7 @@ use minijinja::{State, Value};
 use minijinja_contrib::pycompat;
 
 use super::super::library::{Call, Entry};
-use super::operators::sorted;
+use super::operators::{refuse_padded, sorted};
 use super::{
     Dict, List, Result, defined, dict, entries, error, is_dict, is_list, items, list, none, pairs, text, tuple,
 };
@@ -90,8 +90,14 @@ pub fn call(state: &mut State<'_, '_>, value: &Value, name: &str, arguments: &[V
         arguments.iter().try_for_each(|argument| text(argument).map(drop))?;
     }
     // Without a precision, it would print only six digits of a fraction.
-    let has_plain_fields = name == "format" && value.as_str().is_some_and(|text| text.split('{').skip(1).all(is_plain_field));
-    let exact = |argument: &Value| if has_plain_fields && argument.is_number() { text(argument).map(Value::from) } else { Ok(argument.clone()) };
+    let has_plain_fields =
+        name == "format" && value.as_str().is_some_and(|text| text.split('{').skip(1).all(is_plain_field));
+    if name == "format" && !has_plain_fields {
+        refuse_padded(value.as_str().unwrap_or_default(), ':', arguments)?;
+    }
+    let exact = |argument: &Value| {
+        if has_plain_fields && argument.is_number() { text(argument).map(Value::from) } else { Ok(argument.clone()) }
+    };
     let arguments = arguments.iter().map(exact).collect::<Result<Vec<_>>>()?;
     let result = pycompat::unknown_method_callback(state, value, name, &arguments)?;
     if is_list(&result) { items(&result).map(list) } else { Ok(result) }

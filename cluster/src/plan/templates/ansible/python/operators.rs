@@ -151,5 +151,17 @@ pub fn remainder(left: &Value, right: &Value) -> Result {
             }
         }
     }
+    refuse_padded(pattern, '%', &values)?;
     format(FormatStyle::Printf, pattern, &values).map(Value::from)
+}
+
+/// The engine pads by bytes. `mark` begins the options of a field.
+pub fn refuse_padded(pattern: &str, mark: char, values: &[Value]) -> Result<()> {
+    let has_width = |options: &str| options.trim_start_matches(['-', '<', '>', '^']).starts_with(char::is_numeric);
+    if pattern.split(mark).skip(1).any(has_width)
+        && values.iter().filter_map(Value::as_str).any(|text| !text.is_ascii())
+    {
+        return Err(error("a format with widths takes only ASCII text; use .ljust(WIDTH) or .rjust(WIDTH)"));
+    }
+    Ok(())
 }

@@ -36,6 +36,10 @@ pub(super) fn constant_text(expression: &Expr<'_>) -> Option<String> {
     constant.value.as_str().filter(|text| text.len() + 2 == range(constant.span()).len()).map(str::to_owned)
 }
 
+fn names_method(expression: &Expr<'_>) -> bool {
+    matches!(expression, Expr::GetAttr(get) if ["items", "keys", "values", "split", "lower", "__iter__"].contains(&get.name))
+}
+
 impl<'a> Writer<'a> {
     /// An expression that fails if it is undefined.
     pub(super) fn required(&mut self, expression: &Expr<'a>) -> &mut Self {
@@ -86,6 +90,10 @@ impl<'a> Writer<'a> {
             Expr::Filter(filter) => {
                 self.apply(Kind::Filter, filter.name, filter.expr.as_ref(), &filter.args, filter.span())
             }
+            Expr::Test(test) if test.name.ends_with("defined") && names_method(&test.expr) => self.refuse(
+                "in Python this is a method; write ['NAME'] for a key, or test with `is mapping` or `is string`",
+                extent(expression),
+            ),
             Expr::Test(test) => self.apply(Kind::Test, test.name, Some(&test.expr), &test.args, test.span()),
             Expr::Call(call) => self.call(call),
             Expr::List(list) => self.put("[").items(&list.items).put("]|operator_changeable"),

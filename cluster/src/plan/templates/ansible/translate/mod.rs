@@ -12,8 +12,8 @@ mod statements;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use minijinja::machinery::{parse, parse_expr};
 use minijinja::Error;
+use minijinja::machinery::{parse, parse_expr};
 use serde::{Deserialize, Serialize};
 
 use super::source::{Options, header_of};
@@ -89,11 +89,7 @@ impl Translation {
     }
 
     fn failing(message: &str, at: Range<usize>) -> Self {
-        Self {
-            code: format!("{{{{ {}|operator_refuse }}}}", quoted(message)),
-            marks: vec![(0, at)],
-            ..Self::default()
-        }
+        Self { code: format!("{{{{ {}|operator_refuse }}}}", quoted(message)), marks: vec![(0, at)], ..Self::default() }
     }
 
     /// A result ends with at least as many newlines as its template.

@@ -15,7 +15,8 @@ impl<'a> Writer<'a> {
             Stmt::Template(template) => self.body(&template.children),
             Stmt::EmitRaw(text) => {
                 self.out.gives_text &= text.raw.is_empty();
-                let text = quoted(&text.raw.replace('\n', self.newline));
+                let trimmed = if self.follows_raw_tag(text.raw) { "\n" } else { "" };
+                let text = quoted(&[trimmed, text.raw].concat().replace('\n', self.newline));
                 self.put("{{ ").put(&text).put(" }}")
             }
             Stmt::EmitExpr(emit) => self.print(&emit.expr),
@@ -27,17 +28,19 @@ impl<'a> Writer<'a> {
                 if let Some(filter) = &set.filter {
                     self.put("|").optional(filter);
                 }
-                self.put(" %}").body(&set.body).put("{% endset %}").bind(&set.target)
+                self.put(" %}").scoped(&set.body).put("{% endset %}").bind(&set.target)
             }
             Stmt::WithBlock(with) => {
-                self.put("{% with ");
-                for (number, (target, value)) in with.assignments.iter().enumerate() {
-                    self.put(if number > 0 { "," } else { "" }).assignment(target, value);
-                }
+                // All values are evaluated before the first is assigned.
+                let (targets, values): (Vec<_>, Vec<_>) =
+                    with.assignments.iter().map(|pair| (&pair.0, &pair.1)).unzip();
+                targets.iter().fold(self.put("{% with ("), |out, target| out.target(target).put(","));
+                values.iter().fold(self.put(") = ("), |out, value| out.optional(value).put(","));
+                targets.into_iter().fold(self.put(")"), Self::bind);
                 self.put(" %}").body(&with.body).put("{% endwith %}").unbind(outer)
             }
             Stmt::FilterBlock(block) => {
-                self.put("{% filter ").optional(&block.filter).put(" %}").body(&block.body).put("{% endfilter %}")
+                self.put("{% filter ").optional(&block.filter).put(" %}").scoped(&block.body).put("{% endfilter %}")
             }
             Stmt::AutoEscape(block) => {
                 self.put("{{ ").refuse("autoescape is not supported; write `| escape`", extent(&block.enabled));
@@ -89,6 +92,18 @@ impl<'a> Writer<'a> {
         statements.iter().fold(self, Self::statement).unbind(outer)
     }
 
+    /// A body whose variables end with it.
+    fn scoped(&mut self, statements: &[Stmt<'a>]) -> &mut Self {
+        self.put("{% with %}").body(statements).put("{% endwith %}")
+    }
+
+    /// Whether a part of the text follows `{% raw %}` and a newline. The engine trims that newline, and Jinja does not.
+    fn follows_raw_tag(&self, part: &str) -> bool {
+        let before = self.text.get(..part.as_ptr().addr().wrapping_sub(self.text.as_ptr().addr()));
+        let opening = before.and_then(|before| before.strip_suffix("%}\n")?.trim_end().strip_suffix("raw"));
+        opening.is_some_and(|opening| opening.trim_end().trim_end_matches(['-', '+']).ends_with("{%"))
+    }
+
     fn print(&mut self, value: &Expr<'a>) -> &mut Self {
         let is_text = |name: &str| TEXT_FILTERS.contains(&name.trim_start_matches("ansible.builtin."));
         self.out.gives_text &= matches!(value, Expr::Filter(filter) if is_text(filter.name));
@@ -115,7 +130,10 @@ impl<'a> Writer<'a> {
         }
         self.bound.push("loop");
         self.put(if each.recursive { " recursive %}" } else { " %}" }).body(&each.body).unbind(outer);
-        self.put(if each.else_body.is_empty() { "" } else { "{% else %}" }).body(&each.else_body).put("{% endfor %}")
+        if !each.else_body.is_empty() {
+            self.put("{% else %}").scoped(&each.else_body);
+        }
+        self.put("{% endfor %}")
     }
 
     fn assignment(&mut self, target: &Expr<'a>, value: &Expr<'a>) -> &mut Self {
@@ -162,23 +180,23 @@ impl<'a> Writer<'a> {
     }
 
     fn parameters(&mut self, definition: &Macro<'a>) -> &mut Self {
-        let plain = definition.args.len() - definition.defaults.len();
-        self.put("(");
-        for (number, parameter) in definition.args.iter().enumerate() {
-            self.target(parameter);
-            if let Some(index) = number.checked_sub(plain) {
-                self.put("=").apart(|out| out.optional(&definition.defaults[index]));
-            }
-            self.put(",");
-        }
-        self.put(")")
+        definition.args.iter().fold(self.put("("), |out, parameter| out.target(parameter).put(",")).put(")")
     }
 
     fn macro_body(&mut self, definition: &Macro<'a>) -> &mut Self {
         // The engine gives a macro only the outer variables that it finds in it, and overlooks some, as in `set a = a`.
         let outer = Vec::from_iter(self.assigned.iter().copied()).join(",");
         self.put(" %}{% if false %}{{ [").put(&outer).put("] }}{% endif %}");
-        self.apart(|out| definition.args.iter().fold(out, Self::bind).body(&definition.body))
+        self.apart(|out| {
+            definition.args.iter().fold(&mut *out, Self::bind);
+            // Here a default sees the parameters before it.
+            let optional = &definition.args[definition.args.len() - definition.defaults.len()..];
+            for (parameter, default) in optional.iter().zip(&definition.defaults) {
+                out.put("{% if ").target(parameter).put("|operator_missing %}{% set ");
+                out.assignment(parameter, default).put(" %}{% endif %}");
+            }
+            out.body(&definition.body)
+        })
     }
 
     /// Writes code that runs elsewhere, and so may not see what is set here.

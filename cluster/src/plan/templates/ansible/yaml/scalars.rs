@@ -7,14 +7,16 @@ use minijinja::Value;
 use minijinja::value::{Object, ObjectRepr};
 use regex::RegexSet;
 
-use super::super::python::{none, operators::number};
+use super::super::python::{error, none, operators::number};
 
-/// Whole numbers, other numbers, and dates.
+/// Whole numbers, other numbers, dates, and two rare forms of times.
 static FORMS: LazyLock<RegexSet> = LazyLock::new(|| {
     RegexSet::new([
         r"^[-+]?(0b[01_]+|0[0-7_]*|0x[0-9a-fA-F_]+|[1-9][0-9_]*(:[0-5]?[0-9])*)$",
         r"^([-+]?[0-9][0-9_]*\.[0-9_]*|\.[0-9][0-9_]*)([eE][-+][0-9]+)?$",
         r"^[0-9]{4}-[0-9]{2}-[0-9]{2}([Tt ][0-9]{2}:[0-9]{2}:[0-9]{2}(Z|[-+][0-9]{2}:[0-9]{2})?)?$",
+        r"^[0-9]{4}(-[0-9]{1,2}){2}([Tt]| +)[0-9]{1,2}(:[0-9]{2}){2}(\.[0-9]*)?( *(Z|[-+][0-9]{1,2}(:[0-9]{2})?))?$",
+        r"^[-+]?[0-9][0-9_]*(:[0-5]?[0-9])+\.[0-9_]*$",
     ])
     .expect("the patterns are valid")
 });
@@ -33,7 +35,7 @@ impl Object for Date {
     }
 }
 
-/// `None` if the scalar is text.
+/// `None` if the scalar is text. A form that is not supported gives a value whose use fails.
 pub(super) fn typed(text: &str) -> Option<Value> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => Some(none()),
@@ -46,7 +48,8 @@ pub(super) fn typed(text: &str) -> Option<Value> {
         _ => match FORMS.matches(text).iter().next()? {
             0 => whole(&text.replace('_', "")).map(number),
             1 => text.replace('_', "").parse::<f64>().ok().map(Value::from),
-            _ => Some(Value::from_object(Date(text.replace(['T', 't'], " ").replace('Z', "+00:00")))),
+            3.. => Some(error(format!("YAML takes {text} for a time; put quotes around it")).into()),
+            2 => Some(Value::from_object(Date(text.replace(['T', 't'], " ").replace('Z', "+00:00")))),
         },
     }
 }
