@@ -124,7 +124,7 @@ fn includes_nest_forty_levels() {
     let service = started("");
     let part = |level: usize| (format!("default/parts/{level}.j2"), format!("{{% include '{}.j2' %}}", level + 1));
     let parts: Vec<(String, String)> = (1..40).map(part).collect();
-    let mut files = vec![(TEMPLATE, "{% include '/parts/1.j2' %}"), ("default/parts/40.j2", "deep\n")];
+    let mut files = vec![(TEMPLATE, "{% include '/parts/1.j2' %}\n"), ("default/parts/40.j2", "deep\n")];
     files.extend(parts.iter().map(|(path, text)| (path.as_str(), text.as_str())));
     service.node.wait_healthy(service.commit(&files));
     assert_eq!(service.read("main.conf"), "deep\n");

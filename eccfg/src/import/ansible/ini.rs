@@ -48,7 +48,9 @@ fn variable(assignment: &str) -> Parsed<(String, Value)> {
     let text = text.trim();
     let has_leading_zero = text.strip_prefix('0').is_some_and(|rest| rest.starts_with(char::is_numeric));
     let is_text = has_leading_zero || text.starts_with(char::is_lowercase);
-    Ok((name.trim().to_owned(), evaluable(literal(text).filter(|_| !is_text).unwrap_or_else(|| text.into()))))
+    // A comment may follow a literal. In text it is a part of the value.
+    let value = literal(text).or_else(|| text.match_indices('#').find_map(|(at, _)| literal(&text[..at])));
+    Ok((name.trim().to_owned(), evaluable(value.filter(|_| !is_text).unwrap_or_else(|| text.into()))))
 }
 
 /// Marks the templates in a value as such.
