@@ -120,13 +120,10 @@ impl<C: RaftTypes, L: RaftNetworkV2<C>> RaftNetworkV2<C> for GuardedLink<L> {
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
         let member = self.member;
-        if let Err(why) = self.guard.admit(member) {
-            return futures::future::ready(Err(barred(why))).boxed();
-        }
         // One item per append in flight, which the link bounds.
         let in_flight = Arc::new(Mutex::new(VecDeque::new()));
         let (guard, sent) = (self.guard.clone(), in_flight.clone());
-        let input = input.map(move |request: AppendEntriesRequest<C>| {
+        let mut input = input.fuse().map(move |request: AppendEntriesRequest<C>| {
             locked(&sent).push_back((request.vote, guard.ledger().acknowledged(member, request.vote)));
             request
         });
@@ -137,8 +134,13 @@ impl<C: RaftTypes, L: RaftNetworkV2<C>> RaftNetworkV2<C> for GuardedLink<L> {
             }
             result
         };
-        let results = self.link.stream_append(input, option);
-        async move { Ok(results.await?.map(check).boxed()) }.boxed()
+        Box::pin(async move {
+            // openraft backs off inside its stream of requests. A refusal that takes none would be repeated at once.
+            let first = if self.guard.admit(member).is_err() { input.next().await } else { None };
+            self.guard.admit(member).map_err(barred::<C>)?;
+            let results = self.link.stream_append(futures::stream::iter(first).chain(input), option).await?;
+            Ok(results.map(check).boxed())
+        })
     }
 
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Rpc<VoteResponse<C>, C> {
