@@ -337,3 +337,76 @@ impl Ledger {
         running.map(|(node, (address, _))| (node.clone(), address.clone())).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log_id;
+
+    /// A voter of three that has just started, with so many records and applied entries.
+    fn started(raft_id: u64, run: u64, sequence: u64) -> Ledger {
+        let mut ledger = Ledger::new(raft_id, run, sequence, true);
+        ledger.set_voters(Voters { sets: vec![[1, 2, 3].into()], superseded: BTreeSet::new() });
+        ledger.note_all_asked();
+        ledger
+    }
+
+    fn tell(from: &Ledger, to: &mut Ledger, found: Assessment) {
+        let said = from.statement(to.raft_id, from.start.sequence);
+        let applied = Some(log_id(1, 1, from.start.sequence));
+        to.receive(from.raft_id, &said, Assessment { applied, ..found }, to.start.sequence);
+    }
+
+    fn compare_as(one: &mut Ledger, other: &mut Ledger, found: Assessment) {
+        for _ in 0..2 {
+            tell(one, other, found);
+            tell(other, one, found);
+        }
+    }
+
+    fn compare(one: &mut Ledger, other: &mut Ledger) {
+        compare_as(one, other, Assessment { is_trusted: true, ..Assessment::default() });
+    }
+
+    /// Voter 1, which has seen voter 2 with 20 records.
+    fn witness() -> Ledger {
+        let mut witness = started(1, 100, 20);
+        compare(&mut started(2, 200, 20), &mut witness);
+        witness
+    }
+
+    #[test]
+    fn rebuild_waits_for_a_majority_of_others() {
+        let mut witness = witness();
+        // Another start does not end it.
+        for run in [300, 400] {
+            let mut restored = started(2, run, 10);
+            assert_eq!(restored.admit(1), Err(Barred::NotCompared));
+            compare(&mut restored, &mut witness);
+            assert_eq!((restored.admit(1), witness.admit(2)), (Err(Barred::WentBack), Err(Barred::OtherWentBack)));
+            assert!(!witness.can_spare(2));
+        }
+        compare(&mut started(3, 500, 20), &mut witness);
+        assert!(witness.can_spare(2));
+    }
+
+    #[test]
+    fn learner_and_lost_history_convict_no_voter() {
+        for found in [Assessment::default(), Assessment { is_trusted: true, differs: true, ..Assessment::default() }] {
+            let mut restored = started(2, 300, 10);
+            compare_as(&mut restored, &mut witness(), found);
+            assert_eq!((restored.trouble(), restored.is_excused), (None, false));
+        }
+    }
+
+    #[test]
+    fn candidate_needs_what_running_voters_applied() {
+        let mut voter = started(2, 200, 10);
+        compare(&mut voter, &mut started(1, 100, 20));
+        compare(&mut voter, &mut started(3, 300, 10));
+        assert_eq!(voter.admit_vote(3, Some(log_id(1, 1, 10))), Err(Barred::CandidateBehind));
+        assert_eq!(voter.admit_vote(1, Some(log_id(1, 1, 20))), Ok(()));
+        voter.note_silence(1);
+        assert_eq!(voter.admit_vote(3, Some(log_id(1, 1, 10))), Ok(()));
+    }
+}

@@ -44,8 +44,10 @@ pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
                 tracing::warn!("an election could not be started: {error}");
             }
         }
-        if !caught_up && now.current_leader.is_some() {
-            caught_up = core.has_caught_up().await;
+        // The index of a leader with another history says nothing about this node's log.
+        let is_compared = |leader: u64| leader == raft_id || core.inner.guard.admit(leader).is_ok();
+        if !caught_up && now.current_leader.is_some_and(is_compared) {
+            caught_up = stopping.run_until_cancelled(core.has_caught_up()).await.unwrap_or(false);
         }
         let isolation = core.quorum().isolation(&now);
         core.quorum().update(&now, isolation.clone());

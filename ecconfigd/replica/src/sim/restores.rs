@@ -305,11 +305,18 @@ fn restored_minority_is_rebuilt_and_loses_nothing() {
 #[test]
 #[ignore = "system tier"]
 fn more_seeds_with_restores_pass() {
-    seeds_pass(3..24, Plan::new);
+    seeds_pass(3..15, Plan::new);
 }
 
 #[test]
 #[ignore = "system tier"]
 fn restores_on_slow_hardware_pass() {
     seeds_pass(0..6, progress::plan);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn further_seeds_with_restores_pass() {
+    seeds_pass(15..75, Plan::new);
+    seeds_pass(6..24, progress::plan);
 }
