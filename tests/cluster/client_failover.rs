@@ -196,10 +196,10 @@ fn clients_of_a_partitioned_server_use_another() {
 #[ignore = "system tier"]
 fn clients_outlive_the_only_configured_server() {
     let mut lab = Lab::cluster(3);
-    retry("a first command", || lab.eccfg_command(&["n1"], &["subcluster", "list"]));
+    retry("a first command", || lab.eccfg_command(&["n1"], &["node", "list"]));
     lab.kill("n1");
-    retry("a command at a learned server", || lab.eccfg_command(&["n1"], &["subcluster", "list"]));
+    retry("a command at a learned server", || lab.eccfg_command(&["n1"], &["node", "list"]));
     let named = lab.machine("n1").url();
-    let error = lab::fails(&mut lab.eccfg_command(&["n1"], &["--server", &named, "subcluster", "list"]));
+    let error = lab::fails(&mut lab.eccfg_command(&["n1"], &["--server", &named, "node", "list"]));
     assert!(error.contains("cannot connect"), "{error}");
 }
