@@ -108,7 +108,9 @@ fn state_file_resumes_without_gaps() {
     let args = ["--state", state.to_str().expect("UTF-8"), "--exec", &exec];
     let wait_for_state = |revision: &str| {
         eventually(&format!("revision {revision} is stored"), || {
-            std::fs::read_to_string(&state).is_ok_and(|text| text.contains(revision)).then_some(())
+            std::fs::read_to_string(&state)
+                .is_ok_and(|text| text.contains(&format!("\"revision\":{revision},")))
+                .then_some(())
         });
     };
 
