@@ -103,7 +103,7 @@ impl Fleet {
         for (id, snapshot) in victims.iter().zip(snapshots) {
             sim.trace(|| format!("n{id} returns from its snapshot"));
             sim.remove_machine(*id);
-            sim.add_machine(*id, dir);
+            self.add_machine(*id, dir);
             sim.disk(*id).restore(snapshot);
         }
         sim.net().block_links(BTreeSet::new());
@@ -150,7 +150,7 @@ impl Fleet {
             self.sim.fail(format!("the Raft id {successor} is used again"));
         }
         self.sim.remove_machine(former);
-        self.sim.add_machine(successor, dir);
+        self.add_machine(successor, dir);
         self.start(successor).await;
     }
 
@@ -191,6 +191,12 @@ impl Fleet {
             sleep_us(STEP_US).await;
         }
         self.sim.fail(format!("nothing is committed within {bound:?}"));
+    }
+
+    /// It gets the run's slow disk and lines, too.
+    fn add_machine(&self, id: u64, dir: &Path) {
+        self.sim.add_machine(id, dir);
+        progress::slow_down(&self.sim);
     }
 
     async fn start(&self, id: u64) {
@@ -318,5 +324,10 @@ fn restores_on_slow_hardware_pass() {
 #[ignore = "release tier"]
 fn further_seeds_with_restores_pass() {
     seeds_pass(15..75, Plan::new);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn further_restores_on_slow_hardware_pass() {
     seeds_pass(6..24, progress::plan);
 }
