@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
 use cluster::identity::Identity;
-use lab::{Program, eccluster, eventually, fails, ok};
+use lab::{eccluster, eventually, fails, ok};
 
 use crate::eccfg::session::{Server, Session};
 
@@ -165,9 +165,11 @@ fn agent_renews_its_certificate_for_a_new_address() {
     let enroll =
         ["node", "enroll", "--node", "w1", "--name", "w1.example", "--identity", "w1", "--token", token.trim()];
     ok(&mut session.command(&enroll));
-    let mut agent = eccluster(session.dir());
-    agent.args(["eccfg", "agent", "--identity", "w1", "--data", "data", "--wc", "conf", "--server", &server.url()]);
-    let _agent = Program::start(agent.current_dir(session.dir()));
+    let mut command = eccluster(session.dir());
+    command.args(["eccfg", "agent", "--identity", "w1", "--data", "data", "--wc", "conf", "--server", &server.url()]);
+    command.current_dir(session.dir());
+    let mut agent = server.agent("");
+    agent.spawn_command(command);
     eventually("the agent follows", || session.dir().join("conf/global/cluster.toml").exists().then_some(()));
     session.checkout("a");
     session.edit("a/global/cluster.toml", "[node.w1]\naddress = \"127.0.0.7\"\n");

@@ -25,7 +25,7 @@ fn answer(stream: TcpStream, config: Arc<ServerConfig>, nodes: &str) {
 fn nodes_are_listed_although_findings_fail() {
     let server = Server::start();
     let eccfg = || server.eccfg(server.dir.path());
-    let nodes = ok(eccfg().args(["node", "list", "--json"]));
+    let nodes = ok(eccfg().env_remove("ECCFG_WC").args(["node", "list", "--json"]));
     let identity = ReloadingIdentity::load(server.data().join("identity")).unwrap();
     let mut config = tls::server_config(identity.clone(), identity.current().ca_pem()).unwrap();
     config.alpn_protocols.clear();
@@ -39,7 +39,7 @@ fn nodes_are_listed_although_findings_fail() {
         }
     });
 
-    let output = eccfg().args(["node", "list"]).env("ECCFG_SERVER", url).output().unwrap();
+    let output = eccfg().env_remove("ECCFG_WC").args(["node", "list"]).env("ECCFG_SERVER", url).output().unwrap();
     assert_success(&output);
     assert!(String::from_utf8_lossy(&output.stdout).contains("\nn1 "), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("the findings are unknown"), "{output:?}");

@@ -47,7 +47,7 @@ fn logd_applies_commits_and_restarts_without_ecconfigd() {
 }
 
 fn check_stream_ends_with_its_token(lab: &Lab, server: &Server) {
-    let eccfg = |args: &[&str]| ok(server.eccfg(server.dir.path()).args(args));
+    let eccfg = |args: &[&str]| ok(server.eccfg(server.dir.path()).env_remove("ECCFG_WC").args(args));
     let follow = |name: &str| {
         let token = eccfg(&["token", "create", name, "--role", "reader"]);
         let mut curl = curl(lab, "n1", &server.ca(), "/logs/a/follow");
