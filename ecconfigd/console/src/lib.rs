@@ -13,7 +13,7 @@
 //! * A form that changes something is refused without the session's token ([`submission`]).
 //!
 //! docs/decisions/http-api.md has the reasons.
-#![recursion_limit = "256"]
+
 // The futures of a page nest deeper than the default allows.
 #![recursion_limit = "256"]
 

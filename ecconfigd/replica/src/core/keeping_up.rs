@@ -31,6 +31,8 @@ const MANY_ENTRIES: u64 = 1000;
 pub(super) struct KeepingUp {
     /// Indexes that the leader has applied and this server has not, with the times when it learned of them.
     marks: Mutex<VecDeque<(u64, Duration)>>,
+    /// The applied index, and when it was first seen.
+    applied: Mutex<(u64, Duration)>,
     lagging_since: Mutex<Option<Duration>>,
     /// Why watchers are refused.
     refusal: Mutex<Option<String>>,
@@ -54,6 +56,17 @@ impl KeepingUp {
         locked(&self.refusal).clone()
     }
 
+    /// Whether the others have committed without this server, well into a sync that has lasted for half of the timeout.
+    /// Then its disk alone stands still, and there is no reason to wait for the other half.
+    fn is_overtaken(&self, applied: u64, timing: &Timing) -> bool {
+        let (mut seen, now) = (locked(&self.applied), timing.now());
+        if seen.0 != applied {
+            *seen = (applied, now);
+        }
+        let waited = timing.syncs().hung(now, timing.settings().disk_timeout / 2);
+        waited.is_some_and(|waited| seen.1 + waited > now + MARK_INTERVAL)
+    }
+
     fn is_far_behind(&self, applied: u64, now: Duration, timeout: Duration) -> bool {
         let mut marks = locked(&self.marks);
         marks.retain(|(index, _)| *index > applied);
@@ -67,10 +80,12 @@ impl Core {
     pub(super) fn check_keeping_up(&self) -> Option<String> {
         let (own, timing) = (&self.inner.keeping_up, self.timing());
         let (now, timeout) = (timing.now(), timing.stretch(timing.settings().lag_timeout));
-        let is_behind = !self.is_leader() && own.is_far_behind(self.view().applied_index(), now, timeout);
-        let why = match timing.hung() {
-            Some(_) => Some("the disk of this server hangs: a sync does not end".to_owned()),
-            None => is_behind.then(|| "this server is far behind the leader".to_owned()),
+        let applied = self.view().applied_index();
+        let is_behind = !self.is_leader() && own.is_far_behind(applied, now, timeout);
+        let why = if own.is_overtaken(applied, timing) || timing.hung().is_some() {
+            Some("the disk of this server hangs: a sync does not end".to_owned())
+        } else {
+            is_behind.then(|| "this server is far behind the leader".to_owned())
         };
         let mut since = locked(&own.lagging_since);
         match (&why, *since) {

@@ -106,13 +106,19 @@ fn progresses(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn slow_hardware_makes_progress() {
-    progresses(0..8);
+    progresses(0..3);
 }
 
 #[test]
 #[ignore = "system tier"]
 fn slow_hardware_makes_progress_with_more_seeds() {
-    progresses(8..setting("ECC_SIM_SEEDS").unwrap_or(80));
+    progresses(3..30);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn slow_hardware_makes_progress_with_further_seeds() {
+    progresses(30..setting("ECC_SIM_SEEDS").unwrap_or(150));
 }
 
 #[test]

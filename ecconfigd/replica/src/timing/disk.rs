@@ -52,7 +52,7 @@ impl SyncTimes {
     }
 
     /// On a slow disk, a sync may have to wait for several others.
-    pub(super) fn hung(&self, now: Duration, timeout: Duration) -> Option<Duration> {
+    pub(crate) fn hung(&self, now: Duration, timeout: Duration) -> Option<Duration> {
         let waited = now.saturating_sub(*self.running.first()?);
         (waited > timeout + 4 * self.typical().unwrap_or_default().min(LONGEST)).then_some(waited)
     }
