@@ -27,10 +27,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
 ];
 
 pub(super) const OPERATORS: &[Entry] = &[
-    // Like every entry, it refuses an undefined subject.
-    ("required", "", |call| Ok(call.value.clone())),
     ("refuse", "", |call| Err(error(call.value))),
-    ("printed", "", |call| if call.value.is_none() { Ok("".into()) } else { call.subject().map(Value::from) }),
     ("missing", "", |call| Ok(call.value.is_undefined().into())),
     ("omitted", "", |_| Ok(Value::from_object(Omitted))),
     ("changeable", "", |call| match call.value {

@@ -136,6 +136,13 @@ pub(super) fn add(environment: &mut Environment<'_>) {
             environment.add_filter(format!("{}_{}", kind.word(), entry.0), filter);
         }
     }
+    // Nearly every expression ends in one of these, so they do without a `Call`.
+    environment.add_filter("operator_required", |value: &Value| defined(value).cloned());
+    environment.add_filter("operator_printed", |value: &Value| match value {
+        _ if value.as_str().is_some() || value.is_integer() => Ok(value.clone()),
+        _ if value.is_none() => Ok(Value::from("")),
+        _ => text(value).map(Value::from),
+    });
     for entry in functions::FUNCTIONS {
         let function = move |arguments: Rest<ValueOrKwargs>| Call::run(entry, &Value::from(()), &plain(arguments));
         environment.add_function(format!("{INTERNAL}{}", entry.0), function);
