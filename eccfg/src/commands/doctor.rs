@@ -82,9 +82,11 @@ fn report(results: &[ClusterFinding], all: bool, ui: &Ui) -> Vec<String> {
     if all {
         return results.iter().flat_map(|result| findings::lines(&[result], ui)).collect();
     }
-    let mut passed: BTreeMap<&str, Vec<&ClusterFinding>> = BTreeMap::new();
+    let mut passed: BTreeMap<_, Vec<&ClusterFinding>> = BTreeMap::new();
     for result in results.iter().filter(|result| result.level == Level::Ok) {
-        passed.entry(&result.check).or_default().push(result);
+        // A measurement says little without its machine.
+        let apart = matches!(result.check.as_str(), "sync" | "network").then_some(&result.node);
+        passed.entry((&result.check, apart)).or_default().push(result);
     }
     // Without codes, the findings of released servers cannot be grouped.
     let (uncoded, coded): (Vec<_>, Vec<_>) =

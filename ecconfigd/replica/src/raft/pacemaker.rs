@@ -19,7 +19,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt as _;
 use openraft::{Raft, RaftMetrics};
 
-use super::election::{Election, Pulse, ballot};
+use super::election::{Election, Phase, Pulse, ballot};
 use super::{RaftNode, RaftTypes, Vote};
 
 /// Between the pulses of a member that does not lead, and between those to a member that does not answer.
@@ -184,8 +184,8 @@ impl<C: RaftTypes, M: RaftStateMachine<C>> Pacemaker<C, M> {
         }
     }
 
-    /// Asks the voters whether they agree to an election once the wait is over, and begins it when a quorum does.
-    /// Returns the time until it asks next.
+    /// Asks the voters whether they agree to an election, and begins it when a quorum does and the wait is over.
+    /// Returns the time until one of these is due.
     async fn seek_election(&mut self, metrics: &RaftMetrics<C>) -> Result<Duration, Fatal<C>> {
         let (wait, now) = (self.election.wait(), self.election.timing.now());
         // A voter whose removal is not committed may have the only log that can win.
@@ -200,20 +200,27 @@ impl<C: RaftTypes, M: RaftStateMachine<C>> Pacemaker<C, M> {
             let offset = self.election.timing.random_part(spread);
             self.campaign = Campaign { since: Some(wait.since), offset, ..Campaign::default() };
         }
-        let due = (wait.since + wait.length + self.campaign.offset).max(self.campaign.next_round);
+        let end = wait.since + wait.length + self.campaign.offset;
+        // The question travels during the part of the wait that allows for the line, which saves a round trip.
+        let head_start = match wait.phase {
+            Phase::Following(leader) => self.election.timing.delay(leader).min(wait.length / 3),
+            Phase::Started | Phase::Electing { .. } => Duration::ZERO,
+        };
+        let due = (end - head_start).max(self.campaign.next_round);
         if now >= due {
             self.campaign.next_round = now + spread;
             self.campaign.agreed.insert(metrics.id);
             self.ask_voters(metrics, wait.since);
         }
-        if is_quorum(metrics, |id| self.campaign.agreed.contains(&id)) {
+        if now >= end && is_quorum(metrics, |id| self.campaign.agreed.contains(&id)) {
             tracing::info!(waited = ?now.saturating_sub(wait.since), "no leader is heard: beginning an election");
             self.campaign.agreed.clear();
             self.campaign.asked.clear();
             self.campaign.next_round = now + wait.length + self.election.timing.round();
             self.raft.trigger().elect(false).await?;
         }
-        Ok(due.max(self.campaign.next_round).saturating_sub(now) + Duration::from_millis(1))
+        let until_round = due.max(self.campaign.next_round).saturating_sub(now);
+        Ok(until_round.min(end.checked_sub(now).unwrap_or(Duration::MAX)) + Duration::from_millis(1))
     }
 
     fn ask_voters(&mut self, metrics: &RaftMetrics<C>, campaign: Duration) {
