@@ -19,7 +19,9 @@ async fn document(server: &TestServer) -> String {
 
 /// Enrols a node and returns what is left to the operator.
 async fn enroll(server: &TestServer, node: &str) -> Option<String> {
-    let token = token(server).await;
+    // Bound, because some nodes enrol twice.
+    let answer: Value = server.post("/api/v1/node-tokens", &json!({"node": node})).await.json().await.unwrap();
+    let token: JoinToken = answer["token"].as_str().unwrap().parse().unwrap();
     enroll_with_note(vec![server.url("").parse().unwrap()], &token, node).await.unwrap().1
 }
 

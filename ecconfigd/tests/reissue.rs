@@ -53,6 +53,7 @@ async fn wait_valid(identity: &ReloadingIdentity) {
 async fn client_replaces_certificate_of_the_future() {
     let server = TestServer::start().await;
     server.enroll("web1").await;
+    server.commit("global", &[("cluster.toml", "[node.web1]\naddress = \"10.9.8.6\"\n")]).await;
     let dir = server.dir.path().join("web1");
     let ahead = issue_ahead(&server, "web1", NodeRole::Client, &dir).await;
     let identity = ReloadingIdentity::load(&dir).unwrap();
@@ -64,7 +65,7 @@ async fn client_replaces_certificate_of_the_future() {
     stop.cancel();
     renewing.await.unwrap();
     assert_eq!(client.get_json::<Value>("/api/v1/whoami").await.unwrap()["name"], "web1");
-    assert!(identity.current().covers(&["10.9.8.7".to_owned()]), "the names are kept");
+    assert_eq!(identity.current().names()[4..], ["10.9.8.6"], "a client gets only the names on record");
 
     // Another key proves nothing, and a valid certificate needs no such request.
     let reissue = async |identity: &Identity| {
