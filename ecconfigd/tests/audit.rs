@@ -46,7 +46,7 @@ async fn requests_are_recorded_with_their_result() {
     let change = json!({"base": revision, "message": "m", "changes": [{"path": "default/a", "content": "b"}]});
     let refused = as_alice(Method::POST, "/api/v1/repos/default/commits").json(&change).send().await.unwrap();
     assert_eq!(refused.status(), 403);
-    find(&server, "result=denied", &["alice may not change default:default/a"]).await;
+    find(&server, "result=denied&action=commit", &["alice may not change default:default/a"]).await;
     for _ in 0..3 {
         let guess = server.anonymous(Method::GET, "/api/v1/whoami").basic_auth("mallory", Some("guess guess"));
         assert_eq!(guess.send().await.unwrap().status(), 401);

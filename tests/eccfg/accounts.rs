@@ -155,6 +155,10 @@ fn effective_rights_are_shown_with_their_source() {
     session.run("", &["user", "show"]);
     session.run("", &["user", "show", "nosuch"]);
     insta::assert_snapshot!(session.transcript());
+    for (role, warning) in [("admin", "limits of rita are removed"), ("committer", "a committer of all files")] {
+        let output = session.run("", &["user", "set", "rita", "--role", role]);
+        assert!(String::from_utf8_lossy(&output.stderr).contains(warning), "{output:?}");
+    }
 }
 
 #[test]

@@ -596,6 +596,10 @@ async fn follow(
         return Ok(());
     }
     if let Err(error) = move_base(client, wc, targets, committed, cx).await {
+        if matches!(&error, CommandError::Server(refusal) if refusal.status() == Some(403)) {
+            cx.ui.note("the working copy stays at its revision, because this login may not read all of it");
+            return Ok(());
+        }
         let diagnostic = crate::error::diagnose(&error);
         cx.ui.warning(format!("the working copy was not moved to the committed revision: {}", diagnostic.message));
         cx.ui.note("`eccfg pull` does it");

@@ -56,6 +56,9 @@ fn row(entry: &AuditEntry) -> Vec<String> {
     let detail =
         if entry.detail.is_empty() { String::new() } else { format!(": {}", printable_with(&entry.detail, ' ')) };
     let count = if entry.count > 1 { format!(" ({} times)", entry.count) } else { String::new() };
+    // Its limits may be the reason.
+    let token = entry.token.as_ref().filter(|_| entry.result == AuditResult::Denied);
+    let token = token.map(|id| format!(" (with the token {id})")).unwrap_or_default();
     vec![
         entry.time.clone(),
         or_dash(&entry.user),
@@ -63,6 +66,6 @@ fn row(entry: &AuditEntry) -> Vec<String> {
         format!("{} {}{}", printable_with(&entry.action, ' '), printable_with(&entry.on, ' '), revisions.concat())
             .trim_end()
             .to_owned(),
-        format!("{}{detail}{count}", entry.result.as_str()),
+        format!("{}{detail}{token}{count}", entry.result.as_str()),
     ]
 }

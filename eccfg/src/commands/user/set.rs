@@ -1,9 +1,9 @@
 //! `eccfg user set`.
 
-use cluster::api::UserRequest;
+use cluster::api::{AccountRole, UserInfo, UserRequest};
 
 use super::show::warn_of_groups;
-use super::{Limits, Role};
+use super::{Limits, Role, limits_of, role_name};
 use crate::commands::password::{TokenChoice, new_password};
 use crate::connect::Access;
 use crate::context::Context;
@@ -65,14 +65,40 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         password: password.map(|password| password.expose().to_owned()),
         end_tokens,
     };
+    let users = if args.role.is_some() { client.users().await? } else { Vec::new() };
     let changed = client.change_user(&args.name, &request).await?;
     if cx.ui.json() {
         cx.ui.json_document(&changed)?;
     } else {
         cx.ui.progress(format!("Changed {}", args.name))?;
     }
+    if let Some(warning) =
+        users.iter().find(|user| user.name == args.name).and_then(|before| lost_limits(before, &changed))
+    {
+        cx.ui.warning(warning);
+    }
     if !changed.groups.is_empty() {
         warn_of_groups(&client, &args.name, cx).await;
     }
     Ok(0)
+}
+
+/// What a new role has changed besides: an administrator has no limits, and a reader no `control`.
+fn lost_limits(before: &UserInfo, after: &UserInfo) -> Option<String> {
+    let name = &after.name;
+    let is_limited = |user: &UserInfo| !user.grant.paths.is_empty() || !user.grant.read.is_empty();
+    match after.grant.role {
+        AccountRole::Admin if is_limited(before) => Some(format!(
+            "the limits of {name} are removed, and do not return with another role: {}",
+            limits_of(&before.grant)
+        )),
+        AccountRole::Admin => None,
+        role if before.grant.role == AccountRole::Admin && !is_limited(after) => {
+            Some(format!("{name} is now a {} of all files; --path and --read set limits", role_name(role)))
+        }
+        AccountRole::Reader if before.grant.control => {
+            Some(format!("{name} has lost control, which a reader cannot have"))
+        }
+        _ => None,
+    }
 }

@@ -56,8 +56,19 @@ pub(crate) async fn record_denial(app: &App, mut request: Request, next: Next) -
         // Clients choose the path, and it may have 64 KiB.
         let operation = format!("{method} {:.300}", uri.path());
         app.events.denied(&sender.record(), "request", operation, problem.detail.clone());
+        mention_token_limits(app, &sender, &mut response);
     }
     response
+}
+
+/// A refusal names the account, which may well have the right that its token lacks.
+fn mention_token_limits(app: &App, sender: &Sender, response: &mut Response) {
+    if let Some(id) = sender.record().token
+        && matches!(app.core.accounts().token_limit(&id), Ok(Some(_)))
+        && let Some(ProblemBody(problem)) = response.extensions_mut().get_mut::<ProblemBody>()
+    {
+        problem.hint.get_or_insert(format!("the token {id} has limits, and may do less than its account"));
+    }
 }
 
 /// Which entries to list.
@@ -78,10 +89,21 @@ struct ListQuery {
     result: Option<String>,
 }
 
+/// Whether an entry is the denial of a `commit` or `push`. Denials have the action `request`, and name the request.
+fn is_refused(entry: &AuditEntry, action: &str) -> bool {
+    let is_push = entry.on.starts_with("push ") || entry.on.ends_with("/git-receive-pack");
+    let is_commit = entry
+        .on
+        .strip_prefix("POST ")
+        .is_some_and(|path| path.ends_with("/commits") || path.starts_with("/configuration/"));
+    entry.action == "request" && ((action == "push" && is_push) || (action == "commit" && (is_push || is_commit)))
+}
+
 impl ListQuery {
     fn matches(&self, entry: &AuditEntry) -> bool {
         let is_action = |action: &String| {
             entry.action == *action
+                || is_refused(entry, action)
                 || entry.action.strip_prefix(action.as_str()).is_some_and(|rest| rest.starts_with('.'))
         };
         self.user.as_ref().is_none_or(|user| entry.user == *user)

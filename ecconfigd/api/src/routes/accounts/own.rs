@@ -171,6 +171,11 @@ fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
         None if !request.read.is_empty() => Role::Reader,
         None => return Ok(None),
     };
+    if role == Role::Admin && !(request.paths.is_empty() && request.read.is_empty()) {
+        return Err(ApiError::new(Code::Invalid, "an administrator has no limits").hint(
+            "use the role committer; a program that needs `control` for some files needs an account of its own",
+        ));
+    }
     let limits = Limits { paths: request.paths.clone(), read: request.read.clone(), control: false };
     let record = GrantRecord { role, limits };
     check_grant(&record)?;
