@@ -71,7 +71,8 @@ async fn read_limit_hides_other_files() {
     assert_eq!(status(&server, &token, "repos/default/files/default/db/a").await, 404);
     let change = json!({"base": base, "message": "m", "changes": [{"path": "default/web/a", "content": "b"}]});
     let commit = with(&server, &token, Method::POST, "/api/v1/repos/default/commits").json(&change);
-    assert_eq!(commit.send().await.unwrap().status(), 403);
+    let refused = crate::support::problem(commit.send().await.unwrap()).await;
+    assert!(refused["status"] == 403 && refused["hint"].to_string().contains("has limits"), "{refused}");
     assert_eq!(server.post(TOKENS, &json!({"name": "bad", "read": ["web"]})).await.status(), 422);
 }
 
@@ -136,4 +137,27 @@ async fn only_groups_that_widen_reading_warn() {
     let control = json!({"right": "control", "paths": ["default:web"], "role": "committer", "group": "writers"});
     assert_eq!(own["rights"][5], control);
     assert_eq!(as_rita("/api/v1/users/admin/rights").await.unwrap().status(), 403);
+}
+
+#[tokio::test]
+async fn join_tokens_end_with_their_creators_rights() {
+    let server = TestServer::start().await;
+    let is_live = |token: &Value| {
+        let token: cluster::identity::JoinToken = token["token"].as_str().unwrap().parse().unwrap();
+        server.server.app().core.nodes().token(&token.id()).unwrap().is_some()
+    };
+    let foreign = created(server.request(Method::POST, "/api/v1/node-tokens"), json!({})).await;
+    let change = |user: &str, body: Value| server.request(Method::PATCH, &format!("/api/v1/users/{user}")).json(&body);
+    for (user, request, stays) in [
+        ("renamed", change("renamed", json!({"full_name": "Ada"})), true),
+        ("demoted", change("demoted", json!({"role": "committer"})), false),
+        ("robbed", change("robbed", json!({"end_tokens": true})), false),
+        ("removed", server.request(Method::DELETE, "/api/v1/users/removed"), false),
+    ] {
+        server.add_account(user, json!({"role": "admin"})).await;
+        let own = server.anonymous(Method::POST, "/api/v1/node-tokens").basic_auth(user, Some(PASSWORD));
+        let token = created(own, json!({})).await;
+        assert!(request.send().await.unwrap().status().is_success());
+        assert_eq!((is_live(&token), is_live(&foreign)), (stays, true), "{user}");
+    }
 }

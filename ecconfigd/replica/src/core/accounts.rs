@@ -11,7 +11,7 @@ use super::Core;
 use super::replicated::Replicated;
 use crate::actor::Actor;
 use crate::commit::Propose as _;
-use crate::entry::{AccountRecord, GrantRecord, Op, TokenRecord, UserRecord};
+use crate::entry::{AccountRecord, GrantRecord, Op, TokenRecord, TrustChange, UserRecord};
 use crate::error::{Error, Result};
 use crate::state::Rights;
 
@@ -136,7 +136,7 @@ impl Accounts<'_> {
         self.replicated.propose_simple(actor, Op::DeleteToken { id: id.to_owned() }, "token", id).await
     }
 
-    /// Revokes all tokens and sessions of a user that this server knows.
+    /// Revokes all tokens and sessions of a user that this server knows, and its unused join tokens.
     pub async fn delete_tokens(self, actor: &Actor, user: &str) -> Result<()> {
         let mut ops = Vec::new();
         for token in self.tokens(Some(user))? {
@@ -144,6 +144,9 @@ impl Accounts<'_> {
             if self.token_parent(&token.id)?.is_none() {
                 ops.push(Op::DeleteToken { id: token.id });
             }
+        }
+        if self.replicated.supports(Feature::Trust) {
+            ops.push(Op::Trust(TrustChange::EndJoinTokens { user: user.to_owned() }));
         }
         if ops.is_empty() {
             return Ok(());

@@ -20,6 +20,8 @@ pub enum TrustChange {
     ServerNames { node: NodeName, names: Vec<String> },
     /// Records who has set these addresses in `cluster.toml`. Refused unless `commit` is the head of `global`.
     Addresses { commit: Oid, by: AddressAuthor, addresses: Vec<(NodeName, String)> },
+    /// Removes the unused one-time tokens that an account has created.
+    EndJoinTokens { user: String },
 }
 
 /// The newest enrolment or join under a node's name.

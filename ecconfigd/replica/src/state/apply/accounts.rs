@@ -43,6 +43,9 @@ impl Applying<'_, '_> {
             Some(before) => before.password_hash,
             None => user.password_hash.clone(),
         };
+        if user.role != Role::Admin {
+            self.end_join_tokens(&user.name)?;
+        }
         self.table.put_record(&keys::account(&user.name), account)?;
         self.put_user(&UserRecord { password_hash, ..user.clone() })
     }
@@ -70,6 +73,7 @@ impl Applying<'_, '_> {
                 self.remove_token_limit(&token.id)?;
             }
         }
+        self.end_join_tokens(name)?;
         self.end_orphans()?;
         self.accounts_changed()?;
         Ok(Outcome::Done)

@@ -213,6 +213,7 @@ fn describe(op: &Op) -> Option<Description> {
             Some(Description { action: "token.create", on: token.id.clone(), detail })
         }
         Op::DeleteToken { id } => description("token.revoke", id),
+        Op::Trust(TrustChange::EndJoinTokens { user }) => description("token.revoke-all", user),
         Op::PutNodeToken(token) => description("node.token", &token.subcluster),
         Op::RegisterNode { record, .. } => description("node.enroll", &record.name),
         Op::Trust(TrustChange::Enrol { record, enrolment }) => {

@@ -2,7 +2,8 @@
 
 use super::Applying;
 use crate::entry::{
-    AddressAuthor, AddressRecord, EnrolmentRecord, NodeKind, NodeName, NodeRecord, Outcome, RepoName, TrustChange,
+    AddressAuthor, AddressRecord, EnrolmentRecord, NodeKind, NodeName, NodeRecord, NodeTokenRecord, Outcome, RepoName,
+    TrustChange,
 };
 use crate::state::db::StateError;
 use crate::state::keys;
@@ -14,6 +15,7 @@ impl Applying<'_, '_> {
     pub(super) fn change_trust(&mut self, change: &TrustChange) -> Result<Outcome, StateError> {
         match change {
             TrustChange::Enrol { record, enrolment } => return self.enrol(record, enrolment),
+            TrustChange::EndJoinTokens { user } => self.end_join_tokens(user)?,
             TrustChange::Joined { node, enrolment } => {
                 if self.view.members.get(node).is_none_or(|member| member.token != enrolment.token) {
                     return Ok(Outcome::NotFound);
@@ -36,6 +38,19 @@ impl Applying<'_, '_> {
             }
         }
         Ok(Outcome::Done)
+    }
+
+    /// A one-time token can admit a voter, so it must not outlive the rights of the account that has created it.
+    pub(super) fn end_join_tokens(&mut self, user: &str) -> Result<(), StateError> {
+        if !self.view.supports_trust() {
+            return Ok(());
+        }
+        for (key, token) in self.table.scan::<NodeTokenRecord>(keys::NODE_TOKENS)? {
+            if token.created_by == user {
+                self.table.remove(&key)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn forget_enrolment(&mut self, node: &NodeName) -> Result<(), StateError> {
