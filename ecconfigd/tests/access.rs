@@ -436,6 +436,10 @@ async fn branches_are_validated_by_their_own_changes() {
     must(&["push", "-q", "origin", "topic:main"]);
     must(&["push", "-q", &web, ":topic"]);
 
+    must(&["push", "-q", &web, "origin/main:refs/tags/v1"]);
+    let (ok, text) = run(&["push", &web, ":refs/tags/v1"]);
+    assert!(!ok && text.contains("may not move or delete a tag"), "{text}");
+
     // A node installs a directory whose files run commands there.
     let node = server.client_of(server.enroll("web1").await);
     let step = StepReport::installs(["web"]).unwrap().with_commands(["web"]);

@@ -178,6 +178,17 @@ async fn revert_cannot_activate_an_unused_variable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn committer_aborts_only_what_it_may_confirm() {
+    let site = Site::start(json!({"paths": ["default:default/web"]})).await;
+    for (author, path, status) in [("admin", "default/db/a", 403), ("dev", "default/web/a", 200)] {
+        assert_eq!(site.send(author, "default", "commits?confirm=10m", &[put(path, "x")]).await.0, 201);
+        let abort = site.0.anonymous(Method::POST, "/api/v1/repos/default/abort").basic_auth("dev", Some(PASSWORD));
+        let answer = abort.json(&json!({"revision": site.0.head("default").await})).send().await.unwrap();
+        assert_eq!(answer.status(), status, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn report_counts_for_own_subcluster_and_global() {
     let site = Site::start(json!({})).await;
     assert_eq!(site.0.post("/api/v1/repos", &json!({"name": "east"})).await.status(), 201);

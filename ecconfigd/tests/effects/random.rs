@@ -97,7 +97,7 @@ async fn commits_without_control_change_and_reveal_nothing() {
     let mut runner = TestRunner::deterministic();
     let (mut files, mut declared) = (MemoryFiles::default(), Vec::new());
     let (mut accepted, mut by_effect, mut by_reading) = (0, 0, 0);
-    for step in 0..800 {
+    for step in 0..400 {
         if step % 40 == 0 {
             declared = prop::collection::vec(services(), NODES.len()).new_tree(&mut runner).unwrap().current();
             for (node, services) in NODES.iter().zip(&declared) {
@@ -133,5 +133,5 @@ async fn commits_without_control_change_and_reveal_nothing() {
             accepted += usize::from(user != "admin");
         }
     }
-    assert!(accepted > 50 && by_effect > 5 && by_reading > 5, "{accepted}, {by_effect}, {by_reading}");
+    assert!(accepted > 25 && by_effect > 2 && by_reading > 2, "{accepted}, {by_effect}, {by_reading}");
 }

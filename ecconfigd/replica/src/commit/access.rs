@@ -20,7 +20,7 @@ use crate::actor::Actor;
 use crate::entry::RepoName;
 use crate::error::{Error, Result};
 use crate::rollout;
-use crate::state::{Action, RepoView, Rights, refusal};
+use crate::state::{Action, Grant, RepoView, Rights, refusal};
 use crate::tree_files::in_repository;
 
 /// Paths that a refusal names.
@@ -193,6 +193,13 @@ impl Client {
 
     pub(super) fn controls(&self, repo: &RepoName, change: &Change) -> bool {
         self.rights.as_ref().is_none_or(|rights| rights.allow(Action::Control(repo, change.path.as_bytes())))
+    }
+
+    pub(super) fn writes_all(&self, repo: &RepoName) -> bool {
+        let covers = |grant: &Grant| grant.write.covers(repo);
+        self.rights
+            .as_ref()
+            .is_none_or(|rights| rights.grants.iter().any(covers) && rights.limit.as_ref().is_none_or(covers))
     }
 
     pub(super) fn reads_working_copy(&self, subcluster: &RepoName) -> bool {

@@ -320,6 +320,11 @@ impl BatchBuilder {
         reader: &Reader,
         command: &PushCommand,
     ) -> Result<Option<Refused>> {
+        if command.name.as_str().starts_with("refs/tags/") && !command.old.is_null() && !self.client.writes_all(name) {
+            let why =
+                format!("{} may not move or delete a tag, which stands for all files of {name}", self.client.user());
+            return access_refusal(Err(Error::Forbidden(why)));
+        }
         access_refusal(self.check_ref_access(name, repo, reader, command.old, command.new))
     }
 

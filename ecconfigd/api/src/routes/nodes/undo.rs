@@ -107,7 +107,15 @@ async fn abort(
     Path(repo): Path<RepoName>,
     Json(request): Json<AbortRequest>,
 ) -> Result<JsonBody<Aborted>, ApiError> {
-    authorize(&caller, Action::WritePath(&repo, rollout_policy::FILE.as_bytes()))?;
+    if let Err(refusal) = authorize(&caller, Action::WritePath(&repo, rollout_policy::FILE.as_bytes())) {
+        // An account that may keep an unconfirmed revision may also decide against it.
+        let is_committer = authorize(&caller, Action::Commit(&repo)).is_ok();
+        let Some(revision) = request.revision.filter(|_| is_committer) else { return Err(refusal) };
+        let (core, actor, repo) = (app.core.clone(), caller.actor(), repo.clone());
+        if !app.blocking(move || Ok(core.rollouts().may_confirm(&actor, &repo, revision))).await? {
+            return Err(refusal);
+        }
+    }
     app.core.rollouts().require_plans()?;
     app.core.repos().get_or_catch_up(&repo).await?;
     let aborted = app.core.rollouts().abort(&caller.actor(), &repo, request.revision, caller.name()).await?;
