@@ -131,6 +131,13 @@ impl Renderer<'_> {
             let directory = format!("{}/", rule.source());
             set.retain(|name, _| name != rule.source() && !name.starts_with(&directory));
         }
+        for rule in rules.iter() {
+            let directory = format!("{}/", rule.source());
+            if set.range(directory.clone()..).next().is_some_and(|(name, _)| name.starts_with(&directory)) {
+                let finding = rule.key.finding("this is a directory, for which only `install = false` can be set");
+                return Err(refused(finding.with_hint("write a table for each of its files")));
+            }
+        }
         // All sources are taken out first, so that the order of the rules decides no collision.
         let mut made = Vec::new();
         for rule in rules.iter() {
