@@ -203,3 +203,16 @@ fn clients_outlive_the_only_configured_server() {
     let error = lab::fails(&mut lab.eccfg_command(&["n1"], &["--server", &named, "node", "list"]));
     assert!(error.contains("cannot connect"), "{error}");
 }
+
+#[test]
+#[ignore = "system tier"]
+fn clients_keep_the_last_remaining_server() {
+    let mut lab = Lab::cluster(2);
+    retry("a first command", || lab.eccfg_command(&["n1"], &["node", "list"]));
+    let remaining = lab.machine("n2").url();
+    retry("the removal", || lab.eccfg_command(&["n1"], &["--server", &remaining, "node", "remove", "n1"]));
+    lab.kill("n1");
+    for _ in 0..2 {
+        retry("a command at the last server", || lab.eccfg_command(&["n1"], &["node", "list"]));
+    }
+}

@@ -6,10 +6,13 @@ use http::HeaderValue;
 use super::App;
 
 impl App {
-    /// The members' addresses, those of voters first. Empty if there is no other server to turn to.
+    /// The members' addresses, those of voters first. A single server has nothing to add to what its clients know.
     pub(crate) fn server_list(&self) -> Option<HeaderValue> {
         let mut addresses = self.core.member_addresses();
-        addresses.truncate(if addresses.len() > 1 { MAX_LISTED_SERVERS } else { 0 });
+        if addresses.len() < 2 {
+            return None;
+        }
+        addresses.truncate(MAX_LISTED_SERVERS);
         HeaderValue::from_str(&addresses.join(",")).ok()
     }
 }
