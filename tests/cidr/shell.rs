@@ -131,9 +131,13 @@ fn shell_completes_pages_and_cancels_queries() {
     // Ctrl-C cancels the query in the daemon, and not the shell. It also ends this pager, so the shell may
     // print nothing.
     let before = failed_queries(&node);
-    terminal.press(&format!("{LONG_QUERY}\r"));
-    eventually("the query is cancelled", || {
-        terminal.keyboard.write_all(b"\x03").unwrap();
+    // A Ctrl-C may end the query before the daemon has begun it, so the query is repeated too.
+    let mut checks = 0;
+    terminal.press_until(&format!("{LONG_QUERY}\r"), |terminal| {
+        checks += 1;
+        if checks % 100 == 20 {
+            terminal.keyboard.write_all(b"\x03").unwrap();
+        }
         (failed_queries(&node) > before).then_some(())
     });
     // Keys pressed shortly after a Ctrl-C may be discarded with it, so they are repeated.

@@ -201,9 +201,9 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<T, 
 
 async fn query(service: Arc<Service>, args: Value, parts: Parts) -> Result<Value, Failure> {
     let QueryArgs { query, format } = parse_args(args)?;
-    let complete_since = queries::complete_since(&service, &query).await;
-    let response = queries::start(&service, query, parse_format(&format)?).await;
+    let response = queries::start(&service, query.clone(), parse_format(&format)?).await;
     let mut chunks = response.map_err(|failure| failure.failure())?;
+    let complete_since = queries::complete_since(&service, &query).await;
     loop {
         let chunk = tokio::select! {
             chunk = chunks.recv() => chunk,
