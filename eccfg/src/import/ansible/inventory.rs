@@ -25,7 +25,8 @@ pub(super) struct Inventory {
 
 #[derive(Default)]
 pub(super) struct Group {
-    hosts: BTreeSet<String>,
+    /// Each with its position in the group.
+    hosts: BTreeMap<String, usize>,
     pub parents: BTreeSet<String>,
     pub variables: Variables,
 }
@@ -83,15 +84,33 @@ impl Inventory {
                 Some((_, known)) => known.extend(variables.clone()),
                 None => self.hosts.push((host.to_owned(), variables.clone())),
             }
-            self.group(group).hosts.insert(host.to_owned());
+            let members = &mut self.group(group).hosts;
+            let position = members.len();
+            members.entry(host.to_owned()).or_insert(position);
         }
         Ok(())
+    }
+
+    /// Where the variable `groups` differs from Ansible's, because `cluster.toml` lists nodes and not groups.
+    pub fn differences(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        for (name, group) in self.groups.iter().filter(|(name, _)| *name != ALL) {
+            let has_children = self.groups.values().any(|other| other.parents.contains(name));
+            if group.hosts.is_empty() && !has_children {
+                notes.push(format!(
+                    "the group {name} has no hosts; write `groups['{name}'] | default([])` in templates"
+                ));
+            } else if !self.hosts.iter().filter_map(|(host, _)| group.hosts.get(host)).is_sorted() {
+                notes.push(format!("the hosts of the group {name} get another order, that of cluster.toml"));
+            }
+        }
+        notes
     }
 
     /// The groups of a host with all their parents. The variables of a later one win.
     pub fn groups_of(&self, host: &str) -> Result<Vec<&str>> {
         let mut depths = BTreeMap::from([(ALL, 0)]);
-        for (name, _) in self.groups.iter().filter(|(_, group)| group.hosts.contains(host)) {
+        for (name, _) in self.groups.iter().filter(|(_, group)| group.hosts.contains_key(host)) {
             self.depth(name, 0, &mut depths)?;
         }
         let priority =

@@ -113,6 +113,10 @@ impl Importer<'_> {
                 .notes
                 .push("hash_behaviour = merge is not supported: use the filter combine, or vars.toml".into());
         }
+        if setting(project, "ansible_managed").is_some() {
+            self.layers.notes.push("ansible_managed of ansible.cfg is not imported; set it in default/vars.yml".into());
+        }
+        self.layers.notes.extend(inventory.differences());
         let mut from_files = BTreeMap::new();
         for (name, group) in &inventory.groups {
             let own = self.files_of("group_vars", name)?;
@@ -224,6 +228,8 @@ impl Importer<'_> {
             let is_login = name.starts_with("ansible_") && (name.ends_with("_pass") || name.ends_with("_password"));
             if is_login {
                 notes.push(format!("{path}: {name} is a password of Ansible's own, and is left out"));
+            } else if ["node", "nodes", "vips", "document"].contains(&name.as_str()) {
+                notes.push(format!("{path}: templates have a built-in {name}; write vars.{name} for yours"));
             } else if has_vault(value) {
                 notes.push(format!(
                     "{path}: {name} has a vault value, which is not decrypted; a template that uses it is refused"
