@@ -188,6 +188,7 @@ fn committed_facts_reach_templates() {
     }
     let text = "{{ ansible_system }} {{ ansible_local.site }} {{ ansible_local | intersect(['script', 'private']) }}";
     assert!(refusal(&service, &[(TEMPLATE, text)]).contains("eccfg node facts --commit"));
+    assert!(ok(service.eccfg().args(["node", "facts", "n1"])).contains("Linux"));
     ok(service.eccfg().args(["node", "facts", "--commit"]));
     service.node.wait_healthy(service.commit(&[(TEMPLATE, text)]));
     assert_eq!(service.read("main.conf"), "Linux {'place': {'rack': '{{ 7 }}'}} []");
@@ -218,4 +219,31 @@ fn imported_inventory_renders_without_a_server() {
         assert_eq!(run("render --node w02 app/x"), "all web! {{ a }} 8 ['w01', 'w02']");
         assert!(run("validate --json").contains("d is undefined"));
     }
+}
+
+#[test]
+fn examples_of_the_manual_render() {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/templates.md")).unwrap();
+    let first: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("    $ ")).collect();
+    let rules = page.lines().skip_while(|line| !line.contains("# default/nginx/.files.toml"));
+    let rules: Vec<&str> = rules.take_while(|line| !line.starts_with('|')).collect();
+    let script = format!(
+        "eccfg() {{ \"$0\" eccfg \"$@\"; }}
+        {}
+        mkdir default/nginx
+        echo \"$1\" > default/nginx/.files.toml
+        echo 'vhosts: [{{name: shop}}]' >> default/vars.yml
+        echo 'site {{{{ item.name }}}}' > default/nginx/vhost.conf.j2
+        eccfg render nginx/vhost.conf --node mx1
+        eccfg render nginx/sites-enabled/shop.conf --node mx1",
+        first.join("\n")
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let mut shell = std::process::Command::new("sh");
+    shell.current_dir(dir.path()).env("HOME", dir.path()).env("ECCLUSTER_CONFIG", dir.path());
+    let output = ok(shell.args(["-ec", &script, env!("CARGO_BIN_EXE_eccluster"), &rules.join("\n")]));
+    assert!(
+        output.starts_with("myhostname = mx1.example.com\n") && output.matches("site shop").count() == 2,
+        "{output}"
+    );
 }

@@ -129,6 +129,13 @@ fn file_rules_decide_the_names() {
 }
 
 #[test]
+fn mode_of_a_directory_is_refused() {
+    let files = tree(&[(RULES, "private.mode = '0600'"), ("default/app/private/key", "")]);
+    let error = Renderer::new(&files, "n1", None).unwrap().install_set("app").unwrap_err().to_string();
+    assert!(error.contains("this is a directory"), "{error}");
+}
+
+#[test]
 fn nothing_changes_without_the_switch() {
     assert_eq!(installed("b.absent = true", "").unwrap(), ".files.toml=b.absent = true a=True b=b");
 }
