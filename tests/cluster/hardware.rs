@@ -116,7 +116,9 @@ fn hung_disk_sends_agents_to_other_servers() {
 fn leader_with_hung_disk_is_replaced() {
     let (lab, [leader, follower, _]) = cluster();
     lab.machine(&leader).disk().hang();
-    eventually("another leader", || lab.cluster_info_of(&follower).ok()?.leader.filter(|name| *name != leader));
+    for asked in [&follower, &leader] {
+        eventually("another leader", || lab.cluster_info_of(asked).ok()?.leader.filter(|name| *name != leader));
+    }
     assert_eq!(commit(&lab, &follower, "default/after"), 2);
 }
 

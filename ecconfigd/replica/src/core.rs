@@ -246,7 +246,7 @@ impl Core {
         });
         Group {
             cluster: view.cluster.clone(),
-            leader: metrics.current_leader.and_then(name),
+            leader: self.inner.proposer.election.leader(&metrics).and_then(name),
             term: metrics.current_term,
             pinned: view.pin.as_ref().map(ToString::to_string),
             applied: view.applied_index(),

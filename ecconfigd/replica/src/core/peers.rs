@@ -98,6 +98,7 @@ impl Core {
     pub async fn measured_member_states(&self) -> Vec<(MemberState, Option<Measurements>)> {
         let metrics = self.inner.proposer.raft.metrics().borrow_watched().clone();
         let members = metrics.membership_config.membership();
+        let leader = self.inner.proposer.election.leader(&metrics);
         let states = members.nodes().map(|(id, node)| async {
             let (id, node) = (*id, node.clone());
             let (problem, measured) = match &self.inner.client {
@@ -108,7 +109,7 @@ impl Core {
                 },
                 None => (None, None),
             };
-            (MemberState { node: node.name, leads: metrics.current_leader == Some(id), trouble: problem }, measured)
+            (MemberState { node: node.name, leads: leader == Some(id), trouble: problem }, measured)
         });
         futures::future::join_all(states).await
     }

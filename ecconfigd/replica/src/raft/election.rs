@@ -117,6 +117,15 @@ impl Election {
         locked(&self.state).obstacle
     }
 
+    /// The newest leader that this member has heard. openraft shows one only when its vote is on the disk, which may hang.
+    pub(crate) fn leader<C: RaftTypes>(&self, metrics: &openraft::RaftMetrics<C>) -> Option<u64> {
+        let state = self.state();
+        match state.phase {
+            Phase::Following(leader) if state.ballot > ballot(&metrics.vote) => Some(leader),
+            _ => metrics.current_leader,
+        }
+    }
+
     /// Records entries or a heartbeat of the leader with this vote.
     pub(crate) fn hear(&self, leader: &Vote) {
         self.hear_ballot(ballot(leader));
