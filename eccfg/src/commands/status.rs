@@ -183,6 +183,9 @@ fn position(mount: &MountStatus, head: Option<&Head>) -> String {
     let here = format!("revision {} ({})", base.revision, &base.commit.to_string()[..10]);
     match head {
         None => here,
+        Some(head) if head.revision == base.revision && head.commit != base.commit.to_string() => {
+            format!("{here}, but the server's revision {} is another commit ({:.10})", head.revision, head.commit)
+        }
         Some(head) if head.revision == base.revision => format!("{here}, up to date"),
         Some(head) if head.revision > base.revision => {
             let behind = head.revision - base.revision;
