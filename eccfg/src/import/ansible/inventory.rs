@@ -75,13 +75,14 @@ impl Inventory {
 
     pub fn add_hosts(&mut self, group: &str, pattern: &str, variables: &Variables) -> Parsed<()> {
         for host in expanded(pattern)? {
-            let with_port = host.split_once(':').and_then(|(name, port)| Some((name, port.parse::<u16>().ok()?)));
-            let host = with_port.map_or(host.as_str(), |(name, _)| name);
-            let port = with_port.map(|(_, port)| ("ansible_port".to_owned(), Value::from(port)));
-            let variables: Variables = port.into_iter().chain(variables.clone()).collect();
+            // The port is that of SSH.
+            let host = host
+                .split_once(':')
+                .filter(|(_, port)| port.parse::<u16>().is_ok())
+                .map_or(host.as_str(), |(name, _)| name);
             match self.hosts.iter_mut().find(|(known, _)| known == host) {
-                Some((_, known)) => known.extend(variables),
-                None => self.hosts.push((host.to_owned(), variables)),
+                Some((_, known)) => known.extend(variables.clone()),
+                None => self.hosts.push((host.to_owned(), variables.clone())),
             }
             let members = &mut self.group(group).hosts;
             let position = members.len();
@@ -101,23 +102,6 @@ impl Inventory {
                 ));
             } else if !self.hosts.iter().filter_map(|(host, _)| group.hosts.get(host)).is_sorted() {
                 notes.push(format!("the hosts of the group {name} get another order, that of cluster.toml"));
-            }
-        }
-        notes
-    }
-
-    /// What `groups` will show otherwise than Ansible does.
-    pub fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (name, group) in self.groups.iter().filter(|(name, _)| ![ALL, "ungrouped"].contains(&name.as_str())) {
-            if group.hosts.is_empty() && !self.groups.values().any(|child| child.parents.contains(name)) {
-                notes.push(format!(
-                    "the group {name} has no hosts; write `groups['{name}'] | default([])` in templates"
-                ));
-            } else if !self.hosts.iter().filter_map(|(host, _)| group.hosts.get(host)).is_sorted() {
-                notes.push(format!(
-                    "groups['{name}'] gets the order of cluster.toml, which is not that of the inventory"
-                ));
             }
         }
         notes

@@ -117,10 +117,6 @@ impl Importer<'_> {
             self.layers.notes.push("ansible_managed of ansible.cfg is not imported; set it in default/vars.yml".into());
         }
         self.layers.notes.extend(inventory.differences());
-        if setting(project, "ansible_managed").is_some() {
-            self.layers.notes.push("ansible_managed of ansible.cfg is not imported; set it in default/vars.yml".into());
-        }
-        self.layers.notes.extend(inventory.notes());
         let mut from_files = BTreeMap::new();
         for (name, group) in &inventory.groups {
             let own = self.files_of("group_vars", name)?;
@@ -234,8 +230,6 @@ impl Importer<'_> {
                 notes.push(format!("{path}: {name} is a password of Ansible's own, and is left out"));
             } else if ["node", "nodes", "vips", "document"].contains(&name.as_str()) {
                 notes.push(format!("{path}: templates have a built-in {name}; write vars.{name} for yours"));
-            } else if ["node", "nodes", "vips"].contains(&name.as_str()) {
-                notes.push(format!("{path}: in templates, {name} is not this variable; write vars.{name} there"));
             } else if has_vault(value) {
                 notes.push(format!(
                     "{path}: {name} has a vault value, which is not decrypted; a template that uses it is refused"
