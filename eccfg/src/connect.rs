@@ -132,14 +132,16 @@ impl Context<'_> {
     }
 }
 
-/// Makes a client learn the other servers, unless `--server` asks for certain ones. The list is kept for the user, and
-/// on a node of this cluster also beside its identity, where the agent renews it.
+/// Makes a client learn the other servers, unless `--server` asks for certain ones. On a node of this cluster the list
+/// is beside its identity, where the agent renews it. A user who cannot write there keeps another one.
 fn learning(client: ApiClient, settings: &Settings, environment: &Environment, ca_pem: &str) -> ApiClient {
     let authorities = Fingerprint::of_pem_bundle(ca_pem);
     let Some(ca) = authorities.first().filter(|_| !settings.has_server_option) else { return client };
     let of_user = environment.user_state().map(|dir| dir.join(format!("servers-{:.16}.json", ca.to_string())));
     let identity = environment.identity();
     let is_node = read_ca(&identity.join("ca.pem")).is_ok_and(|pem| Fingerprint::of_pem_bundle(&pem).contains(ca));
+    let is_writable = is_node && nix::unistd::access(identity.as_path(), nix::unistd::AccessFlags::W_OK).is_ok();
+    let of_user = of_user.filter(|_| !is_writable);
     let of_node = is_node.then(|| identity.join(cluster::client::SERVERS_FILE));
     client.learning_servers(of_user.into_iter().chain(of_node).collect())
 }
