@@ -1,6 +1,6 @@
-//! The files of Debian machines: a tree that `debootstrap` makes, and layers with packages on it.
+//! The files of Debian machines: a tree that `debootstrap` makes, layers with packages on it, and apt repositories.
 //!
-//! Both stay below `target/`, where the next run finds them. Each appears under its name only when it is
+//! All stay below `target/`, where the next run finds them. Each appears under its name only when it is
 //! complete, and a lock lets one test make what the others wait for.
 
 use std::fs::File;
@@ -32,36 +32,75 @@ printf '#!/bin/sh\nexit 101\n' > "$1/usr/sbin/policy-rc.d"
 chmod +x "$1/usr/sbin/policy-rc.d"
 "#;
 
-/// Makes the layer `$1` on the tree `$2`, with the packages that the other arguments name.
+/// Makes the layer `$1` on the layers `$2`, by running the script `$3` there with the other arguments.
 const LAYER: &str = r#"
-layer=$1 tree=$2; shift 2
+layer=$1 below=$2 script=$3; shift 3
 mkdir "$layer/upper" "$layer/work" "$layer/root"
-mount -t overlay overlay -o "lowerdir=$tree,upperdir=$layer/upper,workdir=$layer/work" "$layer/root"
+mount -t overlay overlay -o "lowerdir=$below,upperdir=$layer/upper,workdir=$layer/work" "$layer/root"
 # nspawn makes files here by the name of the directory, which is the same for all layers.
 mount --mkdir -t tmpfs none /run/systemd/nspawn
 systemd-nspawn --quiet --directory="$layer/root" --register=no --keep-unit --as-pid2 --pipe --resolv-conf=bind-host \
-  env DEBIAN_FRONTEND=noninteractive http_proxy="$http_proxy" sh -ec '
-    apt-get update -qq
-    apt-get install -y -qq --no-install-recommends "$@"
-    rm -r /usr/sbin/policy-rc.d /var/lib/apt/lists/*' sh "$@"
+  env DEBIAN_FRONTEND=noninteractive http_proxy="$http_proxy" sh -ec "$script" sh "$@"
 umount "$layer/root"
 "#;
 
-/// The directories of a tree with these packages, as `mount` wants them for an overlay.
-pub fn layers(debian: Debian, packages: &[&str]) -> String {
-    needs(&[Root, Tool("debootstrap"), Tool("systemd-nspawn"), Tool("ip")]);
-    let release = match debian {
-        Debian::Bookworm => "bookworm",
-        Debian::Trixie => "trixie",
-    };
-    let dir = crate::kept_dir().join("machines").join(release);
-    std::fs::create_dir_all(&dir).unwrap();
-    let packages = [&ALWAYS[..], packages].concat();
-    let (tree, layer) = (dir.join("tree"), dir.join(packages.join("+")));
-    make(&tree, TREE, &[release]);
-    let tree = tree.to_str().unwrap();
-    make(&layer, LAYER, &[&[tree][..], &packages].concat());
-    format!("{}/upper:{tree}", layer.display())
+/// Installs the packages that the arguments name.
+const INSTALL: &str = r#"
+apt-get update -qq
+apt-get install -y -qq --no-install-recommends "$@"
+rm -r /usr/sbin/policy-rc.d /var/lib/apt/lists/*
+"#;
+
+/// Makes a repository of the packages that the arguments name, with what they need, and makes it apt's only source.
+const OFFER: &str = r#"
+mkdir -p /srv/packages/partial; cd /srv/packages
+apt-get update -qq
+apt-get install -y -qq --no-install-recommends --download-only -o Dir::Cache::archives="$PWD" "$@"
+for file in *.deb; do
+  # An epoch is %3a in the name, which apt would decode.
+  name=${file%%_*}.deb; mv "$file" "$name"
+  dpkg-deb --field "$name"
+  printf 'Filename: ./%s\nSize: %s\nSHA256: %.64s\n\n' "$name" "$(stat -c %s "$name")" "$(sha256sum "$name")"
+done > Packages
+rm -rf partial lock /var/lib/apt/lists/* /var/cache/apt/*.bin /etc/apt/sources.list.d/*
+echo 'deb [trusted=yes] file:/srv/packages ./' > /etc/apt/sources.list
+"#;
+
+/// The files with which a machine begins.
+#[derive(Debug, Clone)]
+pub struct Image {
+    /// The directory of the uppermost layer.
+    top: PathBuf,
+    /// All directories, as `mount` wants them for an overlay.
+    pub(super) layers: String,
+}
+
+impl Image {
+    /// A release with these packages installed.
+    pub fn new(debian: Debian, packages: &[&str]) -> Image {
+        needs(&[Root, Tool("debootstrap"), Tool("systemd-nspawn"), Tool("ip")]);
+        let release = match debian {
+            Debian::Bookworm => "bookworm",
+            Debian::Trixie => "trixie",
+        };
+        let dir = crate::kept_dir().join("machines").join(release);
+        std::fs::create_dir_all(&dir).unwrap();
+        let tree = dir.join("tree");
+        make(&tree, TREE, &[release]);
+        let packages = [&ALWAYS[..], packages].concat();
+        Image::layer(dir.join(packages.join("+")), tree.to_str().unwrap(), INSTALL, &packages)
+    }
+
+    /// Adds a local apt repository with these packages. As on a new machine, apt has not read its index yet.
+    #[must_use]
+    pub fn offering(&self, packages: &[&str]) -> Image {
+        Image::layer(self.top.join(format!("offer+{}", packages.join("+"))), &self.layers, OFFER, packages)
+    }
+
+    fn layer(top: PathBuf, below: &str, script: &str, packages: &[&str]) -> Image {
+        make(&top, LAYER, &[&[below, script][..], packages].concat());
+        Image { layers: format!("{}/upper:{below}", top.display()), top }
+    }
 }
 
 /// Runs a script that fills a new directory, unless it exists. The directory is the script's first argument.

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::process::{children_of, systemd_below};
 use crate::{binary, eventually};
 
-pub use debian::Debian;
+pub use debian::{Debian, Image};
 
 /// What most tests need: a service, and what the pages of the documentation use.
 pub const PACKAGES: &[&str] =
@@ -29,7 +29,11 @@ pub const PACKAGES: &[&str] =
 pub struct Machines {
     dir: TempDir,
     network: Child,
+    /// The name and image of each machine, in the order of their addresses.
+    planned: Vec<(String, Image)>,
     booted: Vec<Machine>,
+    /// How many machines were started, also those that were destroyed since.
+    started: usize,
 }
 
 struct Machine {
@@ -101,37 +105,74 @@ impl Machines {
 
     /// The same with this release of Debian.
     pub fn boot_with(debian: Debian, names: &[&str], packages: &[&str]) -> Machines {
-        let layers = debian::layers(debian, packages);
+        let image = Image::new(debian, packages);
+        Machines::boot_images(&names.iter().map(|name| (*name, &image)).collect::<Vec<_>>())
+    }
+
+    /// Boots each machine from an image of its own.
+    pub fn boot_images(images: &[(&str, &Image)]) -> Machines {
         let mut network = ending_with_this_process();
         let mut network =
             network.args(["unshare", "--net", "sh", "-ec", NETWORK]).stdout(Stdio::piped()).spawn().unwrap();
         let mut ready = String::new();
         BufReader::new(network.stdout.take().unwrap()).read_line(&mut ready).unwrap();
         assert_eq!(ready, "ready\n", "the network cannot be made");
-        let mut machines = Machines { dir: tempfile::tempdir().unwrap(), network, booted: Vec::new() };
-        let hosts = names.iter().zip(1..).map(|(name, number)| format!("10.78.0.{number} {name}.example {name}\n"));
-        let hosts = format!("127.0.0.1 localhost\n{}", hosts.collect::<String>());
-        for (name, number) in names.iter().zip(1..) {
-            machines.start(name, number, &layers, &hosts);
-        }
+        let planned = images.iter().map(|&(name, image)| (name.to_owned(), image.clone())).collect();
+        let mut machines =
+            Machines { dir: tempfile::tempdir().unwrap(), network, planned, booted: Vec::new(), started: 0 };
+        images.iter().for_each(|(name, _)| machines.start(name));
         machines.booted.iter_mut().for_each(Machine::wait_for_boot);
-        names.iter().for_each(|name| machines.wait(name, "systemctl is-active --quiet multi-user.target"));
+        images.iter().for_each(|(name, _)| machines.wait(name, "systemctl is-active --quiet multi-user.target"));
         machines
     }
 
-    fn start(&mut self, name: &str, number: usize, layers: &str, hosts: &str) {
+    /// Pulls the plug of a machine, and deletes its disk.
+    pub fn destroy(&mut self, name: &str) {
+        // The cable first, so that the others learn nothing from closed connections.
+        assert_eq!(self.outside(&format!("ip link delete p{} 2>&1", self.number(name))), "");
+        self.booted.retain(|machine| machine.name != name);
+        std::fs::remove_dir_all(self.dir.path().join(name)).unwrap();
+    }
+
+    /// Boots a new machine with the name, address and image of a destroyed one.
+    pub fn boot_anew(&mut self, name: &str) {
+        self.start(name);
+        self.booted.last_mut().unwrap().wait_for_boot();
+        self.wait(name, "systemctl is-active --quiet multi-user.target");
+    }
+
+    /// Where the files of a machine can be read without running anything on it.
+    pub fn root(&self, machine: &str) -> PathBuf {
+        format!("/proc/{}/root", self.leader(machine)).into()
+    }
+
+    /// The last part of a machine's address.
+    fn number(&self, machine: &str) -> usize {
+        self.planned.iter().position(|(name, _)| name == machine).expect("a machine of this name") + 1
+    }
+
+    fn hosts(&self) -> String {
+        let numbered = self.planned.iter().zip(1..);
+        let lines = numbered.map(|((name, _), number)| format!("10.78.0.{number} {name}.example {name}\n"));
+        format!("127.0.0.1 localhost\n{}", lines.collect::<String>())
+    }
+
+    fn start(&mut self, name: &str) {
+        self.started += 1;
+        let number = self.number(name);
+        let layers = self.planned[number - 1].1.layers.as_str();
         let dir = self.dir.path().join(name);
         for part in ["upper/etc", "work", "root"] {
             std::fs::create_dir_all(dir.join(part)).unwrap();
         }
         let write = |file: &str, text: &str| std::fs::write(dir.join("upper/etc").join(file), text).unwrap();
-        write("hosts", hosts);
+        write("hosts", &self.hosts());
         write("hostname", &format!("{name}\n"));
-        write("machine-id", &format!("{number:032x}\n"));
+        write("machine-id", &format!("{:032x}\n", self.started));
         write("resolv.conf", "");
         let console = dir.join("console");
         let log = File::create(&console).unwrap();
-        let group = format!("machine-{name}{}", self.dir.path().file_name().unwrap().display());
+        let group = format!("machine-{name}-{}{}", self.started, self.dir.path().file_name().unwrap().display());
         let mut container = ending_with_this_process();
         container.args(["unshare", "--net", "--mount", "sh", "-ec", BOOT, "sh"]).arg(&dir);
         container.args([layers, &self.network.id().to_string(), &number.to_string(), &group]);
