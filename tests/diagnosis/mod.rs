@@ -58,7 +58,7 @@ fn healthy(servers: usize, has_daemons: bool) -> Fleet {
 }
 
 fn play(fleet: &mut Fleet, Fault { code, cause, repair, remedy }: &Fault) {
-    let earlier = if *code == NO_BACKUP.code { 0 } else { fleet.events().len() };
+    let earlier = if *code == NO_BACKUP.code { 0 } else { events_until_end_of(fleet, code) };
     let has_event = |fleet: &mut Fleet, is_end: bool| {
         let mut events = fleet.events()[earlier..].iter().filter(|event| event["data"]["finding"]["code"] == *code);
         events.any(|event| (event["type"] == "finding_ended") == is_end).then_some(())
@@ -78,6 +78,15 @@ fn play(fleet: &mut Fleet, Fault { code, cause, repair, remedy }: &Fault) {
     }
     wait(&format!("the webhook gets the end of {code}"), || has_event(fleet, true));
     wait(&format!("none shows {code}"), || (shown(fleet, code) == [false; 4]).then_some(()));
+}
+
+/// An earlier fault may have had this finding as a side effect. It is sent again only after it has ended.
+fn events_until_end_of(fleet: &mut Fleet, code: &str) -> usize {
+    wait(&format!("an earlier {code} ends"), || {
+        let events = fleet.events();
+        let last = events.iter().rfind(|event| event["data"]["finding"]["code"] == code);
+        last.is_none_or(|event| event["type"] == "finding_ended").then_some(events.len())
+    })
 }
 
 /// Whether `doctor`, `node list`, the console and the metrics have a code.
