@@ -161,3 +161,18 @@ async fn join_tokens_end_with_their_creators_rights() {
         assert_eq!((is_live(&token), is_live(&foreign)), (stays, true), "{user}");
     }
 }
+
+#[tokio::test]
+async fn readers_token_keeps_and_shows_its_paths() {
+    let server = TestServer::start().await;
+    server.commit("default", &[("default/web/a", "a"), ("default/db/a", "a")]).await;
+    server.add_account("rita", json!({"role": "reader"})).await;
+    let request = server.anonymous(Method::POST, TOKENS).basic_auth("rita", Some(PASSWORD));
+    let token = created(request, json!({"name": "t", "paths": ["default:default/web"]})).await;
+    assert_eq!(status(&server, &token, "repos/default/files/default/web/a").await, 200);
+    assert_eq!(status(&server, &token, "repos/default/files/default/db/a").await, 404);
+    assert_eq!(status(&server, &token, "users/admin/rights").await, 403);
+    let own = with(&server, &token, Method::GET, "/api/v1/users/rita/rights").send().await.unwrap();
+    let own: Value = own.json().await.unwrap();
+    assert_eq!(own["warnings"], json!(["of these rights, your token has at most: read default:default/web"]));
+}

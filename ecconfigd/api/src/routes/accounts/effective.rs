@@ -11,7 +11,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::find_user;
-use crate::accounts::{Action, Caller, authorize};
+use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
 use crate::extract::Path;
 use crate::problem::ApiError;
@@ -32,16 +32,27 @@ async fn account_rights(
     caller: Caller,
     Path(name): Path<String>,
 ) -> Result<JsonBody<AccountRights>, ApiError> {
-    authorize(&caller, if caller.name() == name { Action::OwnAccount } else { Action::AllAccounts })?;
+    if !matches!(&caller.principal, Principal::User { name: own, .. } if *own == name) {
+        authorize(&caller, Action::AllAccounts)?;
+    }
+    let limit = match caller.actor().record().token {
+        Some(id) => app.core.accounts().token_limit(&id)?,
+        None => None,
+    };
     let account = app.core.accounts().account(&name)?;
     let own = GrantRecord { role: find_user(&app, &name)?.role, limits: account.limits };
     let mut groups = app.core.accounts().groups()?;
     groups.retain(|(group, _)| account.groups.contains(group));
     // Thousands of patterns take time to compile.
-    app.blocking(move || explain(name, &own, &groups)).await.map(JsonBody)
+    app.blocking(move || explain(name, &own, &groups, limit.as_ref())).await.map(JsonBody)
 }
 
-fn explain(name: String, own: &GrantRecord, groups: &[(String, GrantRecord)]) -> Result<AccountRights, ApiError> {
+fn explain(
+    name: String,
+    own: &GrantRecord,
+    groups: &[(String, GrantRecord)],
+    token_limit: Option<&GrantRecord>,
+) -> Result<AccountRights, ApiError> {
     let compile = |record| Grant::new(record).map_err(|error| ApiError::internal(&error));
     let own_grant = compile(own)?;
     let own_patterns = readable(own, &own_grant);
@@ -59,6 +70,11 @@ fn explain(name: String, own: &GrantRecord, groups: &[(String, GrantRecord)]) ->
             let further = further.join(", ");
             warnings.push(format!("the group {group} lets {name} read more than its own limits allow: {further}"));
         }
+    }
+    if let Some(limit) = token_limit {
+        let allowed = rights_of(limit, &compile(limit)?, None);
+        let allowed: Vec<String> = allowed.iter().map(|right| format!("{} {}", right.right, right.scope())).collect();
+        warnings.push(format!("of these rights, your token has at most: {}", allowed.join("; ")));
     }
     Ok(AccountRights { name, rights, warnings })
 }

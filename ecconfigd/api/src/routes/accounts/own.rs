@@ -182,8 +182,8 @@ fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
     Ok(Some(record))
 }
 
-/// Lowers a limit to the highest role of the account, which changes nothing about what the token may do now. The list
-/// and the audit log then name no role that it lacks, and it does not gain that role when the account does.
+/// Lowers a limit to the highest role of the account. The list and the audit log then name no role that the token
+/// lacks, and it does not gain that role when the account does. A reader's paths limit what it reads.
 fn within(limit: GrantRecord, account: &Rights) -> GrantRecord {
     let has = |role| account.grants.iter().any(|grant| grant.role == role);
     let GrantRecord { role, mut limits } = limit;
@@ -193,10 +193,6 @@ fn within(limit: GrantRecord, account: &Rights) -> GrantRecord {
     if has(Role::Committer) {
         limits.control = account.grants.iter().any(|grant| grant.control);
         return GrantRecord { role: Role::Committer, limits };
-    }
-    // Alone, they have limited only what it writes.
-    if limits.read.is_empty() {
-        limits.paths.clear();
     }
     GrantRecord { role: Role::Reader, limits }
 }
