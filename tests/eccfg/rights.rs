@@ -168,3 +168,25 @@ fn login_is_kept_in_private_files() {
     let other = in_home(&["login"]).output().expect("eccfg runs");
     assert!(String::from_utf8_lossy(&other.stderr).contains("has another login"), "{other:?}");
 }
+
+#[test]
+fn laptop_without_working_copy_uses_its_login() {
+    let server = Server::start();
+    let session = Session::new(&server);
+    let password = |name: &str| {
+        std::fs::write(session.dir().join(name), format!("the {name} password\n")).expect("a file");
+        std::fs::File::open(session.dir().join(name)).expect("it was written")
+    };
+    let on_laptop = |args: &[&str]| {
+        let mut command = session.command(args);
+        command.env("HOME", session.dir().join("home")).env_remove("XDG_CONFIG_HOME");
+        command.env_remove("ECCFG_USERNAME").env_remove("ECCFG_PASSWORD_FILE");
+        command
+    };
+    ok(session.command(&["user", "add", "al", "--role", "committer", "--password-stdin"]).stdin(password("old")));
+    ok(&mut on_laptop(&["login", "--username", "al", "--password-file", "old"]));
+    ok(&mut on_laptop(&["put", "old", "default/motd", "-m", "Greet"]));
+    assert!(ok(&mut on_laptop(&["log", "default/motd"])).contains("Greet"));
+    ok(on_laptop(&["password", "--password-file", "old", "--password-stdin"]).stdin(password("new")));
+    ok(&mut on_laptop(&["login", "--username", "al", "--password-file", "new"]));
+}

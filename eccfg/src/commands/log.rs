@@ -64,17 +64,17 @@ fn subject(
     let Some(file) = &args.file else {
         return Ok((cx.repo_or_outer(args.repo.as_deref(), wc), None));
     };
-    let wc = match wc {
-        Some(wc) => wc.clone(),
-        None => cx.working_copy()?,
+    let Some(wc) = wc else {
+        let subject = cx.subject(file, None, &cx.repo_or_outer(None, None))?;
+        return Ok((subject.repo, subject.path.map(|path| path.to_string())));
     };
-    match working_copy::relative_paths(&wc, &cx.environment, std::slice::from_ref(file))?.first() {
+    match working_copy::relative_paths(wc, &cx.environment, std::slice::from_ref(file))?.first() {
         // The directory of a mount stands for its whole repository.
         Some(path) => match wc.mounts().iter().find(|mount| mount.at.as_bytes() == path.as_bytes()) {
             Some(mount) => Ok((mount.name.clone(), None)),
-            None => working_copy::split(&wc, path).map(|(repo, inside)| (repo, Some(inside.to_string()))),
+            None => working_copy::split(wc, path).map(|(repo, inside)| (repo, Some(inside.to_string()))),
         },
-        None => Ok((cx.repo_or_outer(None, Some(&wc)), None)),
+        None => Ok((cx.repo_or_outer(None, Some(wc)), None)),
     }
 }
 

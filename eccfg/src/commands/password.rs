@@ -1,14 +1,17 @@
 //! `eccfg password`.
 
+use cluster::api::Whoami;
 use cluster::client::Credentials;
+use repos::worktree::WorkingCopy;
 
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::machine;
+use crate::options::CommonOptions;
 use crate::prompt::{Terminal, secret_from_stdin, yes_or_no};
-use crate::settings::Secret;
+use crate::settings::{Secret, Settings};
 
 /// Change your password
 ///
@@ -63,6 +66,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         return reset(args, username, cx).await;
     }
     let wc = cx.working_copy_if_any()?;
+    if cx.settings()?.username.is_none()
+        && let Some(account) = logged_in_account(wc.as_ref(), cx).await
+        && let Some(settings) = &mut cx.settings
+    {
+        settings.username = Some(account);
+    }
     let client = cx.connect(wc.as_ref(), Access::Password).await?;
     let Credentials::Basic { username, password: old } = client.api().credentials().clone() else {
         return Err(CommandError::failed("changing the password needs the present one")
@@ -76,6 +85,16 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     cx.ui.progress(format!("Changed the password of {username}"))?;
     Ok(0)
+}
+
+/// The account of the token that `eccfg login` has stored, while that token is valid.
+async fn logged_in_account(wc: Option<&WorkingCopy>, cx: &mut Context<'_>) -> Option<String> {
+    let token_file = Settings::token_file(&cx.environment.user_config()?).ok()??;
+    let options =
+        CommonOptions { token_file: Some(token_file), password: None, password_file: None, ..cx.options.clone() };
+    let mut with_token = Context::new(cx.environment.clone(), options, cx.ui);
+    let client = with_token.connect(wc, Access::Unprompted).await.ok()?;
+    Some(client.api().get_json::<Whoami>("/api/v1/whoami").await.ok()?.name)
 }
 
 /// Proves with the key of this server, which only root can read, that the machine is one of the cluster's.
