@@ -66,9 +66,15 @@ pub struct RemoveArgs {
 /// The arguments of `block`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BlockArgs {
+    #[serde(alias = "address")]
     pub block: String,
+    #[serde(alias = "for", default = "default_block_time")]
     pub duration: HumanDuration,
     pub reason: Option<String>,
+}
+
+fn default_block_time() -> HumanDuration {
+    HumanDuration::from_secs(3600)
 }
 
 /// The answer to `rules`: what `cidr test` needs.
@@ -172,8 +178,8 @@ pub fn router(service: Arc<Service>) -> Router {
     });
     // Of root, whose events may set off alarms.
     let router = add(router, "add", "Counts lines of the text protocol", |s, a, _| Box::pin(add_lines_of_root(s, a)));
-    let router = add(router, "block", "Blocks addresses on all nodes", |s, a, _| Box::pin(block(s, a)));
-    let router = add(router, "unblock", "Removes blocks of alarms on all nodes", |s, a, _| Box::pin(unblock(s, a)));
+    let router = add(router, declared::BLOCK.name, declared::BLOCK.help, |s, a, _| Box::pin(block(s, a)));
+    let router = add(router, declared::UNBLOCK.name, declared::UNBLOCK.help, |s, a, _| Box::pin(unblock(s, a)));
     let router = add(router, declared::STATUS.name, declared::STATUS.help, |s, _, _| {
         Box::pin(blocking_command(move || Ok(status(&s))))
     });
@@ -279,7 +285,8 @@ async fn block(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
 }
 
 async fn unblock(service: Arc<Service>, args: Value) -> Result<Value, Failure> {
-    let block: String = parse_args(args)?;
+    // A server sends named arguments, and the command line the address alone.
+    let block: String = parse_args(args.get("address").unwrap_or(&args).clone())?;
     blocking_command(move || {
         let wanted = parse(&block)?;
         let removed = service.unblock(&wanted);

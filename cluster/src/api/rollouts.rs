@@ -152,6 +152,21 @@ pub struct SubclusterRollout {
     pub at_once: bool,
     /// In their order. Empty before the rollout has begun, and some time after it has ended.
     pub rings: Vec<RolloutRing>,
+    /// What is left of the hold of the newest ring. Absent until its nodes are healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
+    pub hold_left: Option<HumanDuration>,
+}
+
+/// A revision in the history of rollouts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct RolloutSummary {
+    pub revision: u64,
+    /// As in the revision's rollout, but without their rings.
+    pub subclusters: Vec<SubclusterRollout>,
+    /// The revision is reverted unless it is confirmed.
+    pub unconfirmed: bool,
 }
 
 /// Nodes that get a revision together.

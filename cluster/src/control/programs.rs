@@ -105,7 +105,17 @@ pub mod cidr {
     pub static LOOKUP: Declaration =
         read("lookup", "the lists that have an address", &[required("addresses", Rest("\n")), option("list", Text)]);
     pub static STATUS: Declaration = read("status", "the settings in use and the state of the outbox", &[]);
-    pub(super) static ALL: &[&Declaration] = &[&QUERY, &SERIES, &LISTS, &BLOCKS, &LOOKUP, &STATUS, &METRICS];
+    pub static BLOCK: Declaration = change(
+        "block",
+        "block an address or a network on all nodes of the subcluster",
+        &[required("address", Text), option("for", Text), option("reason", Text)],
+    );
+    pub static UNBLOCK: Declaration =
+        change("unblock", "end a block on all nodes of the subcluster", &[required("address", Text)]);
+    /// Blocks reach the firewall, so servers send `block` and `unblock` only for a client with `control` over this file.
+    pub const BLOCKING_DOCUMENT: &str = "default/cidr.toml";
+    pub(super) static ALL: &[&Declaration] =
+        &[&QUERY, &SERIES, &LISTS, &BLOCKS, &BLOCK, &UNBLOCK, &LOOKUP, &STATUS, &METRICS];
 }
 
 pub mod duravip {
@@ -180,7 +190,12 @@ pub mod logd {
             flag("json"),
         ],
     );
-    pub(super) static ALL: &[&Declaration] = &[&LOGS, &LAG, &TAIL, &GREP, &METRICS];
+    pub static TRACE: Declaration = read(
+        "trace",
+        "the lines of one mail on all nodes, from the files of a manager",
+        &[LOG, required("id", Text), SINCE, UNTIL, flag("json")],
+    );
+    pub(super) static ALL: &[&Declaration] = &[&LOGS, &LAG, &TAIL, &GREP, &TRACE, &METRICS];
 }
 
 const fn read(name: &'static str, help: &'static str, arguments: &'static [Argument]) -> Declaration {

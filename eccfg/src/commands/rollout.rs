@@ -193,6 +193,7 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
         blocked: false,
         at_once: true,
         rings: vec![all],
+        hold_left: None,
     }]
 }
 

@@ -9,7 +9,7 @@ use regex::bytes::Regex;
 use super::select::{Found, Manager, Output, Request, Select};
 use crate::read::Filter;
 use crate::read::matcher::{Matcher, Options};
-use crate::read::trace::trace;
+use crate::read::trace::{MAX_IDS, trace};
 
 /// The lines of one id, which are held in memory. A word that has more is no id.
 const MAX_LINES: usize = 100_000;
@@ -30,7 +30,7 @@ pub struct Trace {
     #[arg(long, value_name = "REGEX")]
     pattern: Option<Regex>,
     /// Follow at most so many ids
-    #[arg(long, value_name = "NUMBER", default_value_t = 100)]
+    #[arg(long, value_name = "NUMBER", default_value_t = MAX_IDS)]
     max_ids: usize,
     #[command(flatten)]
     select: Select,

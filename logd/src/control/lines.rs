@@ -92,18 +92,10 @@ impl Control {
     /// The lines that match, up to the limits of a page. The result says where to continue.
     pub(super) async fn grep(&self, args: Value, parts: Parts) -> Result<Value, Failure> {
         let args: GrepArgs = arguments(args)?;
-        let time = |text: Option<&String>| text.map(|text| text.parse::<Moment>()).transpose();
-        let wrong_time = |error: TimeError| Failure::new(error.to_string()).code("usage");
-        let since = time(args.since.as_ref()).map_err(wrong_time)?;
-        let until = time(args.until.as_ref()).map_err(wrong_time)?;
+        let (since_us, until_us) = range(args.since.as_deref(), args.until.as_deref())?;
         let cursor = args.since.as_deref().and_then(Cursor::parse);
-        let mut filter = Filter {
-            log: args.log,
-            nodes: args.node.into_iter().collect(),
-            since_us: since.map(|since| since.us),
-            until_us: until.map(|until| until.after(since)),
-            ..Filter::default()
-        };
+        let mut filter =
+            Filter { log: args.log, nodes: args.node.into_iter().collect(), since_us, until_us, ..Filter::default() };
         if let (Some(begin), Some(end)) = (filter.since_us.filter(|_| cursor.is_none()), filter.until_us)
             && end <= begin
         {
@@ -137,7 +129,7 @@ impl Control {
     }
 
     /// The pattern of this manager's files, once the names of the filter are known to exist. Tells it the other logs.
-    async fn pattern_for(&self, filter: &mut Filter) -> Result<PathPattern, Failure> {
+    pub(super) async fn pattern_for(&self, filter: &mut Filter) -> Result<PathPattern, Failure> {
         let known =
             self.files().map_err(|failure| failure.hint("the managers in logd.toml have the lines of all nodes"))?;
         let pattern = known.pattern.parse::<PathPattern>().map_err(|error| Failure::of(&error))?;
@@ -148,7 +140,15 @@ impl Control {
     }
 }
 
-async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+/// The beginning and the end of a search, in microseconds since 1970.
+pub(super) fn range(since: Option<&str>, until: Option<&str>) -> Result<(Option<u64>, Option<u64>), Failure> {
+    let wrong_time = |error: TimeError| Failure::new(error.to_string()).code("usage");
+    let since = since.map(str::parse::<Moment>).transpose().map_err(wrong_time)?;
+    let until = until.map(str::parse::<Moment>).transpose().map_err(wrong_time)?;
+    Ok((since.map(|since| since.us), until.map(|until| until.after(since))))
+}
+
+pub(super) async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
     blocking(work).await.map_err(|error| Failure::of(&error))
 }
 
@@ -161,7 +161,7 @@ fn limit(wanted: Option<usize>, default: usize) -> Result<usize, Failure> {
 }
 
 /// Sends lines as text, or as JSON objects.
-async fn send(parts: &Parts, mut lines: Vec<Row>, as_json: bool) -> Result<(), Failure> {
+pub(super) async fn send(parts: &Parts, mut lines: Vec<Row>, as_json: bool) -> Result<(), Failure> {
     while !lines.is_empty() {
         let mut bytes = 0;
         let fits = |row: &&Row| {

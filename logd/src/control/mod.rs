@@ -8,6 +8,7 @@ mod lines;
 pub mod messages;
 mod metrics;
 pub mod symptoms;
+mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -146,7 +147,7 @@ impl Control {
     /// The commands on the control socket.
     pub fn router(&self) -> Router {
         let [logs, lag, subscriber, files, inputs, probe, metrics] = std::array::from_fn(|_| self.clone());
-        let [tail, grep] = std::array::from_fn(|_| self.clone());
+        let [tail, grep, trace] = std::array::from_fn(|_| self.clone());
         let [hold, records, acknowledge] = std::array::from_fn(|_| self.subscriptions.clone());
         let symptoms = self.symptoms.clone();
         Router::new()
@@ -158,6 +159,10 @@ impl Control {
             .declare(&declared::GREP, move |args, parts| {
                 let control = grep.clone();
                 async move { control.grep(args, parts).await }
+            })
+            .declare(&declared::TRACE, move |args, parts| {
+                let control = trace.clone();
+                async move { control.trace(args, parts).await }
             })
             .declare(&declared::LOGS, move |args, _| {
                 let control = logs.clone();

@@ -137,7 +137,7 @@ impl Scan<'_> {
 
     /// The same from a position on. `each` is also called without a line, before more is read: all lines before
     /// that position have been passed.
-    fn steps(
+    pub(crate) fn steps(
         &self,
         from: Position,
         mut each: impl FnMut(Position, Option<Line<'_>>) -> io::Result<bool>,

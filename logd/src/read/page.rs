@@ -18,9 +18,9 @@ use crate::path::rfc3339_local;
 /// The default and the maximum number of lines of a page.
 pub const PAGE_LINES: (usize, usize) = (1_000, 10_000);
 /// The limit of a page's size; the last line may exceed it.
-const PAGE_BYTES: usize = 4 << 20;
+pub const PAGE_BYTES: usize = 4 << 20;
 /// The limit of the time spent on a page.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit of a compiled regular expression.
 const REGEX_BYTES: usize = 1 << 20;
 

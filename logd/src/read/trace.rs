@@ -14,6 +14,8 @@ use super::OwnedLine;
 
 /// How far a handover may be from the lines of the next relay: for slow transfers, buffers and clocks.
 pub const SLACK_US: u64 = 600_000_000;
+/// How many queue ids of one mail are followed by default.
+pub const MAX_IDS: usize = 100;
 
 /// What the next relay answers: Postfix, amavis, Exim and Sendmail.
 static NEXT_ID: LazyLock<Regex> = LazyLock::new(|| {

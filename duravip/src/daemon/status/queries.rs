@@ -221,9 +221,9 @@ pub fn reason_text(reason: Reason) -> &'static str {
     match reason {
         Reason::Pinned => "moved there by an operator",
         Reason::Preferred => "preferred there",
-        Reason::Unchanged => "it is there, and nothing asks for a move",
+        Reason::Unchanged => "the address stays with its current owner",
         Reason::OwnerSuspect => "its owner is silent and may still have it",
-        Reason::Balance => "that member had the least for its weight",
+        Reason::Balance => "that member had the fewest addresses for its weight",
         Reason::NoCandidate => "no member may have it",
         Reason::Conflict => "a host outside the cluster answers for it",
         Reason::NameMismatch => "members disagree about its name",

@@ -59,9 +59,9 @@ pub fn router(app: &Arc<App>, pages: impl FnOnce(Router) -> Arc<dyn Pages>) -> R
     let pages = pages(all.clone().with_state(app.clone()));
     all.merge(operations)
         .merge(pages.clone().routes())
-        .layer(from_fn_with_state((app.clone(), pages), surround))
         .fallback(extract::not_found)
         .method_not_allowed_fallback(extract::method_not_allowed)
+        .layer(from_fn_with_state((app.clone(), pages), surround))
         .with_state(app.clone())
 }
 
@@ -82,6 +82,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(own::routes())
         .merge(commands::routes())
         .merge(rollouts::commands())
+        .merge(nodes::rollout_history::routes())
         .merge(continuity::routes())
         .merge(undo::routes())
         .merge(findings::routes())

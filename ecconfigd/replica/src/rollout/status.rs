@@ -7,6 +7,7 @@ use cluster::units::HumanDuration;
 
 use super::history::why_reverted;
 use super::step::is_blocked;
+use super::timers::hold_end_ms;
 use super::witnesses;
 use crate::entry::{Head, Phase, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
@@ -53,7 +54,16 @@ fn status(
         let blocked = owed.is_some();
         let reason = reverted.or(owed).or_else(|| obstacle(view, subcluster));
         let subcluster = subcluster.to_string();
-        return SubclusterRollout { subcluster, state, reason, behind: None, blocked, at_once: true, rings };
+        return SubclusterRollout {
+            subcluster,
+            state,
+            reason,
+            behind: None,
+            blocked,
+            at_once: true,
+            rings,
+            hold_left: None,
+        };
     };
     let newest = record.newest.as_ref();
     // The next rollout brings a revision together with its revert.
@@ -87,7 +97,13 @@ fn status(
         blocked,
         at_once: false,
         rings,
+        hold_left: its.filter(|rollout| rollout.is_running()).and_then(|rollout| hold_left(view, rollout)),
     }
+}
+
+fn hold_left(view: &View, rollout: &Rollout) -> Option<HumanDuration> {
+    let left_ms = hold_end_ms(rollout)?.saturating_sub(view.clock_now_ms());
+    Some(HumanDuration::from_secs(left_ms.div_ceil(1000)))
 }
 
 /// Why the revert waits that blocks a subcluster.

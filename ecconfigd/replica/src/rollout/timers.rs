@@ -5,7 +5,7 @@ use cluster::api::{Timers, Unconfirmed};
 use super::confirm::has_begun;
 use super::step::running;
 use super::trees::Heads;
-use crate::entry::{NodeName, RepoName};
+use crate::entry::{NodeName, RepoName, Rollout};
 use crate::state::View;
 
 /// The timers of a node's target at a time of the cluster clock. Those at 0 change only with the records.
@@ -30,10 +30,13 @@ pub fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Head
     }
     let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
     let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
-    let hold_ms = rollout.filter(|rollout| rollout.ring_of(node) + 1 == rollout.active()).and_then(|rollout| {
-        let hold_ms = rollout.rings[rollout.active() - 1].hold_ms;
-        let end_ms = rollout.healthy_clock_ms?.saturating_add(hold_ms);
-        Some(end_ms.saturating_sub(clock_ms))
-    });
+    let holding = rollout.filter(|rollout| rollout.ring_of(node) + 1 == rollout.active());
+    let hold_ms = holding.and_then(hold_end_ms).map(|end_ms| end_ms.saturating_sub(clock_ms));
     Timers { unconfirmed, in_rings: rollout.is_some(), hold_ms }
+}
+
+/// When the hold of the newest ring ends, on the cluster clock. `None` until the ring is healthy.
+pub(super) fn hold_end_ms(rollout: &Rollout) -> Option<u64> {
+    let ring = rollout.rings.get(rollout.active().checked_sub(1)?)?;
+    Some(rollout.healthy_clock_ms?.saturating_add(ring.hold_ms))
 }

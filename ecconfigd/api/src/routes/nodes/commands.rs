@@ -278,6 +278,12 @@ impl App {
         if std::ptr::eq(command.declaration, &programs::agent::DISCARD) {
             self.may_discard(caller, &nodes)?;
         }
+        if [&programs::cidr::BLOCK, &programs::cidr::UNBLOCK].contains(&command.declaration) {
+            self.may_block(caller, &nodes)?;
+        }
+        if command.declaration == &programs::logd::TRACE {
+            self.core.rollouts().require_plans()?;
+        }
         let changes = command.declaration.changes;
         // A token or a limit may allow less than the account's role.
         let may = |role: &AccountRole| authorize(caller, Action::Command(*role)).is_ok();
@@ -296,6 +302,16 @@ impl App {
             let subcluster = &self.core.nodes().get(node)?.subcluster;
             authorize(caller, Action::Control(subcluster, node.as_str().as_bytes()))
         })
+    }
+
+    /// A block changes the firewall of all nodes of a subcluster, as a commit of their `cidr.toml` could.
+    fn may_block(&self, caller: &Caller, nodes: &[NodeName]) -> Result<(), ApiError> {
+        self.core.rollouts().require_plans()?;
+        for node in nodes {
+            let record = self.core.nodes().get(node)?;
+            authorize(caller, Action::Control(&record.subcluster, programs::cidr::BLOCKING_DOCUMENT.as_bytes()))?;
+        }
+        Ok(())
     }
 
     /// The nodes that a request selects. Their answers show their configuration, so the caller has to be

@@ -3,6 +3,7 @@
 pub(super) mod commands;
 pub(super) mod effective;
 pub(super) mod rendered;
+pub(super) mod rollout_history;
 pub(super) mod rollouts;
 pub(super) mod trust;
 pub(super) mod undo;

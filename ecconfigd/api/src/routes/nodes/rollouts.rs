@@ -193,12 +193,13 @@ impl Progress {
     }
 }
 
-/// Whether a client wants to know. It does not for the time since a node was heard.
+/// Whether a client wants to know. It does not for the time since a node was heard, or for that of a hold.
 fn differs(known: &Rollout, now: &Rollout) -> bool {
     let same = |(known, now): (&RolloutNode, &RolloutNode)| RolloutNode { heard: now.heard, ..known.clone() } == *now;
+    let untimed = |stage: &SubclusterRollout| SubclusterRollout { hold_left: None, ..stage.clone() };
     known.state != now.state
         || known.confirm_within.is_some() != now.confirm_within.is_some()
-        || known.subclusters != now.subclusters
+        || !known.subclusters.iter().map(untimed).eq(now.subclusters.iter().map(untimed))
         || !known.nodes.keys().eq(now.nodes.keys())
         || !known.nodes.values().zip(now.nodes.values()).all(same)
 }

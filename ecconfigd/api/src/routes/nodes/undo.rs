@@ -39,13 +39,13 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 /// Selects revisions.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Range {
+pub(super) struct Range {
     /// Only revisions after this one.
     #[serde(default, deserialize_with = "extract::number")]
-    after: Option<u64>,
+    pub(super) after: Option<u64>,
     /// Only revisions up to this one.
     #[serde(default, deserialize_with = "extract::number")]
-    upto: Option<u64>,
+    pub(super) upto: Option<u64>,
 }
 
 /// Lists the revisions that take earlier ones back, among the newest 10,000 of a range.
