@@ -120,9 +120,10 @@ fn read(file: &Path) -> Result<Effective, Failure> {
     Ok(Effective::from_document(document))
 }
 
-/// The names that scripts read from the control socket. Two of them are older than the variants' names.
+/// The names that scripts read from the control socket. Three of them are older than the variants' names.
 fn readiness_name(readiness: &Readiness) -> String {
     match readiness {
+        Readiness::NotReady(why) => format!("Starting({why:?})"),
         Readiness::DiskFull(why) => format!("OutOfRoom({why:?})"),
         Readiness::OutOfService(why) => format!("Out({why:?})"),
         other => format!("{other:?}"),

@@ -100,7 +100,11 @@ fn hung_disk_sends_agents_to_other_servers() {
     };
     arrives("default/before");
     lab.machine(&hung).disk().hang();
-    eventually("it is not ready", || (!lab.is_ready(&hung)).then_some(()));
+    eventually("it is not ready", || {
+        let ready =
+            lab.with_client(&[hung.as_str()], |client| async move { client.get_bytes("/readyz", 1 << 16).await });
+        ready.err().filter(|error| error.to_string().contains("not ready: the disk")).map(drop)
+    });
     doctor_says(&lab, &leader, &["server-disk-hung", "voters-fragile"]);
     // It would still apply an entry that the others have on their disks, but not many.
     for number in 0..40 {

@@ -197,6 +197,11 @@ fn lost_cluster_returns_from_a_backup() {
         lab.machine("n2").log().contains("the cluster was restored from a backup without it").then_some(())
     });
     assert!(!lab.is_ready("n2"));
+    let doctor = eventually("the old server knows what it is", || {
+        let output = lab.eccfg_command(&["n2"], &["doctor"]).output().unwrap();
+        String::from_utf8(output.stdout).ok().filter(|text| text.contains("server-no-member"))
+    });
+    assert!(!doctor.contains("server-down") && !doctor.contains("no-leader"), "{doctor}");
     lab.wipe("n2");
     let token = lab.join_token();
     lab.join_with("n2", &token, &[]);

@@ -83,6 +83,7 @@ pub enum ServerTrouble {
     Silent,
     ReadOnly,
     Starting,
+    NotReady,
     Stopping,
     Failed,
     OutOfService,
@@ -97,7 +98,15 @@ impl ServerTrouble {
 
     /// The trouble that a text names, and its cause.
     pub fn of(text: &str) -> (Self, &str) {
-        let known = [Self::Silent, Self::ReadOnly, Self::Starting, Self::Stopping, Self::Failed, Self::OutOfService];
+        let known = [
+            Self::Silent,
+            Self::ReadOnly,
+            Self::Starting,
+            Self::NotReady,
+            Self::Stopping,
+            Self::Failed,
+            Self::OutOfService,
+        ];
         let found = known.into_iter().find_map(|trouble| Some((trouble, text.strip_prefix(trouble.prefix())?)));
         found.unwrap_or((Self::Other, text))
     }
@@ -107,6 +116,7 @@ impl ServerTrouble {
             Self::Silent => "does not answer: ",
             Self::ReadOnly => "read-only: ",
             Self::Starting => "starting: ",
+            Self::NotReady => "not ready: ",
             Self::Stopping => "stopping",
             Self::Failed => "failed: ",
             Self::OutOfService => "this node is out of service: ",

@@ -85,7 +85,7 @@ fn report(results: &[ClusterFinding], all: bool, ui: &Ui) -> Vec<String> {
     let mut passed: BTreeMap<_, Vec<&ClusterFinding>> = BTreeMap::new();
     for result in results.iter().filter(|result| result.level == Level::Ok) {
         // A measurement says little without its machine.
-        let apart = matches!(result.check.as_str(), "sync" | "network").then_some(&result.node);
+        let apart = matches!(result.check.as_str(), "disk" | "sync" | "network").then_some(&result.node);
         passed.entry((&result.check, apart)).or_default().push(result);
     }
     // Without codes, the findings of released servers cannot be grouped.

@@ -195,11 +195,12 @@ impl Core {
     /// Waits until the core is ready; times out with the reason why it is not.
     pub async fn wait_ready(&self, timeout: Duration) -> Result<()> {
         let mut readiness = self.watch_readiness();
-        let decided = |now: &Readiness| !matches!(now, Readiness::Starting(_));
+        let decided = |now: &Readiness| !matches!(now, Readiness::Starting(_) | Readiness::NotReady(_));
         let _ = self.timing().within(timeout, readiness.wait_for(decided)).await;
         match self.readiness() {
             Readiness::Ready => Ok(()),
             Readiness::Starting(why)
+            | Readiness::NotReady(why)
             | Readiness::ReadOnly(why)
             | Readiness::DiskFull(why)
             | Readiness::OutOfService(why)

@@ -38,6 +38,17 @@ pub fn examine(
 }
 
 async fn run(app: &Arc<App>, deep: bool, events: &mpsc::Sender<DoctorEvent>) {
+    // A former member can examine nothing, and its diagnosis says so.
+    let (diagnosis, verdicts) = match app.core.quorum().removed() {
+        Some(_) => (super::fresh(app).await, Verdicts::default()),
+        None => check_servers(app, deep, events).await,
+    };
+    for line in lines(&diagnosis, verdicts, app.node_name().as_str()) {
+        drop(events.send(line).await);
+    }
+}
+
+async fn check_servers(app: &Arc<App>, deep: bool, events: &mpsc::Sender<DoctorEvent>) -> (Arc<Diagnosis>, Verdicts) {
     let own = app.node_name().as_str();
     let mut verdicts = Verdicts::default();
     if deep {
@@ -58,9 +69,7 @@ async fn run(app: &Arc<App>, deep: bool, events: &mpsc::Sender<DoctorEvent>) {
         Err(error) => verdicts.add(Found::new(&codes::EXAMINATION_INCOMPLETE, error.to_string())),
     }
     name_limited_accounts(app, &mut verdicts).await;
-    for line in lines(&diagnosis, verdicts, own) {
-        drop(events.send(line).await);
-    }
+    (diagnosis, verdicts)
 }
 
 /// Accounts are meant to have limits, so this is no finding. After an upgrade it shows whose commits may be refused.

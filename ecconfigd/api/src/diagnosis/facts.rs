@@ -27,6 +27,8 @@ use crate::findings::Survey;
 pub(super) struct Facts {
     /// The server that judges.
     pub own: String,
+    /// Why that server is no member any more, if so.
+    pub removed: Option<String>,
     pub now_ms: u64,
     pub clock_ms: u64,
     pub group: Group,
@@ -84,6 +86,7 @@ impl Facts {
         let survey = locked(&app.findings.survey).clone();
         Ok(Self {
             own: core.node_name().to_string(),
+            removed: core.quorum().removed(),
             now_ms: now_ms(),
             clock_ms: core.clock_ms(),
             group: core.group(),

@@ -245,7 +245,7 @@ impl Quorum<'_> {
     }
 
     /// Why this node is no member any more, if so.
-    pub(super) fn removed(self) -> Option<String> {
+    pub fn removed(self) -> Option<String> {
         locked(&self.connectivity.removed).clone()
     }
 

@@ -59,7 +59,7 @@ pub(super) async fn run(core: Core, readiness: watch::Sender<Readiness>) {
             (Some(why), ..) => Readiness::OutOfService(why),
             (None, Some(why), ..) => Readiness::ReadOnly(why),
             (None, None, false, _) => Readiness::Starting("catching up with the log".into()),
-            (None, None, true, Some(why)) => Readiness::Starting(why),
+            (None, None, true, Some(why)) => Readiness::NotReady(why),
             (None, None, true, None) => Readiness::Ready,
         };
         readiness.send_if_modified(|now| {

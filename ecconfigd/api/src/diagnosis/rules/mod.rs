@@ -10,12 +10,17 @@ mod servers;
 
 pub(super) use self::servers::of_checkup;
 use super::facts::Facts;
-use crate::findings::Verdicts;
+use crate::findings::{Found, Verdicts, codes};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 pub(super) fn judge(facts: &Facts) -> Verdicts {
     let mut verdicts = Verdicts::default();
+    // Its other facts describe a cluster that no longer exists, and their remedies would harm the present one.
+    if let Some(why) = &facts.removed {
+        verdicts.add(Found::new(&codes::SERVER_NO_MEMBER, why).on(&facts.own));
+        return verdicts;
+    }
     servers::judge(facts, &mut verdicts);
     let of_servers = verdicts.passed.len();
     continuity::judge(facts, &mut verdicts);

@@ -86,8 +86,10 @@ fn server(facts: &Facts, member: &MemberState, leader: Option<&str>, verdicts: &
         Some(ServerTrouble::Silent) => return verdicts.add(found(&codes::SERVER_DOWN)),
         Some(ServerTrouble::ReadOnly) => verdicts.add(found(&codes::SERVER_READ_ONLY)),
         // The cause has a finding of its own.
-        Some(ServerTrouble::Starting) if hangs(facts, node) => {}
-        Some(ServerTrouble::Starting | ServerTrouble::Stopping) => verdicts.add(found(&codes::SERVER_NOT_READY)),
+        Some(ServerTrouble::Starting | ServerTrouble::NotReady) if hangs(facts, node) => {}
+        Some(ServerTrouble::Starting | ServerTrouble::NotReady | ServerTrouble::Stopping) => {
+            verdicts.add(found(&codes::SERVER_NOT_READY))
+        }
         Some(ServerTrouble::OutOfService) => verdicts.add(found(&codes::SERVER_OUT_OF_SERVICE)),
         Some(ServerTrouble::Failed | ServerTrouble::Other) => verdicts.add(found(&codes::SERVER_FAILED)),
         None => {

@@ -14,6 +14,9 @@ kinds! {
     CONFIRMATION_PAUSED = warn("confirmation-paused", topic::ROLLOUT,
         "A restore has paused the confirmation of a commit",
         "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");
+    SERVER_NO_MEMBER = bad("server-no-member", topic::READY,
+        "The server that answers is no longer a member, and cannot examine the cluster",
+        "Run `systemctl disable --now ecconfigd` on {NODE}. Ask a present server with `eccfg doctor --server URL`.");
     SERVER_CLONED = warn("server-cloned", topic::IDENTITY,
         "A copy of a running server calls the cluster",
         "Stop the copy, or cut it off from the cluster's network. If it starts while {NODE} is down, it takes its place.");

@@ -357,7 +357,7 @@ async fn isolate(group: &mut Group, isolated: &str) -> Core {
         group.member_mut(other).kill().await;
     }
     let core = group.member(isolated).core().clone();
-    let reports = |_: &Group| matches!(core.readiness(), Readiness::Starting(_));
+    let reports = |_: &Group| matches!(core.readiness(), Readiness::Starting(_) | Readiness::NotReady(_));
     group.wait("it reports that it is isolated", reports).await;
     core
 }
