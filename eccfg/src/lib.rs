@@ -19,6 +19,7 @@ pub mod client;
 pub mod commands;
 pub mod connect;
 pub mod context;
+mod continuity;
 pub mod environment;
 pub mod error;
 mod findings;

@@ -5,6 +5,7 @@
 //! error.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster::api::{NodeReport, ServiceState, Target};
@@ -33,6 +34,9 @@ pub struct AgentStatus {
     /// Why `agent.toml` or `boot.toml` is not used as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings_error: Option<String>,
+    /// The agent's working copy, while the node waits for a new epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_copy: Option<PathBuf>,
 }
 
 /// What became of installed files that were edited by hand.

@@ -164,8 +164,13 @@ fn node_waits_for_a_new_epoch() {
     let before = commit(&lab, &["n1"], "before");
     web.wait_for(&lab, "before");
     take_snapshot(&lab, "n1");
+    let lost_first = commit(&lab, &["n1"], "lost first");
     let lost = commit(&lab, &["n1"], "lost");
     web.wait_for(&lab, "lost");
+    assert_eq!(watch_exec(&lab, before.revision), lost_first.commit);
+    let own = lab.path("own");
+    let own = own.to_str().unwrap();
+    lab.eccfg_ok(&["bootstrap", "--clustername", "default", "--wc", own]);
     assert_eq!(watch_exec(&lab, before.revision), lost.commit);
 
     // The numbers overtake those of the node while it is off.
@@ -173,18 +178,74 @@ fn node_waits_for_a_new_epoch() {
     return_from_snapshots(&mut lab, &["n1"]);
     lab.wait_ready("n1");
     let same_number = commit(&lab, &["n1"], "same number");
+    let second = commit(&lab, &["n1"], "second");
+    let pulled = lab.eccfg_ok(&["pull", "--wc", own]);
+    assert!(pulled.contains(&format!("from the lost revision {}", lost.revision)), "{pulled}");
     commit(&lab, &["n1"], "other");
     web.start_agent(&lab);
     assert!(wait_for_finding(&lab, "n1", "servers-went-back").remedy.contains("`eccfg cluster new-epoch`"));
     eventually("the node reports it", || {
         lab.eccfg_ok(&["node", "list", "--json"]).contains("keeps what it runs until").then_some(())
     });
+    let pulled = lab.eccfg_command(&["n1"], &["pull", "--wc"]).arg(lab.path("web1/conf")).output().unwrap();
+    assert!(String::from_utf8_lossy(&pulled.stderr).contains("keeps what it runs"), "{pulled:?}");
     assert_eq!(fs::read_to_string(lab.path("web1/conf/default/f.txt")).unwrap(), "lost");
 
     lab.eccfg_ok(&["cluster", "new-epoch"]);
     web.wait_for(&lab, "other");
     wait_for_end_of(&lab, "n1", "servers-went-back");
-    assert_eq!(watch_exec(&lab, before.revision), same_number.commit);
+    for head in [&before, &same_number, &second] {
+        assert_eq!(watch_exec(&lab, before.revision), head.commit);
+    }
     push_again(&lab, "n1", &lab.path("web1/conf"), &lost);
     web.wait_for(&lab, "lost");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn forgotten_confirmation_is_paused_before_the_epoch() {
+    let mut lab = Lab::cluster(1);
+    let mut web = Node::enroll(&lab, "web1");
+    web.start_agent(&lab);
+    let file = lab.path("f.txt");
+    fs::write(&file, "kept").unwrap();
+    lab.eccfg_ok(&["put", file.to_str().unwrap(), "default/f.txt", "--repo", "default", "--confirm", "10m"]);
+    web.wait_for(&lab, "kept");
+    take_snapshot(&lab, "n1");
+    lab.eccfg_ok(&["confirm"]);
+    eventually("the node knows of the confirmation", || {
+        let followed = fs::read_to_string(lab.path("web1/data/followed.json")).ok()?;
+        followed.contains(r#""confirmed":{"default""#).then_some(())
+    });
+
+    // No commit is lost, only the confirmation.
+    return_from_snapshots(&mut lab, &["n1"]);
+    wait_for_finding(&lab, "n1", "servers-went-back");
+    wait_for_finding(&lab, "n1", "confirmation-paused");
+    let begun = lab.eccfg_ok(&["cluster", "new-epoch"]);
+    assert!(begun.contains("paused: the confirmation"), "{begun}");
+    web.wait_for(&lab, "kept");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn epoch_overtakes_forgotten_ones_of_its_minute() {
+    let mut lab = Lab::cluster(1);
+    let mut web = Node::enroll(&lab, "web1");
+    web.start_agent(&lab);
+    commit(&lab, &["n1"], "before");
+    take_snapshot(&lab, "n1");
+    // These run ahead of the clock, so the test does not depend on the minute.
+    for _ in 0..5 {
+        lab.eccfg_ok(&["cluster", "new-epoch"]);
+    }
+    commit(&lab, &["n1"], "lost");
+    web.wait_for(&lab, "lost");
+    web.stop_agent();
+
+    return_from_snapshots(&mut lab, &["n1"]);
+    lab.wait_ready("n1");
+    lab.eccfg_ok(&["cluster", "new-epoch"]);
+    web.start_agent(&lab);
+    web.wait_for(&lab, "before");
 }

@@ -1,6 +1,6 @@
 //! Whether the servers still have the history that a client has followed, and the beginning of a new epoch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,12 @@ pub struct FollowedTarget {
     pub program: String,
     pub serial: u64,
     pub repos: BTreeMap<String, Head>,
+    /// When the program received it, in milliseconds since 1970.
+    #[serde(default)]
+    pub received_ms: u64,
+    /// The revisions that were confirmed since, by repository. A confirmation changes no serial.
+    #[serde(default)]
+    pub confirmed: BTreeMap<String, BTreeSet<u64>>,
 }
 
 /// How the servers' history relates to a [`FollowedTarget`].
@@ -33,6 +39,9 @@ pub struct RevisionContinuity {
     pub epoch: u64,
     /// The repository lacks that revision, or has it with another commit.
     pub lost: bool,
+    /// It is lost, and an epoch has begun since: the client continues after `resume`.
+    #[serde(default)]
+    pub taken_back: bool,
     /// The revision after which the client continues. Absent if it starts with the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resume: Option<Head>,

@@ -45,7 +45,9 @@ impl Gatekeeper {
             if let Some(retry) = self.retry {
                 tokio::time::sleep_until(retry).await;
             }
-            let Err(withheld) = self.guard.admit(&offered.target).await else { break };
+            let Err(withheld) = self.guard.admit_unconfirmed(&offered.target, &offered.timers.unconfirmed).await else {
+                break;
+            };
             if matches!(withheld, Withheld::WentBack) && self.reporter.set_held(true) {
                 tracing::error!("{withheld}");
             } else {

@@ -1,13 +1,19 @@
 //! `eccfg pull`.
 
+use std::collections::BTreeMap;
+
+use cluster::api::Head;
+use cluster::continuity::Withheld;
 use repos::worktree::{OnOverlap, StageOptions, WorkingCopy};
 
+use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::output::Style;
 use crate::update::{self, FileChange, Follow, UpdateSummary};
-use crate::{local_agent, working_copy};
+use crate::working_copy::CopyMetadata;
+use crate::{continuity, local_agent, working_copy};
 
 /// Update the working copy
 ///
@@ -52,19 +58,64 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         reason: "pull".into(),
         ..StageOptions::default()
     };
+    refuse_if_held(&wc).await?;
+    let before = update::bases(&wc)?;
     let summary = update::pull(&client, &wc, &follow, &options).await?;
     if !summary.changes.is_empty() && summary.conflicts.is_empty() {
         local_agent::wake().await;
     }
-    show(&summary, &wc, cx)
+    let lost = lost_bases(&client, before, &summary).await;
+    show_with_losses(&summary, &lost, &wc, cx)
+}
+
+/// An agent that waits for a new epoch would undo the update of its working copy at once.
+async fn refuse_if_held(wc: &WorkingCopy) -> Result<(), CommandError> {
+    let Some(node) = CopyMetadata::load(wc)?.node else { return Ok(()) };
+    let held = local_agent::status_of(&node).await.and_then(|status| status.held_copy);
+    if held.is_some() && held == wc.root().canonicalize().ok() {
+        return Err(
+            CommandError::failed(Withheld::WentBack.to_string()).or_hint("`eccfg doctor` names the lost commits")
+        );
+    }
+    Ok(())
+}
+
+/// Those of the working copy's former revisions that the servers have lost.
+async fn lost_bases(
+    client: &ConfigClient,
+    before: BTreeMap<String, Head>,
+    summary: &UpdateSummary,
+) -> BTreeMap<String, Head> {
+    let mut lost = BTreeMap::new();
+    for (repo, base) in before {
+        let is_current = summary.repos.get(&repo).is_some_and(|step| step.commit.to_string() == base.commit);
+        if !is_current && continuity::is_lost(client, &repo, &base).await {
+            lost.insert(repo, base);
+        }
+    }
+    lost
 }
 
 /// Prints what an update did. The status is 3 if it left conflicts to resolve.
 pub fn show(summary: &UpdateSummary, wc: &WorkingCopy, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    show_with_losses(summary, &BTreeMap::new(), wc, cx)
+}
+
+fn show_with_losses(
+    summary: &UpdateSummary,
+    lost: &BTreeMap<String, Head>,
+    wc: &WorkingCopy,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
+    for (repo, Head { revision, commit }) in lost {
+        cx.ui.warning(format!(
+            "the servers have lost r{revision} of {repo}; this working copy has it as commit {commit}"
+        ));
+    }
     if cx.ui.json() {
         cx.ui.json_document(summary)?;
     } else {
-        show_changes(summary, cx)?;
+        show_changes(summary, lost, cx)?;
     }
     show_side_effects(summary, wc, cx);
     if summary.conflicts.is_empty() {
@@ -78,7 +129,11 @@ pub fn show(summary: &UpdateSummary, wc: &WorkingCopy, cx: &mut Context<'_>) -> 
     })
 }
 
-fn show_changes(summary: &UpdateSummary, cx: &mut Context<'_>) -> Result<(), CommandError> {
+fn show_changes(
+    summary: &UpdateSummary,
+    lost: &BTreeMap<String, Head>,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
     for change in &summary.changes {
         let style = match change.change {
             FileChange::Added => Style::Green,
@@ -90,6 +145,9 @@ fn show_changes(summary: &UpdateSummary, cx: &mut Context<'_>) -> Result<(), Com
     }
     for (repo, step) in &summary.repos {
         let message = match step.from {
+            Some(from) if lost.contains_key(repo) => {
+                format!("Moved {repo} from the lost revision {from} to the servers' revision {}", step.to)
+            }
             Some(from) if from == step.to => format!("{repo} is at revision {} already", step.to),
             Some(from) => format!("Updated {repo} from revision {from} to {}", step.to),
             None => format!("Checked out {repo} at revision {}", step.to),

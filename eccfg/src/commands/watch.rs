@@ -5,19 +5,24 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use cluster::api::continuity::RevisionContinuity;
-use cluster::api::{ClientError, WatchEvent};
-use cluster::client::{Call, EventStream, Incoming, escape};
+use cluster::api::{ClientError, Head, WatchEvent};
+use cluster::client::{EventStream, Incoming};
 use cluster::error::Chain;
 use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
+use crate::continuity::Seen;
 use crate::error::CommandError;
 use crate::output::Style;
 
 /// How often servers that went back in time are asked whether a new epoch has begun.
 const EPOCH_INTERVAL: Duration = Duration::from_secs(2);
+/// If more revisions are lost, only their times tell where the histories part.
+const EARLIER_REVISIONS: usize = 64;
 
 /// Follow a repository, and run a command at every revision
 ///
@@ -49,7 +54,7 @@ pub struct Args {
 }
 
 /// The content of the `--state` file.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     repo: String,
     revision: u64,
@@ -60,6 +65,31 @@ struct State {
     /// The commit of the revision, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     commit: Option<String>,
+    /// A time at which the revision was the newest one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    time_ms: Option<u64>,
+    /// The revisions that were handled before, the oldest first. Unlike times, they also count if a snapshot has set
+    /// the servers' clocks back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    earlier: Vec<Head>,
+}
+
+impl State {
+    fn advance(&mut self, event: WatchEvent, epoch: Option<u64>) {
+        if let Some(commit) = self.commit.replace(event.commit) {
+            self.earlier.push(Head { revision: self.revision, commit });
+        }
+        if self.earlier.len() > EARLIER_REVISIONS {
+            self.earlier.remove(0);
+        }
+        self.revision = event.revision;
+        self.epoch = epoch;
+        self.time_ms = OffsetDateTime::parse(&event.time, &Rfc3339).ok().and_then(unix_ms);
+    }
+}
+
+fn unix_ms(time: OffsetDateTime) -> Option<u64> {
+    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
 fn first_epoch() -> Option<u64> {
@@ -83,7 +113,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let mut state = match (stored, args.after) {
         // Known without a server, so a watch can start before the servers do.
         (Some(known), _) => known,
-        (None, Some(revision)) => State { repo, revision, epoch: None, commit: None },
+        (None, Some(revision)) => State { repo, revision, ..State::default() },
         (None, None) => {
             let head = client.head(&repo).await?;
             State {
@@ -91,6 +121,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
                 revision: head.revision,
                 epoch: Some(client.cluster().await?.epoch),
                 commit: Some(head.commit),
+                time_ms: unix_ms(OffsetDateTime::now_utc()),
+                earlier: Vec::new(),
             }
         }
     };
@@ -105,12 +137,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         match next(&client, &mut events, &state, cx).await? {
             Change::Revision(event) => {
                 show(&event, args, cx)?;
-                state = State { revision: event.revision, epoch: events.epoch(), commit: Some(event.commit), ..state };
+                state.advance(event, events.epoch());
                 seen += 1;
             }
             Change::Restore(RevisionContinuity { epoch, resume, .. }) => {
                 cx.ui.note(format!("a restore of the cluster has taken back r{}", state.revision));
                 let (revision, commit) = resume.map_or((0, None), |head| (head.revision, Some(head.commit)));
+                state.earlier.retain(|head| head.revision < revision);
                 state = State { revision, epoch: Some(epoch), commit, ..state };
                 events = events_after(&client, &state, args);
                 seen += u64::from(args.exec.is_some());
@@ -181,7 +214,7 @@ async fn await_restore(client: &ConfigClient, state: &State, cx: &mut Context<'_
     let mut is_noted = false;
     loop {
         match ask_continuity(client, state, epoch).await {
-            Ok(found) if found.lost && found.epoch > epoch => return Some(found),
+            Ok(found) if found.taken_back => return Some(found),
             Ok(found) if found.lost && state.commit.is_some() => {
                 if !std::mem::replace(&mut is_noted, true) {
                     cx.ui.warning(format!(
@@ -197,13 +230,27 @@ async fn await_restore(client: &ConfigClient, state: &State, cx: &mut Context<'_
     }
 }
 
+/// Compares the last revision. If that was taken back, the answer is about the oldest one that was.
 async fn ask_continuity(client: &ConfigClient, state: &State, epoch: u64) -> Result<RevisionContinuity, ClientError> {
-    let call = Call::get(&format!("/api/v1/repos/{}/continuity", escape(&state.repo)));
-    let mut call = call.query("revision", state.revision).query("epoch", epoch);
-    if let Some(commit) = &state.commit {
-        call = call.query("commit", commit);
+    let last = Seen {
+        repo: &state.repo,
+        revision: state.revision,
+        epoch,
+        commit: state.commit.as_deref(),
+        time_ms: state.time_ms,
+    };
+    let mut found = last.compare(client).await?;
+    if !found.taken_back {
+        return Ok(found);
     }
-    client.api().send(call).await?.json().await
+    for head in state.earlier.iter().rev() {
+        let earlier = Seen { revision: head.revision, commit: Some(&head.commit), ..last }.compare(client).await?;
+        if !earlier.taken_back {
+            break;
+        }
+        found = earlier;
+    }
+    Ok(found)
 }
 
 fn show(event: &WatchEvent, args: &Args, cx: &mut Context<'_>) -> Result<(), CommandError> {
@@ -277,7 +324,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("state");
         assert_eq!(load(&file, "default").unwrap(), None);
-        let state = |revision, epoch| State { repo: "default".into(), revision, epoch: Some(epoch), commit: None };
+        let state =
+            |revision, epoch| State { repo: "default".into(), revision, epoch: Some(epoch), ..State::default() };
         store(&file, &state(47, 0)).unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), r#"{"repo":"default","revision":47}"#, "as released");
         assert_eq!(load(&file, "default").unwrap(), Some(state(47, 0)));

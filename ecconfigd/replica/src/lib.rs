@@ -9,6 +9,7 @@
 #![recursion_limit = "256"]
 
 pub mod actor;
+pub mod ahead;
 pub mod applied;
 pub mod certificates;
 mod cluster_toml;

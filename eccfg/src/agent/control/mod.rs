@@ -41,11 +41,13 @@ impl Commands {
     pub(crate) fn router(self) -> Router {
         let Commands { facts, status, outage, outbox, updates, retries, shutdown, wc, subcluster } = self;
         let (started, node) = (Instant::now(), locked(&status).node.clone());
+        let root = wc.clone();
         let now = move || {
             let mut status = locked(&status).clone();
             status.last_error = status.last_error.or_else(|| outage.borrow().clone());
             if outbox.borrow().is_held {
                 status.last_error = Some(cluster::continuity::Withheld::WentBack.to_string());
+                status.held_copy = root.canonicalize().ok();
             }
             status.health.clone_from(&outbox.borrow().states.services);
             status

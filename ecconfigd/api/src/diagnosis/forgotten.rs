@@ -1,37 +1,23 @@
 //! Records which targets and commits a node has that the cluster has forgotten.
 //!
-//! A program says so when it [asks whether it may go on](cluster::continuity). The record outlasts the new epoch,
-//! because the node's repositories still have the commits then.
+//! A program says so when it [asks whether it may go on](cluster::continuity).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::api::continuity::{FollowedTarget, TargetContinuity};
 use cluster::api::{Head, epoch};
 use cluster::sync::blocking;
+use ecconfigd_replica::ahead::AheadRecord;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{NodeName, ReportRecord};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::{Error, Result};
-use serde::{Deserialize, Serialize};
 
-/// The name under which the record stands among a node's reports.
-const NAME: &str = "+history";
 /// For so long, lost commits that are not pushed again are a finding.
 const SHOWN_MS: u64 = 7 * 24 * 3600 * 1000;
 /// A node's word moves the next epoch at most so far beyond the clock, or it could use up all numbers.
 const MAX_LEAD_MS: u64 = 366 * 24 * 3600 * 1000;
-
-/// JSON.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct Record {
-    /// The programs that wait for a new epoch, each with the epoch that it is in.
-    held: BTreeMap<String, u64>,
-    /// The heads in the node's working copy that the cluster lacks.
-    lost: BTreeMap<String, Head>,
-    lost_time_ms: u64,
-}
 
 /// What a node has of another history, as far as it still needs an operator.
 pub(super) struct Past {
@@ -43,12 +29,9 @@ pub(super) struct Past {
     pub rebuilt_as: u64,
 }
 
-impl Record {
-    /// Blocks.
-    fn read(core: &Core, node: &NodeName) -> Result<Self> {
-        let stored = core.diagnosis().condition(node, NAME)?;
-        Ok(stored.and_then(|stored| serde_json::from_slice(&stored.json).ok()).unwrap_or_default())
-    }
+/// Blocks.
+fn read(core: &Core, node: &NodeName) -> Result<AheadRecord> {
+    Ok(AheadRecord::parse(core.diagnosis().condition(node, AheadRecord::NAME)?))
 }
 
 impl Past {
@@ -59,7 +42,7 @@ impl Past {
             (Ok(repo), Ok(commit)) => !core.epochs().has_commit(&repo, commit),
             _ => false,
         };
-        let Record { mut held, lost, lost_time_ms } = Record::read(core, node)?;
+        let AheadRecord { mut held, lost, lost_time_ms, .. } = read(core, node)?;
         held.retain(|_, epoch| *epoch >= core.epoch());
         let is_shown = !held.is_empty() || is_recent(lost_time_ms);
         let rebuilds = core.continuity().rebuilds();
@@ -85,11 +68,14 @@ pub(crate) async fn record(
     found: &TargetContinuity,
 ) -> Result<()> {
     let (reader, name) = (core.clone(), node.clone());
-    let before = blocking(move || Record::read(&reader, &name)).await.map_err(Error::internal)??;
+    let before = blocking(move || read(&reader, &name)).await.map_err(Error::internal)??;
     let mut after = before.clone();
     after.held.remove(&followed.program);
     if found.went_back {
         after.held.insert(followed.program.clone(), epoch::of_serial(followed.serial));
+        if !before.is_held(core.epoch()) {
+            after.held_time_ms = now_ms();
+        }
     }
     // Other programs have files, and no commits.
     if followed.program == AGENT && !found.lost.is_empty() && found.lost != before.lost {
@@ -100,7 +86,7 @@ pub(crate) async fn record(
         return Ok(());
     }
     let json = serde_json::to_vec(&after).map_err(Error::internal)?;
-    core.reports().store(ReportRecord { node: node.clone(), program: NAME.to_owned(), json }).await
+    core.reports().store(ReportRecord { node: node.clone(), program: AheadRecord::NAME.to_owned(), json }).await
 }
 
 /// The newest epoch in which a program waits. The servers may have forgotten that one, too. Blocks.
@@ -108,7 +94,7 @@ pub(crate) fn newest_epoch(core: &Core) -> Result<u64> {
     let limit = epoch::next(now_ms() + MAX_LEAD_MS, 0);
     let mut newest = 0;
     for node in core.nodes().all() {
-        let epochs = Record::read(core, &node.name)?.held.into_values();
+        let epochs = read(core, &node.name)?.held.into_values();
         newest = epochs.filter(|epoch| *epoch <= limit).fold(newest, u64::max);
     }
     Ok(newest)

@@ -57,7 +57,7 @@ async fn of_target(
             heads.insert(repo, Head { revision: head.revision, commit: commit_id(&head.commit)? });
         }
     }
-    let found = app.core.epochs().compare_target(&node, followed.serial, &heads).await?;
+    let found = app.core.epochs().compare_target(&node, &followed, &heads).await?;
     // A program that has to wait asks again, and one that may go on does not depend on a write.
     if let Err(error) = forgotten::record(&app.core, &node, &followed, &found).await {
         tracing::warn!(%node, %error, "the diagnosis does not know yet what a node has followed");
@@ -76,6 +76,9 @@ struct Seen {
     epoch: Option<u64>,
     /// Its full commit id.
     commit: Option<String>,
+    /// Its time, in milliseconds since 1970. If it is lost, the client continues before all later revisions.
+    #[serde(default, deserialize_with = "extract::number")]
+    time_ms: Option<u64>,
 }
 
 /// Says whether a restore has taken back a revision, and where a watch continues.
@@ -92,7 +95,8 @@ async fn of_revision(
 ) -> Result<JsonBody<RevisionContinuity>, ApiError> {
     authorize(&caller, Action::ReadSome(&repo))?;
     let commit = seen.commit.as_deref().map(commit_id).transpose()?;
-    let found = app.core.epochs().compare_revision(&repo, seen.revision.unwrap_or(0), seen.epoch.unwrap_or(0), commit);
+    let (revision, epoch) = (seen.revision.unwrap_or(0), seen.epoch.unwrap_or(0));
+    let found = app.core.epochs().compare_revision(&repo, revision, epoch, commit, seen.time_ms);
     Ok(JsonBody(found.await?))
 }
 

@@ -33,10 +33,13 @@ const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
 const CONTACTS_INTERVAL: Duration = Duration::from_secs(3);
 /// After a step that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Nodes that have lost their server try again every ten seconds at the latest.
+const NODES_RETURN_WITHIN: Duration = Duration::from_secs(15);
 
 /// The leader's memory between two steps.
 #[derive(Default)]
 struct Memory {
+    leads_since: Option<Instant>,
     contacts: Option<(Instant, Contacts)>,
     /// The repositories that were searched for policies, and the cluster version then.
     searched: Option<(u32, BTreeSet<RepoName>)>,
@@ -45,6 +48,7 @@ struct Memory {
 /// Runs until the core stops.
 pub(super) async fn run(core: Core) {
     let mut batches = core.applied_batches();
+    let started_ms = core.inner.proposer.state.environment().wall_ms();
     let mut memory = Memory::default();
     let mut pause = IDLE_INTERVAL;
     while core.inner.stopping.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
@@ -54,7 +58,7 @@ pub(super) async fn run(core: Core) {
             continue;
         }
         batches.borrow_and_update();
-        match core.inner.stopping.run_until_cancelled(core.rollouts().take_step(&mut memory)).await {
+        match core.inner.stopping.run_until_cancelled(core.rollouts().take_step(&mut memory, started_ms)).await {
             Some(Ok(true)) => pause = NEXT_STEP,
             Some(Ok(false)) if rollout::is_due(&core.view()) => {
                 drop(tokio::time::timeout(SILENCE_INTERVAL, batches.changed()).await);
@@ -71,7 +75,9 @@ pub(super) async fn run(core: Core) {
 
 impl Rollouts<'_> {
     /// Takes the next step, and returns whether there was one.
-    async fn take_step(self, memory: &mut Memory) -> Result<bool> {
+    async fn take_step(self, memory: &mut Memory, started_ms: u64) -> Result<bool> {
+        let led = memory.leads_since.get_or_insert_with(Instant::now).elapsed();
+        let unverified_before_ms = (led < self.core.timing().stretch(NODES_RETURN_WITHIN)).then_some(started_ms);
         let view = self.core.view();
         let repos: BTreeSet<RepoName> = view.repos.keys().cloned().collect();
         if memory.searched.as_ref().is_none_or(|(version, known)| *version != view.version || *known != repos) {
@@ -88,7 +94,8 @@ impl Rollouts<'_> {
         let contacts = self.recent_contacts(memory, &view).await;
         let state = self.core.inner.proposer.state.clone();
         let next = blocking(move || {
-            let observed = rollout::observe(&state, &view, &contacts)?;
+            let mut observed = rollout::observe(&state, &view, &contacts)?;
+            observed.unverified_before_ms = unverified_before_ms;
             rollout::next(&state, &view, &observed)
         });
         match next.await.map_err(Error::internal)?? {

@@ -276,6 +276,8 @@ pub enum Op {
     /// Begins an epoch after the present one, and after this one.
     BeginEpoch {
         after: u64,
+        /// It only gives the last restore a higher number, unless that has one above `after` already.
+        renumbers: bool,
     },
 }
 

@@ -39,7 +39,7 @@ impl RevertsRecord {
     pub(crate) fn pause(&mut self) {
         self.version += 1;
         for confirmation in self.confirmations.iter_mut().filter(|one| one.is_pending()) {
-            confirmation.deadline_clock_ms = Some(NEVER);
+            confirmation.pause();
         }
     }
 
@@ -62,7 +62,11 @@ impl ConfirmationRecord {
         self.deadline_clock_ms == Some(NEVER)
     }
 
-    fn is_pending(&self) -> bool {
+    pub(crate) fn pause(&mut self) {
+        self.deadline_clock_ms = Some(NEVER);
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
         !self.revisions.is_empty() && self.deadline_clock_ms.is_some()
     }
 }

@@ -161,11 +161,11 @@ fn why_cut_off(node: &NodeName) -> String {
 }
 
 /// Turns confirmations that are due into reverts, and those of commits that have cut a node off.
-pub(super) fn expire(view: &View, clock_ms: u64) -> Option<Vec<Op>> {
+pub(super) fn expire(view: &View, clock_ms: u64, spared: &[&ConfirmationRecord]) -> Option<Vec<Op>> {
     let is_due = |confirmation: &ConfirmationRecord| {
         let runs = confirmation.revisions.is_empty() || has_begun(view, confirmation);
         let is_late = runs && confirmation.deadline_clock_ms.is_some_and(|deadline| deadline <= clock_ms);
-        is_late || cut_off(view, confirmation).is_some()
+        (is_late && !spared.iter().any(|one| **one == *confirmation)) || cut_off(view, confirmation).is_some()
     };
     if !view.reverts.confirmations.iter().any(is_due) {
         return None;

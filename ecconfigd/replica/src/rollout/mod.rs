@@ -20,6 +20,7 @@
 
 mod assessment;
 mod confirm;
+mod doubts;
 mod history;
 mod observation;
 mod operator;

@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 
 use super::assessment::Observation;
 use super::step::{Observed, needs_nodes};
+use crate::ahead::AheadRecord;
 use crate::applied::{AGENT, Agent, Contacts, first_line};
 use crate::entry::NodeName;
 use crate::error::Result;
@@ -16,6 +17,14 @@ use crate::state::{State, View};
 pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result<Observed> {
     let mut observed =
         Observed { clock_ms: view.clock_now_ms(), is_early: contacts.uncertain.is_some(), ..Observed::default() };
+    for node in view.nodes.values() {
+        let ahead = AheadRecord::parse(state.report(&node.name, AheadRecord::NAME)?);
+        if ahead.is_held(view.epoch()) {
+            observed.held.insert(node.subcluster.clone());
+            let since_ms = observed.ahead_since_ms.entry(node.subcluster.clone()).or_insert(u64::MAX);
+            *since_ms = ahead.held_time_ms.min(*since_ms);
+        }
+    }
     if !needs_nodes(view) {
         return Ok(observed);
     }

@@ -12,7 +12,7 @@ use super::assessment::{Observation, Verdict, assess};
 use super::history::{STOPPED, open_changes, other_parts};
 use super::revert::{self, Prepared};
 use super::trees::{self, Heads, policy_at};
-use super::{confirm, plan, undoing, witnesses};
+use super::{confirm, doubts, plan, undoing, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -34,6 +34,10 @@ pub(crate) struct Observed {
     pub(crate) is_early: bool,
     /// The subclusters with a node that waits for a new epoch. Its failure says nothing about any revision.
     pub(crate) held: BTreeSet<RepoName>,
+    /// Since when, by the wall clock, a subcluster is known to have a node that is ahead of the servers.
+    pub(crate) ahead_since_ms: BTreeMap<RepoName, u64>,
+    /// When this server started, perhaps from a snapshot. `None` once the nodes have had time to say so.
+    pub(crate) unverified_before_ms: Option<u64>,
 }
 
 /// Something that the leader has to do.
@@ -63,7 +67,10 @@ pub(crate) fn needs_nodes(view: &View) -> bool {
 ///
 /// Failures come first: nodes get their former revisions back before anything else happens.
 pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Option<Work>> {
-    if let Some(ops) = confirm::expire(view, observed.clock_ms) {
+    if let Some(op) = doubts::pause(state, view, observed)? {
+        return Ok(Some(Work::Propose(vec![op])));
+    }
+    if let Some(ops) = confirm::expire(view, observed.clock_ms, &doubts::spared(state, view, observed)?) {
         return Ok(Some(Work::Propose(ops)));
     }
     if let Some(op) = confirm::restart(view, observed.clock_ms) {

@@ -318,7 +318,7 @@ impl Applying<'_, '_> {
             Op::AllowReplace { node, token } => self.allow_replace(node, token),
             Op::SetAddress { node, raft_id, address } => self.set_address(node, *raft_id, address),
             Op::RebuildMember { node, former, run, lost } => self.rebuild_member(node, *former, *run, lost),
-            Op::BeginEpoch { after } => self.begin_epoch(*after),
+            Op::BeginEpoch { after, renumbers } => self.begin_epoch(*after, *renumbers),
             Op::RaiseVersion { version, members, global } => self.raise_version(*version, members, *global),
             Op::Diagnosis(change) => self.change_diagnosis(change),
             Op::Alerts(changes) => self.change_alerts(changes),

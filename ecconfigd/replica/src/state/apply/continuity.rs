@@ -37,8 +37,12 @@ impl Applying<'_, '_> {
     }
 
     /// Does to a running cluster what [a restore](crate::state::OldState) does to the targets in a backup.
-    pub(super) fn begin_epoch(&mut self, after: u64) -> Result<Outcome, StateError> {
-        let time_ms = self.proposal.time_ms;
+    pub(super) fn begin_epoch(&mut self, after: u64, renumbers: bool) -> Result<Outcome, StateError> {
+        let time_ms = match self.view.restores.last().filter(|_| renumbers) {
+            Some(last) if last.epoch > after => return Ok(Outcome::Done),
+            Some(last) => last.restored_time_ms,
+            None => self.proposal.time_ms,
+        };
         let epoch = epoch::next(time_ms, self.view.epoch().max(after));
         let revisions = self.view.repos.iter().map(|(name, repo)| (name.clone(), repo.record.head.revision)).collect();
         let restores = Arc::make_mut(&mut self.view.restores);
