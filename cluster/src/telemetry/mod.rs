@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use tracing_subscriber::filter::EnvFilter;
+use tracing_subscriber::filter::{EnvFilter, LevelFilter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
@@ -179,7 +179,13 @@ where
 /// perhaps, need an error for every heartbeat that it gets: those who ask it get that error.
 fn filter(text: &str) -> Result<EnvFilter, TelemetryError> {
     let quiet = "hyper=warn,h2=warn,rustls=warn,reqwest=warn,notify=warn,openraft=error,openraft::raft::raft_inner=off";
-    let full = if text.is_empty() { format!("{quiet},info") } else { format!("{quiet},{text}") };
+    // Any other word is taken for a target, so a misspelt level would switch off even errors.
+    let has_level = text.split(',').any(|part| !part.is_empty() && part.parse::<LevelFilter>().is_ok());
+    let full = match text {
+        "" => format!("{quiet},info"),
+        _ if has_level => format!("{quiet},{text}"),
+        _ => format!("{quiet},warn,{text}"),
+    };
     full.parse().map_err(|source| TelemetryError::Filter { filter: text.into(), source })
 }
 
@@ -202,6 +208,13 @@ mod tests {
         filter(&program.telemetry.log).unwrap();
         let error = filter("a=b=c").unwrap_err();
         assert!(error.to_string().contains("a=b=c"), "{error}");
+    }
+
+    #[test]
+    fn filter_without_a_level_keeps_warnings() {
+        for (text, expected) in [("warning", true), ("logd=debug", true), ("error", false), ("off,logd=debug", false)] {
+            assert_eq!(filter(text).unwrap().to_string().split(',').any(|part| part == "warn"), expected, "{text}");
+        }
     }
 
     #[derive(Clone, Default)]
