@@ -145,10 +145,19 @@ impl ConfigClient {
         self.client.send(call).await.map(drop)
     }
 
-    /// Takes a backup. The reply streams the encrypted file.
+    /// Takes a backup. The reply streams the encrypted file. It is on record after [`Self::acknowledge_backup`].
     pub async fn backup(&self, request: &BackupRequest) -> Result<Reply, ClientError> {
-        let call = Call::post("/api/v1/backup").json(request)?.idempotency_key(&random_key());
+        let call = Call::post("/api/v1/backup?receipt=true").json(request)?.idempotency_key(&random_key());
         self.client.send(call.streaming(PACK_HEAD_TIMEOUT)).await
+    }
+
+    /// Tells the diagnosis that a backup is stored. Released servers keep no such record, and the backup is valid anyway.
+    pub async fn acknowledge_backup(&self, request: &BackupRequest) {
+        if !request.without_quorum
+            && let Err(error) = self.client.send(Call::post("/api/v1/backup/receipt")).await
+        {
+            tracing::debug!(%error, "the backup is not on record");
+        }
     }
 
     pub async fn cluster(&self) -> Result<ClusterInfo, ClientError> {

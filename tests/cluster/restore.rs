@@ -247,3 +247,17 @@ fn restore_keeps_settings_and_pauses_confirmations() {
     lab.eccfg_ok(&["confirm", "2", "--repo", "default"]);
     eventually("a scheduled backup", || lab.machine("n1").log().contains("made the scheduled backup").then_some(()));
 }
+
+#[test]
+#[ignore = "system tier"]
+fn only_a_stored_backup_is_on_record() {
+    let lab = Lab::cluster(1);
+    let key = lab.path("key");
+    let recipient = lab.eccfg_ok(&["backup", "--new-key", key.to_str().unwrap()]);
+    for (path, is_stored) in [(PathBuf::from("/dev/full"), false), (lab.path("backup.age"), true)] {
+        let mut backup = lab.eccfg_command(&["n1"], &["backup", "--recipient", recipient.trim(), "-"]);
+        assert_eq!(backup.stdout(File::create(path).unwrap()).status().unwrap().success(), is_stored);
+        let doctor = lab.eccfg_ok(&["doctor"]);
+        assert_eq!(doctor.contains("no-backup"), !is_stored, "{doctor}");
+    }
+}

@@ -100,6 +100,7 @@ async fn take(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
             cx.ui.bytes(&piece)?;
         }
         cx.ui.flush()?;
+        client.acknowledge_backup(&request).await;
         return complete(info.as_ref(), cx);
     }
     let (bytes, info) = save(&client, &request, &args.file, cx).await?;
@@ -181,6 +182,7 @@ pub async fn save(
     out.as_file().sync_all().map_err(io)?;
     out.persist(&path).map_err(|error| io(error.error))?;
     std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(io)?;
+    client.acknowledge_backup(request).await;
     cx.ui.progress(format!("Wrote a backup of {} to {}", size(bytes), file.display()))?;
     Ok((bytes, info))
 }

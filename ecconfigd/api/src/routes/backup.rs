@@ -13,15 +13,17 @@ use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{AuditEvent, DiagnosisChange};
 use ecconfigd_replica::error::Error;
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue, StatusCode, header};
+use serde::Deserialize;
 use tokio::sync::oneshot;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::backup::write::{self, WriteError};
-use crate::extract::{Json, Payload};
+use crate::extract::{Json, Payload, Query};
 use crate::problem::{ApiError, Code};
 use crate::transport::bridge::{BodyWriter, TransferLimits};
 
@@ -31,14 +33,22 @@ impl Payload for BackupRequest {}
 const WITHOUT_QUORUM: &str = "`eccfg backup --without-quorum` saves what one server has";
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::new().routes(routes!(backup))
+    OpenApiRouter::new().routes(routes!(backup)).routes(routes!(receipt))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct BackupQuery {
+    /// The backup counts for the diagnosis only when the client posts its receipt. Default: when it is sent.
+    #[serde(default)]
+    receipt: bool,
 }
 
 /// Takes a backup of the whole cluster at one log index, while it works.
 ///
 /// The response is a file for `ecconfigd restore`, encrypted with age. A response that is cut off is no backup.
 #[utoipa::path(post, path = "/api/v1/backup", tag = "operations", operation_id = "backup",
-    request_body = BackupRequest, responses(
+    params(BackupQuery), request_body = BackupRequest, responses(
     (status = 200, description = "The backup", body = String, content_type = "application/octet-stream",
         headers(("X-Backup" = String, description = "JSON: its server, its log index, and what it lacks"))),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
@@ -46,6 +56,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
 async fn backup(
     State(app): State<Arc<App>>,
     caller: Caller,
+    Query(query): Query<BackupQuery>,
     Json(request): Json<BackupRequest>,
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Backup)?;
@@ -90,7 +101,9 @@ async fn backup(
             Ok(about) => match out.finish() {
                 Ok(()) => {
                     tracing::info!(by, index = about.index, "a backup was taken");
-                    tokio::spawn(draining.run_until_cancelled_owned(record(core)));
+                    if !query.receipt {
+                        tokio::spawn(draining.run_until_cancelled_owned(record(core)));
+                    }
                 }
                 Err(error) => tracing::warn!(by, %error, "a backup was not received"),
             },
@@ -109,6 +122,17 @@ async fn backup(
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.extend(info.map(|info| (HeaderName::from_static(X_BACKUP), info)));
     Ok(response)
+}
+
+/// Says that the client has stored a backup.
+#[utoipa::path(post, path = "/api/v1/backup/receipt", tag = "operations", operation_id = "acknowledgeBackup", responses(
+    (status = 204, description = "Noted"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn receipt(State(app): State<Arc<App>>, caller: Caller) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::Backup)?;
+    record(app.core.clone()).await;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Lets the diagnosis know of a backup. That needs cluster version 3 and a majority, and the backup needs neither.
