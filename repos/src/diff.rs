@@ -30,7 +30,7 @@ pub struct PatchOptions {
     pub context: u32,
     /// The text is truncated before it grows beyond this.
     pub limit_bytes: usize,
-    /// Files larger than this are treated as binary.
+    /// Files larger than this are not compared by lines.
     pub max_file_bytes: u64,
     /// Only this file or directory.
     pub path: Option<RepoPath>,
@@ -215,7 +215,13 @@ impl Reader {
             let side = |name: &str, side: Option<(Mode, Oid)>| {
                 if side.is_some() { name.to_owned() } else { "/dev/null".into() }
             };
-            text.push_str(&format!("Binary files {} and {} differ\n", side(&a, old), side(&b, new)));
+            let files = format!("{} and {}", side(&a, old), side(&b, new));
+            // `git apply` must refuse a patch that lacks a file, and it knows only git's words for that.
+            if !options.binary && (self.is_too_large(old, options)? || self.is_too_large(new, options)?) {
+                text.push_str(&format!("Files {files} differ, and are too large to compare\n"));
+            } else {
+                text.push_str(&format!("Binary files {files} differ\n"));
+            }
             return Ok(text.into_bytes());
         };
         let hunks = Reader::hunks(&before, &after, options.context);
@@ -230,6 +236,11 @@ impl Reader {
         let mut text = text.into_bytes();
         text.extend(hunks);
         Ok(text)
+    }
+
+    fn is_too_large(&self, side: Option<(Mode, Oid)>, options: &PatchOptions) -> Result<bool> {
+        let Some((_, id)) = side else { return Ok(false) };
+        Ok(self.header(id)?.is_some_and(|(_, bytes)| bytes > options.max_file_bytes))
     }
 
     /// The content of one side; `None` if it is binary or too large to be shown.

@@ -45,6 +45,7 @@ mod serving;
 mod staging;
 mod store;
 mod sync;
+pub mod text;
 mod tree;
 mod versions;
 mod well_formed;
