@@ -26,6 +26,9 @@ use utoipa_axum::router::OpenApiRouter;
 use self::accounts::{audit, login_links, own};
 use self::nodes::{commands, effective, rendered, rollouts, trust, undo};
 pub use self::openapi::openapi_json;
+pub use self::repos::effect::{ChangeEffect, EffectGroup};
+pub use self::repos::last_commits::LastCommits;
+pub use self::repos::search::{FoundFile, FoundLine, SearchResult};
 pub use self::repos::watch::{changes, event_stream};
 use self::repos::{commits, dry_run, files, git, history, subclusters, trials, watch};
 use crate::app::App;
@@ -72,6 +75,9 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(subclusters::routes())
         .merge(files::routes())
         .merge(history::routes())
+        .merge(repos::effect::routes())
+        .merge(repos::last_commits::routes())
+        .merge(repos::search::routes())
         .merge(commits::routes())
         .merge(trials::routes())
         .merge(dry_run::routes())

@@ -30,6 +30,7 @@ pub(crate) fn dry_run(
     time_ms: u64,
     request: &CommitRequest,
     node: Option<&NodeName>,
+    renames: bool,
     actor: Actor,
 ) -> Result<(DryRun, Option<String>)> {
     let (name, change) = request.repos.first_key_value().ok_or_else(|| Error::Invalid("no repository".into()))?;
@@ -41,7 +42,7 @@ pub(crate) fn dry_run(
     };
     let mut result = DryRun { preview: builder.preview(name, &candidate, node)?, ..DryRun::default() };
     let pending = builder.pending_repo(name)?;
-    let options = PatchOptions { limit_bytes: PATCH_LIMIT_BYTES, ..PatchOptions::default() };
+    let options = PatchOptions { limit_bytes: PATCH_LIMIT_BYTES, renames, ..PatchOptions::default() };
     let patch = pending.draft.patch(Some(pending.tree), candidate.tree, &options).map_err(Error::internal)?;
     result.patch = String::from_utf8_lossy(&patch.text).into_owned();
     result.truncated = patch.truncated;

@@ -1,5 +1,6 @@
 //! Commits and pushes, on their way to the leader's Committer.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,11 +38,17 @@ impl Core {
         actor: &Actor,
         request: CommitRequest,
         node: Option<NodeName>,
+        renames: bool,
     ) -> Result<(cluster::api::DryRun, Option<String>)> {
         let (state, time_ms) = (self.inner.proposer.state.clone(), self.inner.proposer.wall_ms());
         let (gate, actor) = (self.inner.options.limits.gate, actor.clone());
-        let validated = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), actor));
+        let validated = blocking(move || dry_run(state, gate, time_ms, &request, node.as_ref(), renames, actor));
         validated.await.map_err(Error::internal)?
+    }
+
+    /// The services that the agents have declared, from which the effect of a commit is planned.
+    pub fn declared_services(&self) -> Arc<BTreeMap<NodeName, Vec<cluster::api::ServiceDeclaration>>> {
+        self.inner.proposer.state.view().judged.clone()
     }
 
     /// Executes a push whose pack was received. Refused refs are reported in the outcome, not as errors.

@@ -29,6 +29,9 @@ struct DryRunQuery {
     /// Also return the first changed file as this node would get it.
     #[param(value_type = Option<String>)]
     node: Option<NodeName>,
+    /// Show moved files as renames in the patch, with what changed in them.
+    #[serde(default)]
+    renames: bool,
 }
 
 /// Says what a commit would do, and commits nothing: its difference, conflicts, and what the gate finds.
@@ -52,7 +55,7 @@ async fn dry_run(
     let repos = [repo_change((repo, (request.base, request.changes)))?].into();
     let request = commit::CommitRequest { author, message: request.message, idempotency_key: None, repos };
     let _permit = app.permits.readers.acquire().await?;
-    let (result, denial) = app.core.dry_run(&caller.actor(), request, query.node).await?;
+    let (result, denial) = app.core.dry_run(&caller.actor(), request, query.node, query.renames).await?;
     if let Some(why) = denial {
         app.events.denied(&caller.actor().record(), "request", operation, why);
     }

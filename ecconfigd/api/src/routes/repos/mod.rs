@@ -3,11 +3,14 @@
 pub(super) mod commits;
 pub(super) mod committers;
 pub(super) mod dry_run;
+pub(super) mod effect;
 pub(super) mod files;
 pub(super) mod git;
 pub(super) mod history;
+pub(super) mod last_commits;
 mod push_options;
 pub(super) mod read;
+pub(super) mod search;
 pub(super) mod subclusters;
 pub(super) mod trials;
 pub(super) mod visible;

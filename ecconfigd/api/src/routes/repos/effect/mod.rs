@@ -1,0 +1,185 @@
+//! What a change does to the nodes: the difference of their plans, for each group of nodes that it changes alike.
+//!
+//! A template may quote any file, and even the fact that its output changes says something about that file. So a
+//! node is compared only for a caller who may read both of its repositories entirely.
+
+mod plans;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use cluster::api::{CommitRequest, Problem, RevisionSpec};
+use cluster::documents::{Files, Mounted};
+use ecconfigd_replica::entry::{NodeName, RepoName};
+use ecconfigd_replica::tree_files::{LazyFiles, TreeFiles};
+use repos::{Draft, MergeMode, Oid, Reader};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use self::plans::{Groups, Plans};
+use super::commits::repo_change;
+use super::read::ReadQuery;
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::extract::{Json, Path, Query};
+use crate::problem::{ApiError, Code};
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(of_revisions, of_change))
+}
+
+/// What a change does to the nodes that follow its repository.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ChangeEffect {
+    /// The nodes whose services or daemons are affected, the largest group first.
+    pub groups: Vec<EffectGroup>,
+    /// The nodes that were not compared: the caller may not read all their files, or the time ran out.
+    pub unknown: Vec<String>,
+}
+
+/// Nodes on which the same lines change.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct EffectGroup {
+    /// The nodes.
+    pub nodes: Vec<String>,
+    /// The affected services. A daemon is named by its document, such as `logd.toml`.
+    pub services: Vec<String>,
+    /// The difference of the rendered files and merged documents on the first node, in git's format.
+    pub patch: String,
+    /// True when the patch was left out because of the size of the response.
+    pub truncated: bool,
+    /// Why files cannot be rendered.
+    pub problems: Vec<String>,
+}
+
+/// Which revisions to compare.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct EffectQuery {
+    /// The older revision; default: the newer one's first parent.
+    #[param(value_type = Option<String>)]
+    from: Option<RevisionSpec>,
+    /// The newer revision; default: the head.
+    #[param(value_type = Option<String>)]
+    to: Option<RevisionSpec>,
+}
+
+/// Returns the rendered difference between two revisions, for today's nodes and the head of their other repository.
+#[utoipa::path(get, path = "/api/v1/repos/{repo}/effect", tag = "history", operation_id = "getEffect", params(
+    ("repo" = String, Path, description = "The repository"), EffectQuery,
+), responses(
+    (status = 200, description = "The groups of nodes with their differences", body = ChangeEffect),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn of_revisions(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(repo): Path<RepoName>,
+    Query(query): Query<EffectQuery>,
+) -> Result<JsonBody<ChangeEffect>, ApiError> {
+    authorize(&caller, Action::Read(&repo))?;
+    let to = app.resolve(&caller, &repo, &ReadQuery { revision: query.to, min_revision: None }).await?.commit;
+    let from = match &query.from {
+        Some(spec) => Some(app.resolve_spec(&caller, &repo, spec).await?.commit),
+        None => None,
+    };
+    let (shared, name) = (app.clone(), repo.clone());
+    let work = move |reader: &Reader| {
+        let to = reader.commit(to)?;
+        let before = from.or(to.parents.first().copied()).map(|from| reader.tree_of(from)).transpose()?;
+        compare(&shared, &caller, &name, reader, [before.unwrap_or(Oid::EMPTY_TREE), to.tree])
+    };
+    app.with_reader(&repo, work).await.map(JsonBody)
+}
+
+/// Returns the rendered difference that a commit would make, and commits nothing. Whether the commit would be
+/// accepted is the answer of a dry run.
+#[utoipa::path(post, path = "/api/v1/repos/{repo}/effect", tag = "commits", operation_id = "previewEffect", params(
+    ("repo" = String, Path, description = "The repository"),
+), request_body = CommitRequest, responses(
+    (status = 200, description = "The groups of nodes with their differences", body = ChangeEffect),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn of_change(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(repo): Path<RepoName>,
+    Json(request): Json<CommitRequest>,
+) -> Result<JsonBody<ChangeEffect>, ApiError> {
+    authorize(&caller, Action::Commit(&repo))?;
+    authorize(&caller, Action::Read(&repo))?;
+    let head = app.resolve(&caller, &repo, &ReadQuery::default()).await?.commit;
+    let base = app.resolve_spec(&caller, &repo, &request.base).await?.commit;
+    let shared = app.clone();
+    let work = move || -> Result<ChangeEffect, ApiError> {
+        let (repo, change) = repo_change((repo, (request.base, request.changes)))?;
+        let mut draft = Draft::new(&shared.core.repos().store(&repo)?)?;
+        let base = draft.tree_of(base)?;
+        let head = draft.tree_of(head)?;
+        let edited =
+            draft.apply(base, &change.changes).map_err(|error| ApiError::new(Code::Invalid, error.to_string()))?;
+        let merged = draft.merge(Some(base), head, edited, &MergeMode::Refuse)?.tree;
+        let merged =
+            merged.ok_or_else(|| ApiError::new(Code::Conflict, "later commits have changed the same lines"))?;
+        compare(&shared, &caller, &repo, &draft, [head, merged])
+    };
+    app.blocking(work).await.map(JsonBody)
+}
+
+/// Compares the plans of all nodes of a repository in two of its trees. Blocks.
+fn compare(
+    app: &App,
+    caller: &Caller,
+    repo: &RepoName,
+    reader: &Reader,
+    trees: [Oid; 2],
+) -> Result<ChangeEffect, ApiError> {
+    let mount = if repo.is_global() { "global/" } else { "" };
+    let changes = reader.changes(Some(trees[0]), trees[1])?;
+    let changed: BTreeSet<String> = changes.iter().map(|change| format!("{mount}{}", change.path)).collect();
+    let [before, after] = trees.map(|tree| TreeFiles::<&Reader>::new(reader, tree));
+    let declared = app.core.declared_services();
+    // A partial answer is worth more than a timeout.
+    let deadline = Instant::now() + app.limits.current().request_timeout / 2;
+    let mut groups = Groups::default();
+    let mut unknown = Vec::new();
+    for (subcluster, nodes) in followers(app, caller, repo) {
+        let other = if repo.is_global() { subcluster.clone() } else { RepoName::global() };
+        let files = LazyFiles::new(app.core.repos().store(&other)?, app.core.repos().head(&other)?.commit);
+        let before = mounted(repo, &before, &files);
+        let after = mounted(repo, &after, &files);
+        let plans = if caller.reads_all(&other) { Plans::new(&before, &after, &changed).ok() } else { None };
+        for node in nodes {
+            let services = declared.get(&node).map(Vec::as_slice).unwrap_or_default();
+            match plans.as_ref().filter(|_| Instant::now() < deadline) {
+                Some(plans) => groups.add(plans.compare(node.as_str(), subcluster.as_str(), services)),
+                None => unknown.push(node.to_string()),
+            }
+        }
+    }
+    Ok(ChangeEffect { groups: groups.into_sorted(), unknown })
+}
+
+/// The nodes that get a repository, by subcluster.
+fn followers(app: &App, caller: &Caller, repo: &RepoName) -> BTreeMap<RepoName, Vec<NodeName>> {
+    let mut followers: BTreeMap<RepoName, Vec<NodeName>> = BTreeMap::new();
+    for node in app.core.nodes().all().iter() {
+        if (repo.is_global() || node.subcluster == *repo) && authorize(caller, Action::Follow(&node.name)).is_ok() {
+            followers.entry(node.subcluster.clone()).or_default().push(node.name.clone());
+        }
+    }
+    followers
+}
+
+fn mounted<'a>(repo: &RepoName, own: &'a dyn Files, other: &'a dyn Files) -> Mounted<&'a dyn Files, &'a dyn Files> {
+    if repo.is_global() {
+        Mounted { subcluster: other, global: own }
+    } else {
+        Mounted { subcluster: own, global: other }
+    }
+}
