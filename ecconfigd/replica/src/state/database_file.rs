@@ -17,6 +17,7 @@ use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageError};
 
 use super::db::{State, StateError};
+use super::late_growth::LateGrowth;
 use super::quarantine;
 use super::shadow::Shadow;
 use super::snapshot::FILE_NAME as SNAPSHOT;
@@ -159,7 +160,7 @@ fn create(path: &Path) -> Result<Database, DatabaseError> {
         Ok(file)
     };
     let file = open().map_err(StorageError::Io)?;
-    Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(FileBackend::new(file)?)
+    Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(LateGrowth::new(FileBackend::new(file)?))
 }
 
 /// Opens a database and, if it existed before, verifies the checksum of every page. `path` is for messages

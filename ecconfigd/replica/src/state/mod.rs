@@ -17,6 +17,7 @@ mod db;
 mod hashes;
 mod inline;
 mod keys;
+mod late_growth;
 mod load;
 mod machine;
 pub(crate) mod quarantine;
