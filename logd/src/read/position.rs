@@ -17,7 +17,7 @@ use crate::path::rfc3339_local;
 
 /// Lines are in the order of these fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct Position {
+pub(crate) struct Position {
     /// The latest time of the file up to the line. The lines of a file keep their order if a clock was set back.
     pub(super) latest_us: u64,
     /// The file's index in the sorted files of the search.
