@@ -20,6 +20,7 @@ pub mod diagnosis;
 mod doctor;
 mod documents;
 pub mod epoch;
+pub mod managed;
 mod node_state;
 mod nodes;
 mod problem;

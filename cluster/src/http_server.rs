@@ -117,6 +117,41 @@ impl MetricsOptions {
     }
 }
 
+/// Serves metrics at the address of the command line, or else wherever the node's agent orders, until `stop` is
+/// cancelled.
+pub async fn serve_metrics(
+    fixed: Option<MetricsServer>,
+    order: crate::os::node_orders::Order,
+    render: impl Fn() -> String + Clone + Send + Sync + 'static,
+    stop: CancellationToken,
+) {
+    const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+    if let Some(server) = fixed {
+        return server.serve(render, stop).await;
+    }
+    let (mut served, mut refused) = (None, None);
+    let mut serving = stop.child_token();
+    while !stop.is_cancelled() {
+        let address: Option<SocketAddr> = order.get().and_then(|text| text.parse().ok());
+        if address != served {
+            std::mem::replace(&mut serving, stop.child_token()).cancel();
+            served = None;
+            match (MetricsOptions { address }).bind().await {
+                Ok(Some(server)) => {
+                    tokio::spawn(server.serve(render.clone(), serving.clone()));
+                    served = address;
+                }
+                Err(error) if refused != address => {
+                    tracing::warn!(error = %crate::error::Chain(&error), "it is tried again");
+                    refused = address;
+                }
+                _ => {}
+            }
+        }
+        stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await;
+    }
+}
+
 /// The socket for metrics could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot serve metrics at {address}")]

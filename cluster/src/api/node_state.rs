@@ -85,6 +85,8 @@ pub enum FailureCause {
     WentBack,
     /// The servers have forgotten the node's last target, and the node waits for a new epoch.
     ServersWentBack,
+    /// A managed node waits until an account with `control` accepts files.
+    Unreviewed,
     /// A command of the service was not found.
     MissingProgram,
     /// A file or directory has the attribute `immutable` or `append only`.
@@ -160,6 +162,7 @@ impl NodeFailure {
             (FailureCause::ServersWentBack, _) => {
                 "`eccfg doctor` names the commits that the servers lack; then run `eccfg cluster new-epoch`".into()
             }
+            (FailureCause::Unreviewed, _) => format!("read the files, then run `eccfg service accept {node}`"),
             (FailureCause::MissingProgram, _) => {
                 format!("install the missing program of {service} on {node}, or correct agent.toml, then run {retry}")
             }

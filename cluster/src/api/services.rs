@@ -18,6 +18,7 @@ const PATH: &str = "…path: ";
 const DATA: &str = "…data: ";
 const FILES: &str = "…files: ";
 const CONTROLLED: &str = "…controlled";
+const ORIGIN: &str = "…origin: ";
 /// Begins the line of a [`Fact`], likewise.
 const FACT: &str = "…fact: ";
 /// The service of the steps that are about the whole node. No declared service has a space in its name.
@@ -58,6 +59,20 @@ pub struct ServiceDeclaration {
     pub runs_commands: bool,
     /// … apart from the files with these patterns.
     pub data: Vec<String>,
+    pub origin: ServiceOrigin,
+}
+
+/// What has declared a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ServiceOrigin {
+    /// `agent.toml`.
+    #[default]
+    Machine,
+    /// `services.toml`.
+    Repository,
+    /// It stands for whatever `services.toml` declares: the machine is managed, and its system has these names.
+    Consent(Vec<String>),
 }
 
 impl StepReport {
@@ -68,8 +83,17 @@ impl StepReport {
         let data = service.data.iter().map(|pattern| format!("{DATA}{pattern}"));
         let files = (!service.files.is_empty()).then(|| format!("{FILES}{}", serde_json::json!(service.files)));
         let controlled = service.runs_commands.then(|| CONTROLLED.to_owned());
+        let origin = (service.origin != ServiceOrigin::Machine)
+            .then(|| format!("{ORIGIN}{}", serde_json::json!(service.origin)));
         // Servers cut the beginning of a long output, so what takes protection away comes first.
-        let output = data.chain(files).chain(installs).chain(paths).chain(controlled).collect::<Vec<_>>().join("\n");
+        let output = data
+            .chain(files)
+            .chain(installs)
+            .chain(paths)
+            .chain(controlled)
+            .chain(origin)
+            .collect::<Vec<_>>()
+            .join("\n");
         Self::remark(&service.name, INSTALLS_STEP, output)
     }
 
@@ -118,6 +142,7 @@ impl NodeReport {
                 files: values(FILES).find_map(|json| serde_json::from_str(json).ok()).unwrap_or_default(),
                 runs_commands: values(CONTROLLED).next().is_some(),
                 data: values(DATA).map(str::to_owned).collect(),
+                origin: values(ORIGIN).find_map(|json| serde_json::from_str(json).ok()).unwrap_or_default(),
             }
         };
         self.steps.iter().filter(|step| step.is_declaration()).map(declaration).collect()
@@ -145,6 +170,7 @@ mod tests {
             files: [("nginx".into(), vec!["*.conf".into()])].into(),
             runs_commands: true,
             data: vec!["html/*".into()],
+            origin: ServiceOrigin::Repository,
         };
         let back = [("default".to_owned(), 7)];
         let mut report: NodeReport =

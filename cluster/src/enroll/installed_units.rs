@@ -42,7 +42,7 @@ impl Started {
 }
 
 /// Whether the machine has units for programs with this directory of node-local files.
-fn are_installed(config: &Path) -> bool {
+pub fn are_installed(config: &Path) -> bool {
     let has_agent = |dir: &&str| Path::new(dir).join(format!("{AGENT}.service")).exists();
     nix::unistd::geteuid().is_root()
         && config == Path::new(DEFAULT_CONFIG_DIR)

@@ -7,6 +7,7 @@ pub mod listen;
 pub mod mounts;
 pub mod new_files;
 pub mod node_files;
+pub mod node_orders;
 pub mod process_group;
 pub mod program_error;
 pub mod service_manager;

@@ -8,8 +8,8 @@
 //! DIR/boot.toml     the servers that the agent follows, and eccfg unless it is given others (0644)
 //! DIR/eccfg.toml    the login of root's eccfg, on the first server only (0600)
 //! ```
-//! Invariants: an existing file is never changed, and no secret is copied: `eccfg.toml` names the file that
-//! has it.
+//! Invariants: an existing file is changed only by `--managed`, and no secret is copied: `eccfg.toml` names the file
+//! that has it.
 //!
 //! Non-goal: the node's name and subcluster in `boot.toml`. The certificate has both, and a copy would be
 //! wrong once the machine is enrolled again.
@@ -56,6 +56,21 @@ pub fn write_boot(dir: &Path, servers: &[String]) -> Option<String> {
         servers.join(", ")
     );
     write_once(&dir.join(BOOT), &text, 0o644)
+}
+
+/// Makes the machine a managed one. Returns a note for the user if that fails.
+pub fn set_managed(dir: &Path) -> Option<String> {
+    let path = dir.join(BOOT);
+    let written = || -> Result<(), FileError> {
+        let present = files::read_limited(&path, LIMIT_BYTES)?.unwrap_or_default();
+        let present = String::from_utf8_lossy(&present);
+        // The file has no tables, so a key may stand at its end.
+        let others = present.lines().filter(|line| line.split('=').next().map(str::trim) != Some("managed"));
+        let lines: Vec<&str> = others.chain(["managed = true\n"]).collect();
+        files::create_dirs(dir, 0o755)?;
+        files::write_atomic(&path, lines.join("\n").as_bytes(), 0o644)
+    };
+    written().err().map(|error| format!("this machine is not managed: {}", Chain(&error)))
 }
 
 /// Writes `eccfg.toml` with the login of `username`, whose password is in `password_file`.

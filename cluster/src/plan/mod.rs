@@ -3,7 +3,9 @@
 //!
 //! Servers, agents and `eccfg validate` run this same code, so they cannot disagree about a tree.
 
+pub mod daemons;
 pub mod gate;
 pub mod node;
 pub mod rights;
+pub mod services;
 pub mod templates;

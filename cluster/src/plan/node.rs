@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use globset::GlobSetBuilder;
 
 use super::rights::Patterns;
+use super::services::Catalog;
 use super::templates::{EXTENSION, FILE_RULES, LayerFile, RULES_FILE, Renderer, rendered_name};
 use crate::api::ServiceDeclaration;
 use crate::documents::schema::values::PathGlob;
@@ -175,12 +176,15 @@ pub struct Difference<'a> {
     /// Paths of a working copy.
     changed: &'a BTreeSet<String>,
     patterns: Patterns,
+    /// Before and after.
+    catalogs: [Catalog<'a>; 2],
 }
 
 impl<'a> Difference<'a> {
     pub fn new(before: &'a dyn Files, after: &'a dyn Files, changed: &'a BTreeSet<String>) -> Result<Self, ConfError> {
+        let catalogs = [before, after].map(Catalog::new);
         let (before, after) = (Planner::new(before, "", None)?, Planner::new(after, "", None)?);
-        Ok(Self { before, after, changed, patterns: Patterns::default() })
+        Ok(Self { before, after, changed, patterns: Patterns::default(), catalogs })
     }
 
     /// A node before and after the change.
@@ -193,8 +197,8 @@ impl<'a> Difference<'a> {
     pub fn changed_services(&self, node: &str, subcluster: &str, services: &[ServiceDeclaration]) -> BTreeSet<String> {
         let (mut before, mut after) = self.planners(node, subcluster);
         let has_other_layers = before.conf().search_path() != after.conf().search_path();
-        let mut changed = BTreeSet::new();
-        for service in services {
+        let mut changed = self.catalogs[0].differing(&self.catalogs[1], node, services);
+        for service in &self.catalogs[1].declarations(node, services) {
             let mut differs = |from: &String| self.differs(service, from, &mut before, &mut after);
             if self.reads_changed_path(service) || service.installs.iter().any(|from| differs(from).unwrap_or(true)) {
                 changed.insert(service.name.clone());

@@ -37,6 +37,8 @@ pub enum Input {
     Reply(MemberId, u64, Vec<u8>),
     /// A key derived for a member.
     Key(MemberId, Key),
+    /// Addresses that this member must not get, beside those that it cannot serve.
+    Withhold(std::collections::BTreeSet<std::net::IpAddr>),
     /// Announces all addresses of this node.
     AnnounceAll,
     /// Stops without a handover.

@@ -22,6 +22,7 @@
 pub mod addresses;
 pub mod engine;
 pub mod health;
+mod hold;
 pub mod inbox;
 pub mod node_config;
 pub mod peers;
@@ -134,10 +135,14 @@ pub async fn run(
     let mut versions = subscription.versions();
     let mut running = start(&node, &data, credentials, first, subscription.reporter(), &readiness, shutdown).await?;
     readiness.finish(running.control_service.clone());
-    if let Some(server) = metrics_server {
-        let metrics = running.control_service.metrics.clone();
-        shutdown.spawn(server.serve(move || metrics.render(), shutdown.token()));
-    }
+    let metrics = running.control_service.metrics.clone();
+    let order = cluster::os::node_orders::Order::metrics(&cluster::os::node_files::config_dir(), &node, PROGRAM);
+    shutdown.spawn(cluster::http_server::serve_metrics(
+        metrics_server,
+        order,
+        move || metrics.render(),
+        shutdown.token(),
+    ));
     loop {
         tokio::select! {
             snapshot = subscription.next() => match snapshot {
@@ -326,6 +331,9 @@ async fn start(
         let exchange = KeyExchange { identity, config, endpoints: known_endpoints, listening, inbox: inbox.clone() };
         // Not stopped by the first signal: the handover needs these keys.
         tokio::spawn(exchange.run(listener, ended.clone()));
+    }
+    if !witness {
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(hold::Hold::open(control_service.clone()).run()));
     }
     let engine = Engine {
         member,

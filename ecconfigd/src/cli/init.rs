@@ -4,7 +4,7 @@ use clap::Args;
 use cluster::command_line::Failure;
 use cluster::error::Chain;
 
-use super::new_server::{NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
+use super::new_server::{Consent, NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
 use crate::setup::init;
 use crate::setup::init::InitError;
 
@@ -17,6 +17,8 @@ use crate::setup::init::InitError;
 pub(super) struct Init {
     #[command(flatten)]
     new: NewServer,
+    #[command(flatten)]
+    consent: Consent,
     /// The subcluster this node belongs to
     #[arg(long, value_name = "NAME", default_value = "default")]
     subcluster: String,
@@ -52,6 +54,7 @@ pub(super) async fn run(options: Init) -> Result<(), Failure> {
             report.admin_password_file.display(),
         ));
     }
+    report.notes.extend(options.consent.record());
     if let Some(units) = start_units(&init_options.data, &report.node, &init_options.subcluster) {
         report.next = units.next();
         report.started = units.units;

@@ -9,7 +9,7 @@ use cluster::error::Chain;
 use cluster::identity::{IdentityError, JoinToken};
 use cluster::os::shutdown::Shutdown;
 
-use super::new_server::{NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
+use super::new_server::{Consent, NewServer, already_done, in_the_way, print, print_end, print_notes, start_units};
 use crate::setup::join;
 use crate::setup::join::JoinError;
 
@@ -23,6 +23,8 @@ use crate::setup::join::JoinError;
 pub(super) struct Join {
     #[command(flatten)]
     new: NewServer,
+    #[command(flatten)]
+    consent: Consent,
     /// A server of the cluster; may be repeated
     #[arg(long, value_name = "URL", required = true)]
     server: Vec<ServerUrl>,
@@ -72,6 +74,7 @@ pub(super) async fn run(options: Join) -> Result<(), Failure> {
             report.ca_fingerprint,
         ));
     }
+    report.notes.extend(options.consent.record());
     if let Some(units) = start_units(&join_options.data, &report.node, &report.subcluster) {
         report.next = units.next();
         report.started = units.units;

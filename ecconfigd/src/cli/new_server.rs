@@ -24,6 +24,22 @@ pub(super) struct NewServer {
     pub(super) advertise: Option<HostPort>,
 }
 
+// Not a doc comment either.
+#[derive(Debug, clap::Args)]
+pub(super) struct Consent {
+    /// Let services.toml in the repository decide which packages and services this machine has
+    #[arg(long)]
+    managed: bool,
+}
+
+impl Consent {
+    /// Returns a note for the user if that fails.
+    pub(super) fn record(&self) -> Option<String> {
+        use cluster::os::node_files::{config_dir, set_managed};
+        self.managed.then(|| set_managed(&config_dir())).flatten()
+    }
+}
+
 /// The directory has a cluster. `which` names the one that was asked for.
 pub(super) fn already_done(message: String, data: &Path, which: &str) -> Failure {
     let hint =

@@ -7,12 +7,12 @@
 //! differ there. The server knows the marks `runs_commands` of the program's own recipes without a node that uses
 //! them.
 //!
-//! Invariants: a recipe is node-local like `agent.toml`, never read from a repository. Its values keep the
-//! location that they were written at, so every error about them names the recipe's file and line.
+//! Invariants: `agent.toml` never uses a recipe of the repository, nor `services.toml` one of the machine. Values keep
+//! the location that they were written at, so every error about them names the recipe's file and line.
 //!
 //! Non-goals: variables, conditions and recipes that use others. A service that needs them sets its own keys.
 
-mod system;
+pub mod system;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,16 +52,22 @@ pub struct RecipeError {
 }
 
 /// The recipes that a machine has.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Recipes {
     /// `None`: only those of the program.
     directory: Option<PathBuf>,
+    committed: Vec<Recipe>,
 }
 
 impl Recipes {
     /// `config` is the directory of `agent.toml`.
     pub fn of_machine(config: &Path) -> Self {
-        Self { directory: Some(config.join(DIRECTORY)) }
+        Self { directory: Some(config.join(DIRECTORY)), ..Self::default() }
+    }
+
+    /// Of several with one name, the first counts.
+    pub(crate) fn of_repository(committed: Vec<Recipe>) -> Self {
+        Self { directory: None, committed }
     }
 
     /// The recipe of this name; `None` if there is none.
@@ -76,6 +82,9 @@ impl Recipes {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(source) => return Err(RecipeError { path, source }),
             }
+        }
+        if let Some(recipe) = self.committed.iter().find(|recipe| recipe.name == name) {
+            return Ok(Some(recipe.clone()));
         }
         let built_in = BUILT_IN.iter().find(|(known, _)| *known == name);
         Ok(built_in.map(|(name, text)| Recipe { name: (*name).to_owned(), file: None, data: (*text).into() }))
@@ -98,6 +107,7 @@ impl Recipes {
                 Err(source) => return Err(failed(source)),
             }
         }
+        names.extend(self.committed.iter().map(|recipe| recipe.name.clone()));
         names.sort();
         names.dedup();
         Ok(names)
@@ -188,11 +198,11 @@ fn installed(table: &Table) -> Vec<String> {
 pub(crate) fn complete(document: &mut Document) -> Result<(), Findings> {
     // A document without a directory is none of a machine, but that of a test or of a text in memory.
     let directory = Path::new(&*document.file).parent().filter(|directory| !directory.as_os_str().is_empty());
-    let recipes = Recipes { directory: directory.map(|directory| directory.join(DIRECTORY)) };
+    let recipes = directory.map(Recipes::of_machine).unwrap_or_default();
     complete_for(document, &recipes, &system::names())
 }
 
-fn complete_for(document: &mut Document, recipes: &Recipes, systems: &[String]) -> Result<(), Findings> {
+pub(crate) fn complete_for(document: &mut Document, recipes: &Recipes, systems: &[String]) -> Result<(), Findings> {
     let mut findings = Findings::new();
     let services = document.root.entries.get_mut("service").map(|item| &mut item.value);
     let Some(Value::Array(services)) = services else { return Ok(()) };

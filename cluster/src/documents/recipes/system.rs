@@ -5,7 +5,7 @@
 const FILES: [&str; 2] = ["/etc/os-release", "/usr/lib/os-release"];
 
 /// The most specific name first. Empty on a system that does not say what it is.
-pub(super) fn names() -> Vec<String> {
+pub fn names() -> Vec<String> {
     let text = FILES.iter().find_map(|path| std::fs::read_to_string(path).ok());
     names_in(&text.unwrap_or_default())
 }

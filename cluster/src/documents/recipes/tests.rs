@@ -10,7 +10,7 @@ fn services(text: &str, systems: &[&str]) -> Result<Vec<Service>, String> {
     let systems: Vec<String> = systems.iter().map(|name| (*name).to_owned()).collect();
     let mut document = Document::parse("agent.toml", text.as_bytes()).unwrap();
     let context = Context { cluster: &Cluster::default(), subcluster: "default", node: None };
-    complete_for(&mut document, &Recipes { directory: None }, &systems)
+    complete_for(&mut document, &Recipes::default(), &systems)
         .and_then(|()| resolve::<Agent>(&Effective::from_document(document), &context))
         .map(|agent| agent.services)
         .map_err(|error| error.to_string())
@@ -18,10 +18,10 @@ fn services(text: &str, systems: &[&str]) -> Result<Vec<Service>, String> {
 
 #[test]
 fn built_in_recipes_are_complete_on_every_system() {
-    let names = Recipes { directory: None }.names().unwrap();
+    let names = Recipes::default().names().unwrap();
     assert!(names.len() > 10, "{names:?}");
     for name in names {
-        let recipe = Recipes { directory: None }.find(&name).unwrap().unwrap();
+        let recipe = Recipes::default().find(&name).unwrap().unwrap();
         assert!(!recipe.title().is_empty(), "{name} does not say what it is for");
         let root = Document::parse(&name, &recipe.data).unwrap().root;
         let differs = root.entries.get(SYSTEMS).and_then(table_of).cloned().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Node-local `agent.toml`: the services that use files of the working copy, where their files are installed,
-//! and the commands that check and reload them. It is never read from a repository: the right to commit must
-//! not include the right to run commands as root.
+//! and the commands that check and reload them. It is never read from a repository. `services.toml` has the same
+//! keys, for machines that have agreed to it.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,9 @@ pub struct RawService {
     pub settle: Option<HumanDuration>,
     pub timeout: Option<HumanDuration>,
     pub debounce: Option<HumanDuration>,
+    pub packages: Option<Vec<String>>,
+    pub units: Option<Vec<String>>,
+    pub after: Option<Vec<String>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -89,6 +92,12 @@ pub struct Service {
     pub timeout: HumanDuration,
     /// The time to wait for further changes before the first command.
     pub debounce: HumanDuration,
+    /// For a service of `services.toml`: what is installed if it is missing, …
+    pub packages: Vec<String>,
+    /// … and the systemd units that are enabled. `None`: those that `reload` names.
+    pub units: Option<Vec<String>>,
+    /// The services that reload before it.
+    pub after: Vec<String>,
 }
 
 /// How a service is watched between changes. The units that its `reload` names count, too.
@@ -177,6 +186,7 @@ impl Schema for Agent {
             services.push(service);
         }
         check_whole_directories(&services, check);
+        check_order(&services, check);
         Self { services }
     }
 }
@@ -191,16 +201,19 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         }
     }
     let watch = resolve_watch(&raw, path, check);
+    check_words(raw.packages.as_deref(), "package", "+-._", &path.key("packages"), check);
+    check_words(raw.units.as_deref(), "unit", ":-._@\\", &path.key("units"), check);
+    let has_software = raw.packages.iter().chain(&raw.units).any(|names| !names.is_empty());
     let entries = raw.install.unwrap_or_default().into_iter().enumerate();
     let install: Vec<_> =
         entries.map(|(index, raw)| resolve_install(raw, &path.key("install").index(index), check)).collect();
     let paths = raw.paths.unwrap_or_default();
     let has_steps = raw.check.is_some() || raw.reload.is_some() || raw.verify.is_some();
     // A service that is only watched needs no files.
-    if paths.is_empty() && install.is_empty() && (has_steps || raw.health.is_none()) {
+    if paths.is_empty() && install.is_empty() && !has_software && (has_steps || raw.health.is_none()) {
         check.missing(path, "paths");
     }
-    if !has_steps && raw.health.is_none() && install.is_empty() {
+    if !has_steps && raw.health.is_none() && install.is_empty() && !has_software {
         check.refuse(path, "a service needs at least one of install, check, reload, verify and health");
     }
     for (key, argv) in [("check", &raw.check), ("reload", &raw.reload), ("verify", &raw.verify)] {
@@ -237,6 +250,30 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         settle,
         timeout,
         debounce: raw.debounce.unwrap_or(DEFAULT_DEBOUNCE),
+        packages: raw.packages.unwrap_or_default(),
+        units: raw.units,
+        after: raw.after.unwrap_or_default(),
+    }
+}
+
+/// These names become arguments of apt and systemctl. To apt, a `-` at the end means removal.
+fn check_words(names: Option<&[String]>, what: &str, marks: &str, path: &KeyPath, check: &mut Checker<'_>) {
+    for (index, name) in names.unwrap_or_default().iter().enumerate() {
+        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || marks.contains(c));
+        if !is_plain || !name.starts_with(char::is_alphanumeric) || name.ends_with('-') {
+            let shown = crate::documents::location::shortened(name);
+            check.refuse(&path.index(index), format!("\"{shown}\" is not the name of a {what}"));
+        }
+    }
+}
+
+fn check_order(services: &[Service], check: &mut Checker<'_>) {
+    let keys: Vec<_> = services.iter().map(|service| (service.name.as_str(), service.after.as_slice())).collect();
+    let (_, stuck) = super::service_order::order(&keys);
+    if let Some(first) = stuck.first() {
+        let names: Vec<&str> = stuck.iter().map(|at| keys[*at].0).collect();
+        let path = KeyPath::keys(["service"]).index(*first).key("after");
+        check.refuse(&path, format!("after forms a cycle among {}", names.join(", ")));
     }
 }
 

@@ -28,6 +28,8 @@ pub struct RawBoot {
     pub umask: Option<FileMode>,
     pub template_time: Option<HumanDuration>,
     pub template_memory: Option<HumanSize>,
+    pub managed: Option<bool>,
+    pub package_time: Option<HumanDuration>,
 }
 
 /// When a working copy is updated to its target.
@@ -103,6 +105,10 @@ pub struct Boot {
     pub template_time: HumanDuration,
     /// The memory for one template.
     pub template_memory: HumanSize,
+    /// The repository's `services.toml` counts on this machine.
+    pub managed: bool,
+    /// The time for one command of the package manager.
+    pub package_time: HumanDuration,
 }
 
 impl Default for Boot {
@@ -118,6 +124,8 @@ impl Default for Boot {
             umask: FileMode(0o022),
             template_time: TEMPLATE_TIME,
             template_memory: TEMPLATE_MEMORY,
+            managed: false,
+            package_time: HumanDuration::from_secs(600),
         }
     }
 }
@@ -156,6 +164,10 @@ impl Schema for Boot {
             let message = format!("template_memory must be at least {MIN_TEMPLATE_MEMORY}");
             check.refuse(&KeyPath::keys(["template_memory"]), message);
         }
+        let package_time = raw.package_time.unwrap_or(default.package_time);
+        if package_time < HumanDuration::from_secs(1) {
+            check.refuse(&KeyPath::keys(["package_time"]), "package_time must be at least 1s");
+        }
         Self {
             autoupdate: raw.autoupdate.unwrap_or_default(),
             node: raw.node,
@@ -167,6 +179,8 @@ impl Schema for Boot {
             umask,
             template_time,
             template_memory,
+            managed: raw.managed.unwrap_or(default.managed),
+            package_time,
         }
     }
 }

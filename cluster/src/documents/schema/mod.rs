@@ -20,6 +20,7 @@ pub mod outbound;
 pub mod path_pattern;
 mod patterns;
 pub mod rollout_policy;
+pub mod service_order;
 pub mod since;
 pub mod values;
 pub mod version_plan;

@@ -29,6 +29,7 @@ mod paths;
 mod rendered;
 mod rings;
 mod rules;
+mod services;
 mod syntax;
 mod template_inputs;
 mod templates;
@@ -194,6 +195,7 @@ pub fn check_for(proposal: &Proposal<'_>, limits: &GateLimits, may_quote: bool) 
         nodes::check(proposal, &mut collector)?;
     }
     if collector.is_empty() {
+        services::check(proposal, &mut collector)?;
         template_inputs::check(proposal, limits, &mut collector)?;
     }
     if collector.is_empty() {

@@ -58,7 +58,7 @@ pub(super) fn check(proposal: &Proposal<'_>, limits: &GateLimits, collector: &mu
 /// A repository before the change. Unchanged files are those of the tree after it.
 type Former<'a> = Overlay<'a, &'a dyn Files, &'a dyn Files>;
 
-fn former_of<'a>(repo: &'a ProposedRepo<'a>, nothing: &'a MemoryFiles) -> Former<'a> {
+pub(super) fn former_of<'a>(repo: &'a ProposedRepo<'a>, nothing: &'a MemoryFiles) -> Former<'a> {
     let changed = repo.changes.iter().filter_map(|change| std::str::from_utf8(&change.path).ok());
     Overlay::new(repo.files, repo.before.unwrap_or(nothing), changed)
 }
@@ -111,6 +111,12 @@ impl Changed {
     /// The nodes and their groups may have changed.
     fn has_cluster(&self) -> bool {
         self.0.contains(CLUSTER_FILE)
+    }
+
+    /// The services of a layer may have changed, and with them what is installed.
+    fn declares_in(&self, layer: &str) -> bool {
+        use crate::documents::services::{FILE, RECIPES};
+        self.0.contains(&format!("{layer}/{FILE}")) || self.has_directory(&format!("{layer}/{RECIPES}"))
     }
 
     fn has_directory(&self, directory: &str) -> bool {
@@ -245,6 +251,7 @@ impl<'a> Checker<'a, '_> {
             let before = self.before(node)?;
             before.is_none_or(|before| *before.conf().search_path() != search_path)
         };
+        let has_moved = has_moved || search_path.directories().iter().any(|layer| self.changed.declares_in(layer));
         let mut directories = Vec::new();
         for directory in search_path.directories() {
             if self.matters(directory)? {

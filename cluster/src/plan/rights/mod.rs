@@ -12,6 +12,7 @@
 mod data;
 mod effect;
 mod inputs;
+mod managed;
 mod reading;
 mod working_copy;
 
@@ -19,9 +20,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 
 pub use self::data::is_inert;
-pub use self::effect::{Effect, first_effect};
+pub use self::effect::Effect;
 pub use self::inputs::Inputs;
-pub use self::reading::{Reading, check_reading};
+pub use self::managed::{check_reading, first_effect};
+pub use self::reading::Reading;
 use crate::api::{NodeReport, ServiceDeclaration};
 use crate::documents::schema::values::PathGlob;
 use crate::documents::{Files, recipes};
@@ -53,6 +55,9 @@ impl<'a> Declared<'a> {
 /// run commands. Each of its directories is a service without data.
 pub fn judged_services(report: &NodeReport) -> Vec<ServiceDeclaration> {
     let (mut services, marked) = (report.declarations(), report.runs_commands());
+    if super::services::systems_of(&services).is_some() {
+        return services;
+    }
     for from in report.installs() {
         let is_marked = marked.contains(&from);
         if !services.iter().any(|service| service.installs.contains(&from) && (service.runs_commands || !is_marked)) {

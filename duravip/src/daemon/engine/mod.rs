@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use cluster::os::service_manager::Pulse;
 use duravip_core::{
-    Action, AdminReply, Event, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem, Time, Version,
+    Action, AdminReply, Event, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem, Time,
+    Unservable, Version,
 };
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, ppoll};
@@ -111,6 +112,8 @@ pub struct Pending {
     wrong_keys: BTreeSet<MemberId>,
     /// When the last addresses were assigned to this member.
     acquiring_since: Option<Time>,
+    unservable: BTreeMap<IpAddr, Unservable>,
+    withheld: BTreeSet<IpAddr>,
     left: bool,
     stop: bool,
 }
@@ -159,6 +162,14 @@ impl Engine {
     fn handle_input(&mut self, input: Input) {
         let now = sys::now();
         match input {
+            Input::Event(Event::Unservable(unservable)) => {
+                self.pending.unservable = unservable;
+                self.report_unservable();
+            }
+            Input::Withhold(addresses) => {
+                self.pending.withheld = addresses;
+                self.report_unservable();
+            }
             Input::Event(event) => {
                 if let (Event::Installed(_), Some(at)) = (&event, self.pending.acquiring_since) {
                     self.metrics.takeover.observe(now.since(at).as_secs_f64());
@@ -203,6 +214,13 @@ impl Engine {
             Input::AnnounceAll => self.announce_all(),
             Input::Stop => self.pending.stop = true,
         }
+    }
+
+    fn report_unservable(&mut self) {
+        // Released members know no reason that fits better.
+        let withheld = self.pending.withheld.iter().map(|address| (*address, Unservable::Unknown));
+        let all = withheld.chain(self.pending.unservable.clone()).collect();
+        self.handle(Event::Unservable(all));
     }
 
     fn next_number(&mut self) -> u64 {

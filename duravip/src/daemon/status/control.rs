@@ -102,6 +102,7 @@ pub fn router(readiness: &Readiness) -> Router {
     let router = command!(router, declared::ARP, arp);
     let router = command!(router, METRICS, metrics);
     let router = command!(router, "order", "Send a command to the leader", order);
+    let router = command!(router, "owned", "Count the addresses of this node", owned);
     let router = command!(router, "debug", "Logs every event, or no more", debug);
     let router = router.command(cluster::api::symptoms::COMMAND, cluster::api::symptoms::HELP, {
         let readiness = readiness.clone();
@@ -145,6 +146,10 @@ impl ControlService {
             let compressed = blocking(|| lz4_flex::block::compress_prepend_size(reply.to_string().as_bytes()));
             self.inbox.send(Input::Reply(from, number, compressed));
         }
+    }
+
+    async fn owned(&self, _: Value) -> Result<Value, Failure> {
+        Ok(json!(self.snapshot().await?.member.held().count()))
     }
 
     async fn snapshot(&self) -> Result<Snapshot, Failure> {

@@ -16,6 +16,8 @@ use super::{leads, members, reasons, state_text};
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The key of the warning about a refused configuration.
 pub const REFUSED: &str = "configuration-refused";
+/// The key of the warning that this member has drained itself.
+pub const HELD: &str = "addresses-held";
 
 /// Since when each symptom has been seen, by its code and subject.
 #[derive(Debug, Default)]
@@ -69,7 +71,7 @@ pub fn current(member: &Member, warnings: Vec<Warning>, now: Time) -> Vec<Sympto
 pub fn of_warning((key, message): Warning) -> Symptom {
     match key.as_str() {
         PRIORITY => Symptom::new("duravip-no-priority", "", message),
-        REFUSED => Symptom::new(REFUSED, "", message),
+        REFUSED | HELD => Symptom::new(&key, "", message),
         _ => Symptom::new("duravip-warning", key, message),
     }
 }

@@ -12,10 +12,10 @@ pub(super) mod systemd;
 pub(super) mod turns;
 pub(super) mod verify;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster::api::ServiceDeclaration;
+use cluster::api::{ServiceDeclaration, ServiceOrigin};
 use cluster::documents::schema::agent;
 use globset::{GlobSet, GlobSetBuilder};
 
@@ -27,8 +27,8 @@ pub(crate) struct Service {
     pub(crate) name: String,
     /// The paths of the working copy whose changes affect the service.
     pub(crate) paths: GlobSet,
-    /// The same as they were written.
-    pub(crate) patterns: Vec<String>,
+    /// What the servers know of it.
+    pub(crate) declaration: ServiceDeclaration,
     /// The files that are installed for it.
     pub(crate) install: Vec<Target>,
     /// Run on the staged tree before the exchange; empty if there is no check.
@@ -43,8 +43,6 @@ pub(crate) struct Service {
     pub(crate) stay_connected: bool,
     /// The installed files can run commands.
     pub(crate) runs_commands: bool,
-    /// Patterns for those that cannot.
-    pub(crate) data: Vec<String>,
     /// How long `verify` has to hold; 0: it runs once.
     pub(crate) settle: Duration,
     /// When a command is killed.
@@ -73,15 +71,7 @@ impl Services {
 
     /// What the servers need to know to make this node's plan.
     pub(crate) fn declarations(&self) -> Vec<ServiceDeclaration> {
-        let declaration = |service: &Service| ServiceDeclaration {
-            name: service.name.clone(),
-            installs: service.install.iter().map(|target| target.install.from.clone()).collect(),
-            paths: service.patterns.clone(),
-            files: service.named_files(),
-            runs_commands: service.runs_commands,
-            data: service.data.clone(),
-        };
-        self.0.iter().map(declaration).collect()
+        self.0.iter().map(|service| service.declaration.clone()).collect()
     }
 
     /// The services of these names, in declared order. A name that is no longer declared is skipped: there is
@@ -95,17 +85,6 @@ impl Service {
     /// True if the service reads this path of the working copy.
     pub(crate) fn owns(&self, path: &str) -> bool {
         self.paths.is_match(path)
-    }
-
-    /// The `files` of its entries, for the directories that no entry installs completely.
-    fn named_files(&self) -> BTreeMap<String, Vec<String>> {
-        let entries = || self.install.iter().map(|target| &target.install);
-        let mut files: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for entry in entries() {
-            files.entry(entry.from.clone()).or_default().extend(entry.files.iter().flatten().map(ToString::to_string));
-        }
-        files.retain(|from, _| entries().all(|entry| entry.from != *from || entry.files.is_some()));
-        files
     }
 
     /// True if the service has steps after the exchange. They must run even if the agent is restarted in
@@ -141,7 +120,7 @@ impl Service {
         Ok(Service {
             name: document.name.clone(),
             paths: paths.build()?,
-            patterns: document.paths.iter().map(ToString::to_string).collect(),
+            declaration: cluster::plan::services::declaration(document, ServiceOrigin::Machine),
             install: document.install.iter().enumerate().map(target).collect(),
             check: document.check.clone().unwrap_or_default(),
             reload: document.reload.clone().unwrap_or_default(),
@@ -149,7 +128,6 @@ impl Service {
             watch: document.watch.clone(),
             stay_connected: document.stay_connected,
             runs_commands: document.runs_commands,
-            data: document.data.iter().map(ToString::to_string).collect(),
             settle: document.settle.get(),
             timeout: document.timeout.get(),
             debounce: document.debounce.get(),
@@ -165,6 +143,9 @@ mod tests {
         let document = agent::Service {
             name: name.into(),
             paths: patterns.iter().map(|pattern| pattern.parse().unwrap()).collect(),
+            packages: Vec::new(),
+            units: None,
+            after: Vec::new(),
             install: Vec::new(),
             check: None,
             reload: None,

@@ -38,6 +38,9 @@ pub struct Args {
     /// Replace an existing identity
     #[arg(long)]
     replace: bool,
+    /// Let services.toml in the repository decide which packages and services this machine has
+    #[arg(long)]
+    managed: bool,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -79,7 +82,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         .map_err(|error| CommandError::caused_by("the identity cannot be kept; the token is used up", error))?;
     new.keep();
     let mut next = write_boot(cx, &dir, &servers);
-    if let Some(note) = note {
+    let unmanaged = args.managed.then(|| node_files::set_managed(cx.environment.machine_config())).flatten();
+    for note in note.into_iter().chain(unmanaged) {
         cx.ui.note(note);
     }
     let subcluster = &identity.peer().subcluster;

@@ -8,15 +8,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use cluster::documents::{ConfError, Document, DocumentKind, Effective, Files, NodeConf, Table, Value};
+use cluster::documents::{ConfError, Document, DocumentKind, Effective, Files, NodeConf, Value};
+use cluster::plan::daemons::{DAEMONS, Tasks};
 use cluster::sync::locked;
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 
 use super::App;
 use super::node_repos::NodeRepos;
 use crate::problem::ApiError;
-
-const DAEMONS: [DocumentKind; 3] = [DocumentKind::Cidr, DocumentKind::Duravip, DocumentKind::Logd];
 
 /// The daemons that each node needs.
 pub(crate) type RequiredDaemons = BTreeMap<NodeName, Vec<String>>;
@@ -127,42 +126,6 @@ fn read_layer(files: &dyn Files, path: &str) -> Result<Option<Document>, ConfErr
         }
     }
     Ok(Some(layer))
-}
-
-/// What a document gives its daemon to do.
-struct Tasks {
-    /// On every node that reads the document.
-    everywhere: bool,
-    /// On these nodes.
-    managers: Vec<String>,
-}
-
-impl Tasks {
-    fn of(kind: DocumentKind, root: &Table) -> Self {
-        let managers = match entries(root, "managers") {
-            Some(managers) if kind == DocumentKind::Logd => managers.entries.keys().cloned().collect(),
-            _ => Vec::new(),
-        };
-        let everywhere = match kind {
-            DocumentKind::Duravip => entries(root, "vip").is_some(),
-            DocumentKind::Logd => entries(root, "log").is_some(),
-            // Programs send it series that the document does not name.
-            _ => !root.entries.is_empty(),
-        };
-        Self { everywhere, managers }
-    }
-
-    fn concern(&self, node: &str) -> bool {
-        self.everywhere || self.managers.iter().any(|manager| manager == node)
-    }
-}
-
-/// The table of this name, unless it is empty.
-fn entries<'a>(root: &'a Table, key: &str) -> Option<&'a Table> {
-    match &root.entries.get(key)?.value {
-        Value::Table(table) if !table.entries.is_empty() => Some(table),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(dry_run::routes())
         .merge(effective::routes())
         .merge(rendered::routes())
+        .merge(nodes::managed::routes())
         .merge(nodes::routes())
         .merge(trust::routes())
         .merge(own::routes())

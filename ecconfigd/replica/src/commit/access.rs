@@ -191,7 +191,16 @@ impl Client {
         self.rights.is_some()
     }
 
+    /// The node on whose behalf the server commits.
+    pub(super) fn node(&self) -> Option<&str> {
+        self.user().strip_prefix("node:")
+    }
+
     pub(super) fn controls(&self, repo: &RepoName, change: &Change) -> bool {
+        // The server writes a node's entry in `global`, but the node itself chooses its facts.
+        if self.node().is_some() {
+            return repo.is_global();
+        }
         self.rights.as_ref().is_none_or(|rights| rights.allow(Action::Control(repo, change.path.as_bytes())))
     }
 

@@ -139,7 +139,10 @@ impl Authority<'_> {
         changed: &BTreeSet<String>,
         deadline: Instant,
     ) -> Result<Option<Effect>> {
-        let nodes = &self.builder.view.declared(subcluster);
+        let mut nodes = self.builder.view.declared(subcluster);
+        // A node is root on its own machine anyway.
+        nodes.retain(|declared| Some(declared.node) != self.builder.client.node());
+        let nodes = &nodes;
         let comparison = Comparison { subcluster: subcluster.as_str(), nodes, before, after, changed };
         first_effect(comparison, deadline).map_err(Error::internal)
     }
@@ -170,7 +173,8 @@ impl Authority<'_> {
     /// The subclusters whose trees change. None for a client that may do everything.
     fn subclusters(&self) -> impl Iterator<Item = &RepoName> {
         let changes = |repo: &RepoName| self.proposed.get(repo).is_some_and(|repo| !repo.changes.is_empty());
-        let all = self.builder.view.repos.keys().filter(|name| self.builder.client.is_limited() && !name.is_global());
+        let is_judged = self.builder.client.is_limited() || self.builder.client.node().is_some();
+        let all = self.builder.view.repos.keys().filter(move |name| is_judged && !name.is_global());
         all.filter(move |name| changes(name) || changes(&RepoName::global()))
     }
 

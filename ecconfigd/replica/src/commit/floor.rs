@@ -11,7 +11,7 @@ use cluster::plan::templates::rendered_name;
 use cluster::text::printable;
 use repos::{Change, Mode, Oid, Reader};
 
-use crate::entry::RepoName;
+use crate::entry::{RepoName, VettingRecord};
 use crate::error::{Error, Result};
 use crate::state::View;
 
@@ -31,6 +31,7 @@ pub(crate) struct Floor<'a> {
     /// Each with a node that has declared it.
     services: BTreeMap<&'a ServiceDeclaration, &'a str>,
     patterns: Patterns,
+    has_managed_services: bool,
 }
 
 /// A directory that has a file, and is installed for a service that can run commands.
@@ -47,11 +48,14 @@ impl<'a> Floor<'a> {
         for declared in view.declared(repo).into_iter().rev() {
             services.extend(declared.controlled().map(|service| (service, declared.node)));
         }
-        Self { repo, services, patterns: Patterns::default() }
+        Self { repo, services, patterns: Patterns::default(), has_managed_services: view.supports_plans() }
     }
 
     pub(super) fn of(&self, reader: &Reader, change: &Change, limit_bytes: u64) -> Result<Controlled> {
         let path = change.path.to_string();
+        if self.has_managed_services && VettingRecord::is_authoritative(self.repo, &path) {
+            return Ok(Controlled::File);
+        }
         let installers = self.installers(&path);
         for Installer { who, data } in &installers {
             let is_data = |side: Option<(Mode, Oid)>| match (side, data) {

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use cluster::documents::Mounted;
 use cluster::documents::files::MAX_DOCUMENT_BYTES;
 use cluster::plan::gate::{self, ChangeKind, GateLimits, ProposedRepo, RegisteredNode};
+use cluster::plan::services::{Catalog, systems_of};
 use cluster::version::Reached;
 use repos::{Change, CheckError, Mode, Oid, Reader, TreeRules, Violation};
 
@@ -60,7 +62,7 @@ pub(super) fn run(
     }
     let former: BTreeMap<&RepoName, FormerFiles<'_>> =
         proposed.iter().map(|(name, repo)| (name, FormerFiles::new(repo))).collect();
-    let repos = files
+    let repos: BTreeMap<String, ProposedRepo<'_>> = files
         .iter()
         .map(|(name, files)| {
             let changes = changes.remove(name).unwrap_or_default();
@@ -68,16 +70,31 @@ pub(super) fn run(
             (name.to_string(), ProposedRepo { files: &**files, before, changes })
         })
         .collect();
-    let nodes = view
-        .nodes
-        .values()
-        .map(|node| RegisteredNode {
-            name: node.name.to_string(),
-            subcluster: node.subcluster.to_string(),
-            installs: view.installs.get(&node.name).cloned().unwrap_or_default(),
-        })
-        .collect();
+    let nodes = registered(view, &repos);
     gate::check_for(&gate::Proposal { repos, nodes, version, meanwhile }, limits, may_quote).map_err(Error::internal)
+}
+
+/// The nodes, each with the directories that it installs after the change.
+fn registered(view: &View, repos: &BTreeMap<String, ProposedRepo<'_>>) -> Vec<RegisteredNode> {
+    let mut trees = BTreeMap::new();
+    for (name, own) in repos {
+        let global = repos.get(gate::GLOBAL).filter(|global| !own.changes.is_empty() || !global.changes.is_empty());
+        trees.extend(global.map(|global| (name.as_str(), Mounted { subcluster: own.files, global: global.files })));
+    }
+    let catalogs: BTreeMap<&str, Catalog<'_>> = trees.iter().map(|(name, tree)| (*name, Catalog::new(tree))).collect();
+    let mut nodes = Vec::new();
+    for node in view.nodes.values() {
+        let managed = view.services.get(&node.name).filter(|reported| systems_of(reported).is_some());
+        let mut installs = view.installs.get(&node.name).cloned().unwrap_or_default();
+        if let Some((reported, catalog)) = managed.zip(catalogs.get(node.subcluster.as_str())) {
+            let services = catalog.declarations(node.name.as_str(), reported);
+            installs = services.into_iter().flat_map(|service| service.installs).collect();
+            installs.sort();
+            installs.dedup();
+        }
+        nodes.push(RegisteredNode { name: node.name.to_string(), subcluster: node.subcluster.to_string(), installs });
+    }
+    nodes
 }
 
 /// The content that changed files had before. A file that was moved had it at another path, that of a copied

@@ -16,11 +16,17 @@ use crate::tree_files::LazyFiles;
 const MAX_CONTROLLED: usize = 1000;
 
 impl BatchBuilder {
-    /// `None` if the client has `control` for all changes.
+    /// `None` if the client has `control` for all changes, and declares no services.
     pub(super) fn vetting(&self, repo: &RepoName, commit: Oid, changes: &[Change]) -> Option<Op> {
         let (with, without): (Vec<_>, Vec<_>) = changes.iter().partition(|change| self.client.controls(repo, change));
-        if without.is_empty() || !self.view.supports_plans() {
+        let vetted = |record| Op::Diagnosis(DiagnosisChange::Vetted { repo: repo.clone(), commit, record });
+        if !self.view.supports_plans() {
             return None;
+        }
+        if without.is_empty() {
+            let declares =
+                |change: &Change| change.path.as_str().is_some_and(|path| VettingRecord::is_authoritative(repo, path));
+            return changes.iter().any(declares).then(|| vetted(VettingRecord::default()));
         }
         let layer = |change: &&Change| VettingRecord::layer_of(repo, &change.path.to_string()).to_owned();
         let mut services: BTreeMap<String, BTreeSet<u64>> =
@@ -44,7 +50,6 @@ impl BatchBuilder {
             }
         }
         let controlled = with.iter().take(MAX_CONTROLLED).map(|change| change.path.to_string()).collect();
-        let record = VettingRecord { services, controlled };
-        Some(Op::Diagnosis(DiagnosisChange::Vetted { repo: repo.clone(), commit, record }))
+        Some(vetted(VettingRecord { services, controlled }))
     }
 }

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use cluster::api::ServiceDeclaration;
+use cluster::api::{ServiceDeclaration, ServiceOrigin};
 use cluster::documents::Files as _;
 use cluster::plan::rights::Inputs;
+use cluster::plan::services::accepted;
 use cluster::sync::locked;
 use repos::Oid;
 
@@ -18,7 +19,7 @@ use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord, Vetting
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
 use crate::state::{Action, State, View};
-use crate::tree_files::{in_repository, in_working_copy};
+use crate::tree_files::{LazyFiles, in_repository, in_working_copy};
 
 /// Revisions that are read at once.
 const PAGE: u64 = 1000;
@@ -55,9 +56,14 @@ struct Known {
 
 /// The files of a repository that were last changed without `control`.
 #[derive(Default)]
-struct History {
+pub(super) struct History {
     read: Option<Head>,
     files: BTreeMap<String, Judged>,
+    /// Those that `control` has changed since, each with that revision. A node's target may be older.
+    mended: BTreeMap<String, (u64, Judged)>,
+    /// The files that declare services and were changed when that needed no `control`, each with the digests of the
+    /// contents that it got from `control` later.
+    pub(super) inherited: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// For what all changes of a file were judged, since the last one with `control`.
@@ -68,7 +74,34 @@ struct Judged {
     services: BTreeSet<u64>,
 }
 
+impl Judged {
+    /// Whether a service on a node was known then.
+    fn covers(&self, node: &NodeRecord, fingerprint: u64) -> bool {
+        self.time_ms >= node.joined_time_ms && self.services.contains(&fingerprint)
+    }
+}
+
+impl Known {
+    fn read_histories(&mut self, state: &State, view: &View) -> Result<()> {
+        self.histories.retain(|repo, _| view.repos.contains_key(repo));
+        for (name, repo) in view.repos.iter() {
+            self.histories.entry(name.clone()).or_default().read_up_to(state, view, name, repo.record.head)?;
+        }
+        Ok(())
+    }
+}
+
 impl Core {
+    pub(super) fn with_histories<T>(
+        &self,
+        read: impl FnOnce(&View, &BTreeMap<RepoName, History>) -> Result<T>,
+    ) -> Result<T> {
+        let mut known = locked(&self.inner.review.0);
+        let view = self.view();
+        known.read_histories(&self.inner.proposer.state, &view)?;
+        read(&view, &known.histories)
+    }
+
     pub fn review(&self) -> Result<Arc<Review>> {
         let mut known = locked(&self.inner.review.0);
         let (view, state) = (self.view(), &self.inner.proposer.state);
@@ -77,10 +110,7 @@ impl Core {
         {
             return Ok(known.review.clone());
         }
-        known.histories.retain(|repo, _| heads.contains_key(repo));
-        for (repo, head) in &heads {
-            known.histories.entry(repo.clone()).or_default().read_up_to(state, &view, repo, *head)?;
-        }
+        known.read_histories(state, &view)?;
         let mut review = Review::default();
         for subcluster in view.targets.keys() {
             review.add(&view, subcluster, &known.histories)?;
@@ -160,9 +190,9 @@ impl Review {
             };
             note(&mut self.left_out, inputs.left_out(node.name.as_str(), service).unwrap_or_default());
             let fingerprint = VettingRecord::fingerprint(service);
-            let is_later =
-                |judged: &Judged| judged.time_ms < node.joined_time_ms || !judged.services.contains(&fingerprint);
-            let unjudged = changed.iter().filter(|(judged, _)| service.runs_commands && is_later(judged));
+            // The other services of a managed node do not get such files until they are accepted.
+            let is_exposed = service.runs_commands && service.origin == ServiceOrigin::Machine;
+            let unjudged = changed.iter().filter(|(judged, _)| is_exposed && !judged.covers(node, fingerprint));
             let paths: BTreeSet<String> = unjudged.flat_map(|(_, paths)| paths).map(|path| (*path).clone()).collect();
             if !paths.is_empty() {
                 note(&mut self.planted, inputs.controlled(node.name.as_str(), service, &paths).unwrap_or_default());
@@ -178,6 +208,26 @@ impl Review {
 }
 
 impl History {
+    /// The files of a revision whose changes were not judged for a service on a node.
+    pub(super) fn unjudged(&self, revision: u64, node: &NodeRecord, fingerprint: u64) -> Vec<String> {
+        let older = self.mended.iter().filter(|(_, (mended, _))| revision < *mended);
+        let all = self.files.iter().chain(older.map(|(path, (_, judged))| (path, judged)));
+        all.filter(|(_, judged)| !judged.covers(node, fingerprint)).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// From cluster version 3 on, every revision that changes such a file has `control` for it, and a record.
+    fn read_declaration(&mut self, view: &View, record: &RevisionRecord, path: &str, has_record: bool) -> Result<()> {
+        let file = in_working_copy(&record.repo, &path);
+        if !has_record {
+            self.inherited.entry(file).or_default();
+        } else if let Some(approved) = self.inherited.get_mut(&file) {
+            let repo = view.repos.get(&record.repo).ok_or_else(|| Error::no_repo(&record.repo))?;
+            let files = LazyFiles::new(repo.store.clone(), record.commit);
+            approved.extend(accepted::digest(&files, path).ok().flatten());
+        }
+        Ok(())
+    }
+
     fn read_up_to(&mut self, state: &State, view: &View, repo: &RepoName, head: Head) -> Result<()> {
         // A repository of the same name may have replaced it.
         if let Some(read) = self.read
@@ -202,13 +252,15 @@ impl History {
     fn read_revision(&mut self, state: &State, view: &View, record: &RevisionRecord) -> Result<()> {
         let repo = &record.repo;
         let vetting = state.vetting(repo, record.commit)?;
-        if vetting.is_none() && self.files.is_empty() {
-            return Ok(());
-        }
         for path in changed_paths(state, view, record)? {
             let file = in_working_copy(repo, &path);
-            let Some(vetting) = vetting.as_ref().filter(|vetting| !vetting.controlled.contains(&path)) else {
-                self.files.remove(&file);
+            if VettingRecord::is_authoritative(repo, &path) {
+                self.read_declaration(view, record, &path, vetting.is_some())?;
+            }
+            let lacks_control =
+                |vetting: &&VettingRecord| !vetting.services.is_empty() && !vetting.controlled.contains(&path);
+            let Some(vetting) = vetting.as_ref().filter(lacks_control) else {
+                self.mended.extend(self.files.remove(&file).map(|judged| (file, (record.revision, judged))));
                 continue;
             };
             let services = vetting.services.get(VettingRecord::layer_of(repo, &path)).cloned().unwrap_or_default();

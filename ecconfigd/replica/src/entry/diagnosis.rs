@@ -29,8 +29,8 @@ pub enum DiagnosisChange {
     },
 }
 
-/// For what a revision without `control` was judged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// For what a revision without `control` was judged. An empty record says that `control` has declared services.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VettingRecord {
     /// By changed layer: the fingerprints of the controlled services on the nodes that had it.
     pub services: BTreeMap<String, BTreeSet<u64>>,
@@ -39,6 +39,12 @@ pub struct VettingRecord {
 }
 
 impl VettingRecord {
+    /// Whether a path of a repository decides what managed nodes run.
+    pub(crate) fn is_authoritative(repo: &RepoName, path: &str) -> bool {
+        let name = if repo.is_global() { path } else { path.split_once('/').map_or("", |(_, name)| name) };
+        cluster::plan::services::accepted::is_authoritative(name)
+    }
+
     pub(crate) fn layer_of<'a>(repo: &'a RepoName, path: &'a str) -> &'a str {
         if repo.is_global() { repo.as_str() } else { path.split_once('/').map_or("", |(layer, _)| layer) }
     }

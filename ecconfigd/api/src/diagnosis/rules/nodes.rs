@@ -104,6 +104,7 @@ fn failure(node: &NodeFacts, report: &NodeReport, why: &str) -> Found {
     let kind = match failure.cause {
         FailureCause::Edits => &codes::UPDATE_BLOCKED_BY_EDITS,
         FailureCause::RollbackFailed => &codes::ROLLBACK_FAILED,
+        FailureCause::Unreviewed => &codes::UPDATE_FAILED,
         FailureCause::MissingProgram => &codes::PROGRAM_MISSING,
         FailureCause::ImmutableFile | FailureCause::DiskFull | FailureCause::DiskReadOnly => &codes::UPDATE_UNWRITABLE,
         FailureCause::Change | FailureCause::WentBack | FailureCause::ServersWentBack | FailureCause::Other => {

@@ -56,6 +56,11 @@ kinds! {
         "The committed facts of a node differ from its machine",
         "Run `eccfg node facts {NODE} --commit`.")
         .reported();
+    ADDRESSES_HELD = warn("addresses-held", topic::SERVICES,
+        "A node stays drained, because its services are missing or not ready",
+        "`eccfg service list --node {NODE}` shows its services. To give it addresses all the same, run `duravip undrain \
+         {NODE}`.")
+        .reported();
     SERVICE_FAILING = bad("service-failing", topic::SERVICES,
         "A service fails its health check",
         "Read the log of {SUBJECT} on {NODE}, and start or mend the service. The agent does not restart it.");

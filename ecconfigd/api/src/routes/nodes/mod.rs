@@ -2,6 +2,7 @@
 
 pub(super) mod commands;
 pub(super) mod effective;
+pub(super) mod managed;
 pub(super) mod rendered;
 pub(super) mod rollout_history;
 pub(super) mod rollouts;
