@@ -55,6 +55,7 @@ pub struct RawInstall {
     pub owner: Option<String>,
     pub mode: Option<FileMode>,
     pub whole: Option<bool>,
+    pub local: Option<Vec<PathGlob>>,
 }
 
 /// The services of this node, in the order in which they are handled.
@@ -129,6 +130,8 @@ pub struct Install {
     pub mode: FileMode,
     /// The directory is exchanged at once, and not file by file.
     pub whole: bool,
+    /// The names below `to` that are generated, or belong to a package or to the host. `eccfg adopt` leaves them out.
+    pub local: Vec<PathGlob>,
 }
 
 impl Install {
@@ -352,6 +355,7 @@ fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> 
         owner: raw.owner,
         mode,
         whole: raw.whole.unwrap_or(false),
+        local: raw.local.unwrap_or_default(),
     }
 }
 

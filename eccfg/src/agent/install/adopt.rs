@@ -270,10 +270,15 @@ impl Search<'_> {
         if wanted.is_some_and(|wanted| wanted.service != self.target.service) {
             return Ok(());
         }
-        match self.origin(path, wanted, &state, is_open) {
-            Origin::ByHand => {}
-            Origin::Repository => return Ok(()),
-            Origin::Doubtful(why) => {
+        let template = wanted.filter(|wanted| wanted.is_template && !is_same(path, &wanted.state, &state));
+        match (self.origin(path, wanted, &state, is_open), template) {
+            (Origin::Repository, _) => return Ok(()),
+            (_, Some(template)) => {
+                self.leave_out(path, format!("{} is a template; change it there", template.layer));
+                return Ok(());
+            }
+            (Origin::ByHand, None) => {}
+            (Origin::Doubtful(why), None) => {
                 self.leave_out(path, why);
                 return Ok(());
             }
@@ -290,23 +295,17 @@ impl Search<'_> {
             }
             Kind::File { mode, .. } => Content::File { data, executable: mode & 0o100 != 0 },
         };
-        match wanted {
-            Some(wanted) if wanted.is_template => {
-                self.leave_out(path, format!("{} is a template; change it there", wanted.layer));
-            }
-            _ if name.ends_with(cluster::plan::templates::EXTENSION) => {
-                self.leave_out(path, "the repository would take it for a template");
-            }
-            _ => {
-                // A file that was never installed here is this machine's own version, and no edit of the layer's.
-                let is_installed = self.selection.known.as_ref().is_some_and(|known| known.installed.contains(path));
-                let layer = match wanted.filter(|_| is_installed) {
-                    Some(wanted) => wanted.layer.clone(),
-                    None => format!("{}/{from}/{name}", self.selection.layer),
-                };
-                self.found.files.push(AdoptedFile { path: path.to_owned(), layer, content });
-            }
+        if name.ends_with(cluster::plan::templates::EXTENSION) {
+            self.leave_out(path, "the repository would take it for a template");
+            return Ok(());
         }
+        // A file that was never installed here is this machine's own version, and no edit of the layer's.
+        let is_installed = self.selection.known.as_ref().is_some_and(|known| known.installed.contains(path));
+        let layer = match wanted.filter(|_| is_installed) {
+            Some(wanted) => wanted.layer.clone(),
+            None => format!("{}/{from}/{name}", self.selection.layer),
+        };
+        self.found.files.push(AdoptedFile { path: path.to_owned(), layer, content });
         Ok(())
     }
 
@@ -316,6 +315,8 @@ impl Search<'_> {
         let accepted = known.and_then(|known| known.edited.get(path));
         let is_installed = known.is_some_and(|known| known.installed.contains(path));
         let is_private = matches!(state.kind, Kind::File { mode, .. } if !is_open || mode & 0o004 == 0);
+        let install = &self.target.install;
+        let is_local = install.local.iter().any(|glob| glob.matches(&path[install.to.len() + 1..]));
         let why = match (wanted, accepted) {
             (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, state) && is_same(path, accepted, state) => {
                 "only its owner or mode was changed, and agent.toml decides those"
@@ -330,6 +331,7 @@ impl Search<'_> {
             }
             (Some(_), None) => "the repository's version was never installed here; name it to commit this one",
             (None, None) if is_leftover(access::split(path).1) => "an editor or a package manager has left it behind",
+            (None, None) if is_local => "it is generated, or belongs to a package or to this host",
             (None, None) if is_private => "not every user may read it; name it to commit it",
             (None, None) => return Origin::ByHand,
         };
