@@ -66,6 +66,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>, environment: Environment, u
     if args.first().is_some_and(|first| first == agent::isolate::NAME) {
         return agent::isolate::run(&args);
     }
+    if args.first().is_some_and(|first| first == agent::recipe_steps::NAME) {
+        return agent::recipe_steps::run(&args[1..]);
+    }
     let cli = match cli::parse(args, ui) {
         Ok(cli) => cli,
         Err(status) => return status,

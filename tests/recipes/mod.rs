@@ -1,11 +1,14 @@
 //! Every recipe with the real service, on a machine with systemd:
 //!
-//!     tests/run --system recipes::                # nginx
+//!     tests/run --system recipes::                # nginx and systemd
 //!     tests/run --release-checks recipes::        # all of them, on Debian 12 and 13
 //!
-//! What differs between services is in [`table`]; what they have in common is in [`play`].
+//! What differs between services is in [`table`]; what they have in common is in [`play`]. What only one service
+//! does is in `scripts/RECIPE.sh`.
 
 mod table;
+
+use std::path::Path;
 
 use cluster::documents::local::parse_local;
 use cluster::documents::schema::agent::Agent;
@@ -141,12 +144,24 @@ fn play(recipe: &str, debian: Debian) {
     on(&format!("grep 'by hand' {file}; eccfg revert {file}"));
     machine.wait_for(4);
     on(&format!("! grep 'by hand' {file}"));
+
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recipes/scripts");
+    for name in ["helpers", recipe] {
+        machine.machines.copy("n1", &scripts.join(format!("{name}.sh")), &format!("/root/{name}.sh"));
+    }
+    on(&format!("RECIPE={recipe} bash -e {recipe}.sh < /dev/null"));
 }
 
 #[test]
 #[ignore = "system tier"]
 fn nginx() {
     play("nginx", Debian::Bookworm);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn systemd() {
+    play("systemd", Debian::Bookworm);
 }
 
 /// A test for each recipe on each release of Debian.
@@ -162,10 +177,10 @@ macro_rules! recipes {
 
         #[test]
         fn every_recipe_has_a_case() {
-            let names = cluster::documents::recipes::Recipes::of_machine(std::path::Path::new("/nonexistent")).names().unwrap();
+            let names = cluster::documents::recipes::Recipes::of_machine(Path::new("/nonexistent")).names().unwrap();
             assert_eq!([$(stringify!($name),)*].as_slice(), names);
         }
     };
 }
 
-recipes!(apache bind chrony dovecot exim files haproxy nftables nginx openssh postfix prometheus rsyslog systemd unbound);
+recipes!(apache bind chrony dovecot exim files haproxy nftables nginx opendkim openssh postfix prometheus rsyslog sysctl systemd unbound);

@@ -36,6 +36,9 @@ const NONE: Case = Case {
     unusable: "",
 };
 
+/// A probe for services whose number is the last digit of their port.
+const OPEN_PORT: &str = "for n in 1 2 3 4; do (: < /dev/tcp/10.78.0.1/700$n) 2> /dev/null && echo $n; done";
+
 pub const CASES: &[Case] = &[
     Case {
         recipe: "apache",
@@ -140,7 +143,7 @@ pub const CASES: &[Case] = &[
         change: "mkdir -p default/nftables\n\
                  printf 'flush ruleset\\ntable ip nat {\\n chain in {\\n  type nat hook prerouting priority -100;\\n  \
                  tcp dport 700%s redirect to :2027\\n }\\n}\\n' $N > default/nftables/nftables.conf",
-        probe: "for n in 1 2 3 4; do (: < /dev/tcp/10.78.0.1/700$n) 2> /dev/null && echo $n; done",
+        probe: OPEN_PORT,
         broken: "echo nonsense >> default/nftables/nftables.conf",
         unusable: "printf 'table ip filter {\\n chain in {\\n  type filter hook input priority 0;\\n  tcp dport 2027 drop\\n \
                    }\\n}\\n' >> default/nftables/nftables.conf",
@@ -157,6 +160,19 @@ pub const CASES: &[Case] = &[
         probe: "curl --silent http://n1:8080/",
         broken: "echo 'server { lissten 8080; }' > default/nginx/conf.d/page.conf",
         unusable: "echo 'server { listen 8099; }' >> default/nginx/conf.d/page.conf",
+        ..NONE
+    },
+    Case {
+        recipe: "opendkim",
+        packages: &["opendkim", "openssl", "postfix"],
+        unit: "opendkim",
+        file: "/etc/opendkim.conf",
+        change: "mkdir -p default/opendkim\n\
+                 printf 'Syslog yes\\nUserID opendkim\\nPidFile /run/opendkim/opendkim.pid\\nSocket inet:700%s\\n' $N \
+                 > default/opendkim/opendkim.conf",
+        probe: OPEN_PORT,
+        broken: "echo 'Nonsense yes' >> default/opendkim/opendkim.conf",
+        unusable: "sed -i s/700./8099/ default/opendkim/opendkim.conf",
         ..NONE
     },
     Case {
@@ -200,20 +216,32 @@ pub const CASES: &[Case] = &[
     Case {
         recipe: "rsyslog",
         packages: &["rsyslog"],
-        // rsyslog goes on without the ports that are taken, so this is for the machine to say.
-        keys: "verify = [\"sh\", \"-c\", \"ss --listening --tcp --processes | grep rsyslogd\"]",
         // The journal writes to the socket, which starts the service.
         unit: "syslog.socket rsyslog",
         file: "/etc/rsyslog.d/page.conf",
         change: "mkdir -p default/rsyslog\n\
                  printf 'module(load=\"imtcp\")\\ninput(type=\"imtcp\" port=\"700%s\")\\n' $N > default/rsyslog/page.conf",
-        probe: "for n in 1 2 3 4; do (: < /dev/tcp/10.78.0.1/700$n) 2> /dev/null && echo $n; done",
+        probe: OPEN_PORT,
         broken: "echo 'nonsense(' > default/rsyslog/page.conf",
         unusable: "sed -i s/700./8099/ default/rsyslog/page.conf",
         ..NONE
     },
     Case {
+        recipe: "sysctl",
+        // These parameters belong to the machine's own network namespace.
+        prepare: "mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net\n\
+                  systemd-run --quiet systemd-socket-activate --accept --inetd --listen 7000 \
+                  cat /proc/sys/net/ipv4/tcp_keepalive_probes",
+        file: "/etc/sysctl.d/page.conf",
+        change: "mkdir -p default/sysctl; echo net.ipv4.tcp_keepalive_probes = $N > default/sysctl/page.conf",
+        probe: "head --lines 1 < /dev/tcp/10.78.0.1/7000",
+        broken: "echo 'net.ipv4.nonsense = 1' >> default/sysctl/page.conf",
+        unusable: "echo 'net.ipv4.ip_default_ttl = 999' >> default/sysctl/page.conf",
+        ..NONE
+    },
+    Case {
         recipe: "systemd",
+        keys: "timeout = \"15s\"",
         unit: "page",
         file: "/etc/systemd/system/page.service",
         change: "mkdir -p default/systemd/multi-user.target.wants\n\

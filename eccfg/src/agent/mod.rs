@@ -19,6 +19,7 @@ pub mod fault;
 mod follow;
 mod held;
 pub(crate) mod install;
+pub(crate) mod recipe_steps;
 mod renewal;
 mod report;
 mod servers;

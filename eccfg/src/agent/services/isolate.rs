@@ -22,6 +22,7 @@ use nix::unistd::{getgid, getuid};
 use crate::agent::install::Preview;
 use crate::agent::install::preview::{self, PreviewError};
 use crate::agent::install::sealed::{self, Tree};
+use crate::agent::recipe_steps;
 
 /// The hidden command of `eccfg` that runs this module.
 pub const NAME: &str = "agent-isolate";
@@ -107,7 +108,7 @@ pub(crate) fn arguments(view: View<'_>, command: &[String]) -> Vec<OsString> {
     }
     all.extend(view.sealed.map(|_| OsString::from("--sealed")));
     all.push("--".into());
-    all.extend(command.iter().map(OsString::from));
+    all.extend(recipe_steps::resolved(command));
     all
 }
 

@@ -21,6 +21,7 @@ use tokio::net::unix::pipe;
 use tokio::process::Command;
 
 use super::leftover::Running;
+use crate::agent::recipe_steps;
 use crate::agent::stop::Stop;
 
 /// How much of a command's output is kept: some hundred lines, small enough to be part of every report.
@@ -118,7 +119,8 @@ impl Step {
     }
 
     fn spawn(&self) -> io::Result<(ProcessGroup, pipe::Receiver)> {
-        let Some((program, arguments)) = self.argv.split_first() else {
+        let argv = recipe_steps::resolved(self.argv.as_slice());
+        let Some((program, arguments)) = argv.split_first() else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
         };
         let (reader, writer) = io::pipe()?;

@@ -3,7 +3,7 @@
 //! `systemctl reload` fails for a unit that does not run, and `systemctl restart` starts one that an operator
 //! has stopped. An update shall do neither: a unit that was stopped, disabled or masked stays so, and one that
 //! has failed is started, because the update may be its repair. So the state of the units is read first, and
-//! the command is adapted to it.
+//! the command is adapted to it. The same holds for the [reload of a recipe](recipe_steps) that names units.
 //!
 //! Every other command runs as it is written: one that does not begin with `systemctl`, one with options that
 //! this module does not know, and all of them where systemd does not answer.
@@ -14,6 +14,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use cluster::api::{ServiceHealth, ServiceState};
+
+use crate::agent::recipe_steps;
 
 /// systemd answers from memory, in some milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,7 +30,7 @@ const FLAGS: &[&str] = &["--user", "--system", "--quiet", "-q", "--no-block", "-
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// Clears the failures of the units that are started: after too many of them systemd refuses a start.
-    /// Its own failure does not matter.
+    /// Or lets a recipe build the files of units that stay stopped. Its own failure does not matter.
     pub(crate) prepare: Option<Vec<String>>,
     /// In order.
     pub(crate) commands: Vec<Vec<String>>,
@@ -77,12 +79,18 @@ async fn output(argv: &[String]) -> Option<String> {
 pub(crate) struct UnitCommand {
     /// `systemctl`, perhaps after `sudo`, with the options.
     program: Vec<String>,
+    /// `eccfg recipe-step RECIPE`, if that reloads and starts the units in the place of `systemctl`.
+    recipe: Option<Vec<String>>,
     verb: String,
     pub(crate) units: Vec<String>,
 }
 
 impl UnitCommand {
     fn parse(argv: &[String]) -> Option<UnitCommand> {
+        if recipe_steps::is_step(argv) && argv.len() > 4 {
+            let (program, recipe) = (vec!["systemctl".to_owned()], Some(argv[..3].to_vec()));
+            return Some(UnitCommand { program, recipe, verb: argv[3].clone(), units: argv[4..].to_vec() });
+        }
         let is = |argument: &String, name: &str| Path::new(argument).file_name().is_some_and(|file| file == name);
         let systemctl = argv.iter().position(|argument| is(argument, "systemctl"))?;
         let before = &argv[..systemctl];
@@ -104,7 +112,7 @@ impl UnitCommand {
             return None;
         }
         let program = argv[..=systemctl].iter().chain(options).cloned().collect();
-        Some(UnitCommand { program, verb: (*verb).clone(), units: units.iter().map(|unit| (*unit).clone()).collect() })
+        Some(UnitCommand { program, recipe: None, verb: (*verb).clone(), units: units.iter().map(|unit| (*unit).clone()).collect() })
     }
 
     /// The units of a `reload`, to read their state again and again.
@@ -146,6 +154,12 @@ impl UnitCommand {
         self.program.iter().cloned().chain([verb.to_owned()]).chain(units.iter().cloned()).collect()
     }
 
+    /// The command that makes these units load their files.
+    fn loading(&self, verb: &str, units: &[String]) -> Vec<String> {
+        let program = self.recipe.as_ref().unwrap_or(&self.program).clone();
+        UnitCommand { program, ..self.clone() }.with_verb(verb, units)
+    }
+
     fn adapt(&self, units: &[Unit], past: Past) -> Plan {
         let mut plan = Plan::default();
         let (mut as_written, mut started) = (Vec::new(), Vec::new());
@@ -168,10 +182,13 @@ impl UnitCommand {
         if !started.is_empty() {
             plan.prepare = Some(self.with_verb("reset-failed", &started));
             // Unlike `start` it does not wait for the delay of an automatic restart.
-            plan.commands.push(self.with_verb("restart", &started));
+            plan.commands.push(self.loading("restart", &started));
         }
         if !as_written.is_empty() {
-            plan.commands.push(self.with_verb(&self.verb, &as_written));
+            plan.commands.push(self.loading(&self.verb, &as_written));
+        }
+        if plan.commands.is_empty() && self.recipe.is_some() {
+            plan.prepare = Some(self.loading("build", &self.units));
         }
         let units = [started, as_written].concat();
         plan.acted_on = (!units.is_empty()).then(|| UnitCommand { units, ..self.clone() });
@@ -230,9 +247,17 @@ impl ChosenState {
 }
 
 impl Unit {
-    fn parse(text: &str) -> Unit {
-        let pairs = text.lines().filter_map(|line| line.split_once('='));
-        Unit(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    pub(crate) fn parse(text: &str) -> Unit {
+        let mut properties: BTreeMap<String, String> = BTreeMap::new();
+        for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
+            let value = match properties.get(name) {
+                // This list has a line for each item.
+                Some(earlier) if name == "EnvironmentFiles" => format!("{earlier} {value}"),
+                _ => value.to_owned(),
+            };
+            properties.insert(name.to_owned(), value);
+        }
+        Unit(properties)
     }
 
     pub(crate) fn get(&self, name: &str) -> &str {

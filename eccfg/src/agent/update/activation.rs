@@ -207,7 +207,7 @@ impl Updater {
         }
         self.note_skipped(service, &plan).await;
         if let Some(command) = &plan.prepare {
-            tracing::info!(service = service.name, "starting a service that does not run");
+            tracing::info!(service = service.name, "preparing a service that does not run");
             let _ = step(command).run(&self.stop).await;
         }
         for command in &plan.commands {

@@ -1,0 +1,59 @@
+//! Finds and reads the files of a service.
+
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// Empty if the file cannot be read.
+pub(crate) fn text(path: impl AsRef<Path>) -> String {
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+}
+
+pub(crate) fn modified(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|metadata| metadata.modified()).ok()
+}
+
+/// Sorted. Empty if the directory cannot be read.
+pub(crate) fn entries(directory: impl AsRef<Path>) -> Vec<PathBuf> {
+    let listed = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = listed.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths
+}
+
+/// The file itself, or all files below the directory.
+pub(crate) fn below(path: &Path) -> Vec<PathBuf> {
+    if path.is_dir() && !path.is_symlink() {
+        entries(path).iter().flat_map(|entry| below(entry)).collect()
+    } else {
+        vec![path.to_owned()]
+    }
+}
+
+pub(crate) fn name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+pub(crate) fn is_pattern(text: &str) -> bool {
+    text.contains(['*', '?', '['])
+}
+
+/// The existing paths that a shell would find for an absolute pattern.
+pub(crate) fn matching(pattern: &Path) -> Vec<PathBuf> {
+    let mut found = vec![PathBuf::new()];
+    for part in pattern {
+        let glob = part.to_str().filter(|part| is_pattern(part)).and_then(|part| globset::Glob::new(part).ok());
+        if let Some(matcher) = glob.map(|glob| glob.compile_matcher()) {
+            found = found.iter().flat_map(entries).collect();
+            found.retain(|path| !name(path).starts_with('.') && matcher.is_match(name(path)));
+        } else {
+            found.iter_mut().for_each(|path| path.push(part));
+        }
+    }
+    found.retain(|path| path.exists());
+    found
+}
+
+/// Where a check, which sees the new files, finds the present version of one: in the agent's view of the machine.
+pub(crate) fn before_update(path: &Path) -> PathBuf {
+    format!("/proc/{}/root{}", std::os::unix::process::parent_id(), path.display()).into()
+}

@@ -1,0 +1,37 @@
+//! What one step leaves for a later one. Notes describe running processes and the running kernel, so they end with a
+//! reboot. Every reader also works without its note.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use cluster::error::Chain;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::program::print;
+
+const DIRECTORY: &str = "/run/eccluster-recipes";
+
+pub(crate) struct Note(PathBuf);
+
+impl Note {
+    pub(crate) fn new(name: &str) -> Note {
+        Note(Path::new(DIRECTORY).join(name))
+    }
+
+    pub(crate) fn read<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&std::fs::read(&self.0).ok()?).ok()
+    }
+
+    pub(crate) fn write(&self, value: &impl Serialize) {
+        let _ = std::fs::DirBuilder::new().mode(0o700).create(DIRECTORY);
+        let text = serde_json::to_vec(value).expect("notes have only strings as keys");
+        if let Err(error) = cluster::os::files::write_atomic(&self.0, &text, 0o600) {
+            print(&format!("warning: {}", Chain(&error)));
+        }
+    }
+
+    pub(crate) fn remove(&self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}

@@ -1,0 +1,103 @@
+//! Postfix. A reload lets open sessions go on, so it is restarted only where a reload cannot work.
+
+mod config;
+mod listeners;
+mod tables;
+
+use std::path::Path;
+
+use super::error::{Error, Result, fail_on};
+use super::machine::program::{print, run, run_on_terminal};
+use super::machine::{files, processes};
+use super::probe::Daemon;
+use super::smtp;
+use super::step::{Kind, Step};
+use config::Config;
+
+/// A note that the last `verify` got no answer. After one of its daemons has died at its start, Postfix does not start
+/// that one again for a minute, not even after a reload.
+const THROTTLED: &str = "throttled";
+/// On Debian 12, it fills the chroot. The unit runs it only at the start.
+const CHROOT_SCRIPT: &str = "/usr/lib/postfix/configure-instance.sh";
+
+pub(super) fn check(step: &Step) -> Result {
+    let config = Config::read()?;
+    let warnings = run_on_terminal(&["postfix", "check"])?;
+    if step.listed().any(|file| matches!(files::name(file), "main.cf" | "master.cf")) {
+        check_restrictions(&config)?;
+    }
+    tables::named_in(&config).iter().try_for_each(|table| table.check(step))?;
+    print(&warnings);
+    Ok(())
+}
+
+pub(super) fn reload(step: &Step) -> Result {
+    let config = Config::read()?;
+    tables::named_in(&config).iter().try_for_each(|table| table.update(step))?;
+    if step.kind != Kind::Build {
+        let can_reload = master(&config).is_ok_and(|master| listeners::can_reload(&config, &master.listeners));
+        if can_reload {
+            update_chroot(&config, step)?;
+        }
+        step.load(!can_reload || step.note(THROTTLED).read::<bool>() == Some(true))?;
+        step.note(THROTTLED).remove();
+    }
+    tables::remove_orphans(step)
+}
+
+pub(super) fn probe(step: &Step) -> Result {
+    let config = Config::read()?;
+    let result = master(&config).and_then(|master| master.when_due(step, || talk(&config, &master, step)));
+    step.explained("postfix*", result)
+}
+
+fn talk(config: &Config, master: &Daemon, step: &Step) -> Result {
+    for service in config.inet_services() {
+        let Some(port) = listeners::port_of(service) else { continue };
+        master.must_listen_on(port)?;
+        let hosts = listeners::hosts_of(config, service);
+        let its = master.listeners.iter().filter(|one| one.address.port() == port && hosts.contains(&one.address.ip()));
+        let address = its.filter(|_| config.greets(service)).find_map(|listener| listener.reachable());
+        let Some(address) = address else { continue };
+        let result = smtp::talk(address, config.get("myhostname"), step.kind == Kind::Verify);
+        if step.kind == Kind::Verify && matches!(result, Err(Error::Silent { .. })) {
+            step.note(THROTTLED).write(&true);
+        }
+        result?;
+    }
+    step.note(THROTTLED).remove();
+    Ok(())
+}
+
+fn master(config: &Config) -> Result<Daemon> {
+    let id = files::text(Path::new(config.get("queue_directory")).join("pid/master.pid"));
+    let mut masters = processes::named(&["master"]);
+    // Only root can read the file.
+    masters.retain(|master| master.id.to_string() == id.trim() || !nix::unistd::geteuid().is_root());
+    Daemon::of("Postfix", masters)
+}
+
+/// Postfix notices a misspelt restriction only when a client reaches it, and `verify` stops at `permit_mynetworks`. No
+/// command lists the names that a release knows, but its SMTP server has each as a string.
+fn check_restrictions(config: &Config) -> Result {
+    let program = files::text(Path::new(config.get("daemon_directory")).join("smtpd"));
+    let is_known = |name: &str| program.contains(&format!("{}\0", name.to_ascii_lowercase()));
+    if !is_known("reject_unauth_destination") {
+        return Ok(());
+    }
+    let unknown = config.restrictions().into_iter().filter(|(_, name)| !is_known(name));
+    fail_on(unknown.map(|(setting, name)| format!("{setting}: unknown smtpd restriction \"{name}\"")))
+}
+
+/// Daemons in the chroot read a copy of the directories with trusted certificates.
+fn update_chroot(config: &Config, step: &Step) -> Result {
+    let is_stale = |directory: &str| {
+        let copy = format!("{}{directory}", config.get("queue_directory"));
+        Path::new(directory).is_dir() && (!Path::new(&copy).exists() || step.listed().any(|file| file.starts_with(directory)))
+    };
+    let directories = [config.get("smtp_tls_CApath"), config.get("smtpd_tls_CApath")];
+    if Path::new(CHROOT_SCRIPT).exists() && directories.into_iter().any(is_stale) {
+        run(&[CHROOT_SCRIPT, "-"])?;
+    }
+    Ok(())
+}

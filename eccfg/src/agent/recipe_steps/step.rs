@@ -1,0 +1,110 @@
+//! What the agent passes to a step: its arguments, and the variables of every command.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::error::{Error, Result};
+use super::machine::note::Note;
+use super::machine::processes::{from_ticks, uptime};
+use super::machine::program::{print_fatal_messages, run, systemctl};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Check,
+    /// The units run.
+    Reload,
+    /// Instead of a reload: the units have failed, or never ran.
+    Restart,
+    /// Instead of a reload: the units stay stopped. They need their generated files at their next start.
+    Build,
+    Verify,
+    Health,
+}
+
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) recipe: String,
+    pub(super) kind: Kind,
+    pub(super) units: Vec<String>,
+    /// The files that the update changes or removes. `None`: any may have changed.
+    pub(super) changed: Option<BTreeSet<PathBuf>>,
+    /// For `verify`: the uptime at which the reload began, if that is known.
+    pub(super) reloaded: Option<Duration>,
+    service: String,
+}
+
+impl Step {
+    pub(super) fn from_process(words: &[String]) -> Result<Step> {
+        let [recipe, kind, units @ ..] = words else { return Err(Error::Usage) };
+        let kind = match kind.as_str() {
+            "check" => Kind::Check,
+            "reload" => Kind::Reload,
+            "restart" => Kind::Restart,
+            "build" => Kind::Build,
+            "verify" => Kind::Verify,
+            "health" => Kind::Health,
+            _ => return Err(Error::Usage),
+        };
+        let variable = |name: &str| std::env::var(name).ok();
+        let list = variable("EC_CHANGED").and_then(|path| std::fs::read_to_string(path).ok());
+        Ok(Step {
+            recipe: recipe.clone(),
+            kind,
+            units: units.to_vec(),
+            changed: list.map(|list| list.lines().map(PathBuf::from).collect()),
+            reloaded: variable("EC_RELOADED").and_then(|ticks| from_ticks(&ticks)).filter(|time| !time.is_zero()),
+            service: variable("EC_SERVICE").unwrap_or_else(|| recipe.clone()),
+        })
+    }
+
+    /// True if the update may have changed the file.
+    pub(super) fn changes(&self, path: &Path) -> bool {
+        self.changed.is_none() || self.lists(path)
+    }
+
+    /// True if the update is known to have changed the file, or the one that it is a link to.
+    pub(super) fn lists(&self, path: &Path) -> bool {
+        let Some(changed) = &self.changed else { return false };
+        changed.contains(path) || path.canonicalize().is_ok_and(|real| changed.contains(&real))
+    }
+
+    /// The files that are known to have changed.
+    pub(super) fn listed(&self) -> impl Iterator<Item = &Path> {
+        self.changed.iter().flatten().map(PathBuf::as_path)
+    }
+
+    pub(super) fn note(&self, topic: &str) -> Note {
+        Note::new(&format!("{}.{topic}", self.service))
+    }
+
+    /// Reloads or restarts the units.
+    pub(super) fn load(&self, needs_restart: bool) -> Result {
+        let begun = uptime();
+        // With the instances, such as postfix@- on Debian 12.
+        let patterns: Vec<String> = self.units.iter().flat_map(|unit| [unit.clone(), format!("{unit}@*")]).collect();
+        let restarts = needs_restart || self.kind == Kind::Restart;
+        if restarts {
+            // systemd refuses a start after five others within ten seconds.
+            let _ = systemctl(&["reset-failed"], &patterns);
+        }
+        let loaded = systemctl(&[if restarts { "restart" } else { "reload" }], &self.units);
+        if loaded.is_err() {
+            patterns.iter().for_each(|pattern| print_fatal_messages(pattern, begun));
+        }
+        loaded
+    }
+
+    /// If a `verify` has failed, prints what the units have logged about it.
+    pub(super) fn explained(&self, units: &str, result: Result) -> Result {
+        if let (Err(_), Some(since)) = (&result, self.reloaded) {
+            print_fatal_messages(units, since);
+        }
+        result
+    }
+
+    /// True if a socket unit listens for one of the units.
+    pub(super) fn is_socket_activated(&self) -> bool {
+        self.units.iter().any(|unit| run(&["systemctl", "is-active", &format!("{unit}.socket")]).is_ok())
+    }
+}

@@ -1,0 +1,10 @@
+. ~/helpers.sh
+
+is_quiet cat /var/log/exim4/mainlog
+start=$(start_of exim4)
+sed -i s/page4/page5/ exim/exim4.conf.localmacros; accept
+[ "$(start_of exim4)" = "$start" ]
+
+# Exim opens a table only when a client names a recipient.
+echo 'MAIN_ACL_CHECK_RCPT = accept domains = lsearch;/nonexistent' >> exim/exim4.conf.localmacros; refuse 451
+eventually health

@@ -1,0 +1,48 @@
+. ~/helpers.sh
+
+cd postfix
+master() { pgrep -x master; }
+has() { prints "$3" postmap -q "$2" "$1"; }
+
+# Tables and aliases are built, and a reload is enough.
+first=$(master)
+install -m 600 /dev/null /etc/postfix/passwords
+echo 'a@n1 root' > virtual; echo 'postmaster: root' > aliases; echo 'relay user:word' > passwords
+cat >> main.cf <<'END'
+virtual_alias_maps = hash:$config_directory/virtual
+alias_maps = hash:/etc/postfix/aliases
+smtp_sasl_password_maps = proxy:hash:/etc/postfix/passwords
+END
+accept
+has hash:/etc/postfix/aliases postmaster root
+[ "$(stat -c %a /etc/postfix/passwords.db)" = 600 ]
+adopt_skips virtual.db dynamicmaps.cf
+sed -i '/^virtual/s/hash/btree/; /passwords/d' main.cf; rm passwords; accept
+has btree:/etc/postfix/virtual a@n1 root
+[ ! -e /etc/postfix/passwords.db ]
+[ "$(master)" = "$first" ]
+is_quiet journalctl -u 'postfix*'
+
+# Checks name the mistake.
+echo 'b@n1' >> virtual; refuse 'virtual, line 2'
+rm virtual; refuse 'virtual has no file'
+echo 'nonsense' >> main.cf; refuse 'main.cf, line 5'
+echo 'mail_owner = nosuch' >> main.cf; refuse 'unknown user'
+echo 'smtpd_client_restrictions = permit_mynetworks reject_al' >> main.cf; refuse 'restriction "reject_al"'
+
+# Only a dialogue finds these. The rollback restores the table, and ends the throttling of smtpd.
+printf 'smtpd_tls_security_level = may\nsmtpd_tls_cert_file = /none\n' >> main.cf; refuse 'TLS not available'
+echo 'a@n1 other' > virtual; echo 'smtpd_timeout = soon' >> main.cf; refuse 'fatal.*smtpd_timeout'
+not grep 'is back, and' ~/printed
+has btree:/etc/postfix/virtual a@n1 root
+
+echo 'inet_interfaces = loopback-only' >> main.cf; accept
+prints 127.0.0.1:25 ss -ltn
+first=$(master)
+echo 'b@n1 root' >> virtual; accept
+[ "$(master)" = "$first" ]
+
+# A stopped Postfix finds its tables at its next start.
+systemctl stop postfix
+echo 'c@n1 root' >> virtual; accept
+has btree:/etc/postfix/virtual c@n1 root

@@ -1,0 +1,3 @@
+. ~/helpers.sh
+
+echo '  scrape_intervall: 1s' >> prometheus/prometheus.yml; refuse scrape_intervall

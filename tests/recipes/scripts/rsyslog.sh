@@ -1,0 +1,4 @@
+. ~/helpers.sh
+
+is_quiet journalctl -u rsyslog
+notices_hang $(pgrep -x rsyslogd)

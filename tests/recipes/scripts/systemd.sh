@@ -1,0 +1,35 @@
+. ~/helpers.sh
+
+cd systemd
+put() { mkdir -p "$(dirname "$1")"; printf "$2" > "$1"; }
+runs() { systemctl is-active --quiet "$1"; }
+
+# Valid files of every kind, which restart nothing.
+systemctl --no-reload enable fstrim.timer getty@tty9
+others=$(start_of page systemd-journald)
+put service.d/all.conf '[Service]\nTimeoutStopSec=45\n'
+put user-.slice.d/tasks.conf '[Slice]\nTasksMax=999\n'
+put not-installed.service.d/a.conf '[Service]\nNice=1\n'
+put worker@.service '[Service]\nUser=nobody\nEnvironmentFile=/etc/systemd/system/worker.env\nExecStart=sleep infinity\n'
+put worker.env 'A=1\n'
+put job.service '[Service]\nType=oneshot\nExecStart=sleep infinity\n'
+put app.socket '[Socket]\nListenStream=7100\n'
+put app.service '[Service]\nExecStart=sleep infinity\n'
+ln -s ../app.socket ../job.service multi-user.target.wants/
+ln -s ../worker@.service multi-user.target.wants/worker@1.service
+accept
+runs worker@1
+: < /dev/tcp/127.0.0.1/7100; eventually runs app
+put service.d/all.conf '[Service]\nTimeoutStopSek=45\n'; refuse 'all.conf:2'
+
+# A socket changes under its running service, and a running job goes on.
+job=$(start_of job); worker=$(start_of worker@1); [ -n "$job" ]
+sed -i s/7100/7101/ app.socket; echo Nice=1 >> job.service; put worker.env 'A=2\n'; accept
+runs app; : < /dev/tcp/127.0.0.1/7101
+[ "$(start_of job)" = "$job" ]
+[ "$(start_of worker@1)" != "$worker" ]
+
+# A rollback starts what the update has stopped.
+sed -i s/7101/8099/ app.socket; rm worker@.service multi-user.target.wants/worker@1.service; refuse 'reload of systemd'
+runs app.socket; runs app; runs worker@1
+[ "$(start_of page systemd-journald)" = "$others" ]
