@@ -165,8 +165,15 @@ fn targets(args: &Args, services: &[Service], from: Option<&Path>, file: &Path) 
     }
     // Only its paths matter here.
     let directory = configured.first().map_or_else(|| args.service.clone(), |target| target.install.from.clone());
-    let install =
-        Install { from: directory, to: from.to_owned(), files: None, owner: None, mode: FileMode(0o644), whole: false, local: Vec::new() };
+    let install = Install {
+        from: directory,
+        to: from.to_owned(),
+        files: None,
+        owner: None,
+        mode: FileMode(0o644),
+        whole: false,
+        local: Vec::new(),
+    };
     Ok(vec![Target { service: args.service.clone(), install, own: OwnKeys::default() }])
 }
 

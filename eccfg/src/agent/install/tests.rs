@@ -37,7 +37,15 @@ impl Machine {
         let mut machine = Machine { dir, installer, targets: Vec::new(), revision: 1 };
         std::fs::create_dir(machine.to()).unwrap();
         let to = machine.to().to_str().unwrap().to_owned();
-        let install = Install { from: "app".into(), to, files: None, owner: None, mode: FileMode(0o644), whole, local: Vec::new() };
+        let install = Install {
+            from: "app".into(),
+            to,
+            files: None,
+            owner: None,
+            mode: FileMode(0o644),
+            whole,
+            local: Vec::new(),
+        };
         machine.targets.push(Target { service: "app".into(), install, own: OwnKeys { mode: true, owner: false } });
         machine
     }

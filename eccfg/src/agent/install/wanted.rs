@@ -285,8 +285,15 @@ mod tests {
     use super::*;
 
     fn target(service: &str, from: &str, to: &str) -> Target {
-        let install =
-            Install { from: from.into(), to: to.into(), files: None, owner: None, mode: FileMode(0o640), whole: false, local: Vec::new() };
+        let install = Install {
+            from: from.into(),
+            to: to.into(),
+            files: None,
+            owner: None,
+            mode: FileMode(0o640),
+            whole: false,
+            local: Vec::new(),
+        };
         Target { service: service.into(), install, own: OwnKeys::default() }
     }
 

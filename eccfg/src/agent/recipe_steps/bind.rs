@@ -22,13 +22,15 @@ pub(super) fn check(step: &Step) -> Result {
     }
     let differs = |file: &Path| files::text(file) != files::text(files::before_update(file));
     let zones = changed_zones(step)?;
-    fail_on(zones.iter().filter(|zone| zone.has_updates() && differs(&zone.file)).map(|Zone { name, file, .. }| {
-        format!(
-            "{}: the zone {name} has dynamic updates, which this file would drop. Use nsupdate, or first run \
+    fail_on(zones.iter().filter(|zone| zone.has_updates() && differs(&zone.file)).map(
+        |Zone { name, file, .. }| {
+            format!(
+                "{}: the zone {name} has dynamic updates, which this file would drop. Use nsupdate, or first run \
              `rndc freeze {name}`, `rndc sync -clean {name}` and `eccfg adopt`",
-            file.display()
-        )
-    }))?;
+                file.display()
+            )
+        },
+    ))?;
     print(&messages);
     Ok(())
 }

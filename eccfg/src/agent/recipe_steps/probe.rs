@@ -67,7 +67,9 @@ impl Daemon {
         let workers = candidates.iter().filter(|process| process.is_child_of(&self.processes));
         match workers.map(|worker| worker.started).max() {
             None => fail(format!("{} has no worker process", self.title)),
-            newest if newest < step.reloaded => fail(format!("{} does not use the new files; {log} says why", self.title)),
+            newest if newest < step.reloaded => {
+                fail(format!("{} does not use the new files; {log} says why", self.title))
+            }
             Some(_) => Ok(()),
         }
     }

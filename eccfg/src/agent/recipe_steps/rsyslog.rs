@@ -8,7 +8,8 @@ use super::machine::program::journal;
 use super::probe::{Daemon, connect};
 use super::step::Step;
 
-const LOST_INPUT: [&str; 3] = ["Could not create tcp listener", "Could not create udp listener", "could not load module"];
+const LOST_INPUT: [&str; 3] =
+    ["Could not create tcp listener", "Could not create udp listener", "could not load module"];
 
 pub(super) fn probe(step: &Step) -> Result {
     let daemon = Daemon::named("rsyslogd", &["rsyslogd"])?;

@@ -11,7 +11,9 @@ pub(super) fn talk(address: SocketAddr, host: &str, tries_tls: bool) -> Result {
     let stream = connect(address).map_err(|error| Error::silent(address, error))?;
     let mut session = Session { address, stream: BufReader::new(stream) };
     let mut offers_tls = false;
-    for command in [String::new(), format!("EHLO {host}"), "MAIL FROM:<>".into(), format!("RCPT TO:<postmaster@{host}>")] {
+    for command in
+        [String::new(), format!("EHLO {host}"), "MAIL FROM:<>".into(), format!("RCPT TO:<postmaster@{host}>")]
+    {
         let reply = session.ask(&command)?;
         offers_tls |= reply.lines().any(|line| line.get(4..) == Some("STARTTLS"));
         if reply.starts_with("421") || reply.starts_with("521") {

@@ -133,7 +133,8 @@ fn parse(file: &Path, text: &str) -> Vec<Setting> {
         if text.is_empty() || text.starts_with(['#', ';']) {
             continue;
         }
-        let (key, value) = text.split_once('=').map_or((text, None), |(key, value)| (key, Some(value.trim().to_owned())));
+        let (key, value) =
+            text.split_once('=').map_or((text, None), |(key, value)| (key, Some(value.trim().to_owned())));
         let key = key.trim_start_matches('-').trim();
         let has_dots = key.chars().find(|letter| matches!(letter, '.' | '/')) == Some('.');
         let key = if has_dots { swap_separators(key) } else { key.to_owned() };
@@ -154,7 +155,8 @@ fn effective(all: Vec<Setting>) -> Vec<Setting> {
         }
         let paths = files::matching(&path_of(&setting.key));
         let keys = paths.iter().filter_map(|path| path.strip_prefix(KERNEL).ok()?.to_str());
-        single.extend(keys.filter(|key| !named.contains(*key)).map(|key| Setting { key: key.into(), ..setting.clone() }));
+        single
+            .extend(keys.filter(|key| !named.contains(*key)).map(|key| Setting { key: key.into(), ..setting.clone() }));
     }
     let mut seen = BTreeSet::new();
     single.reverse();

@@ -112,7 +112,12 @@ impl UnitCommand {
             return None;
         }
         let program = argv[..=systemctl].iter().chain(options).cloned().collect();
-        Some(UnitCommand { program, recipe: None, verb: (*verb).clone(), units: units.iter().map(|unit| (*unit).clone()).collect() })
+        Some(UnitCommand {
+            program,
+            recipe: None,
+            verb: (*verb).clone(),
+            units: units.iter().map(|unit| (*unit).clone()).collect(),
+        })
     }
 
     /// The units of a `reload`, to read their state again and again.

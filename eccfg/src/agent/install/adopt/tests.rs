@@ -34,8 +34,15 @@ fn only_given_files_of_shared_directories_are_found() {
         std::fs::write(format!("{to}/{name}"), "by hand").unwrap();
         std::fs::set_permissions(format!("{to}/{name}"), std::fs::Permissions::from_mode(0o644)).unwrap();
     }
-    let install =
-        Install { from: "app".into(), to: to.clone(), files: None, owner: None, mode: FileMode(0o644), whole: false, local: Vec::new() };
+    let install = Install {
+        from: "app".into(),
+        to: to.clone(),
+        files: None,
+        owner: None,
+        mode: FileMode(0o644),
+        whole: false,
+        local: Vec::new(),
+    };
     let target = Target { service: "app".into(), install, own: OwnKeys::default() };
     let files = MemoryFiles::from_texts([("default/app/app.conf", "old")]);
     let wanted = wanted_files(&files, "n1", None, std::slice::from_ref(&target)).unwrap();
@@ -55,7 +62,8 @@ fn deleted_files_of_other_directories_stay() {
             files: None,
             owner: None,
             mode: FileMode(0o644),
-            whole: false, local: Vec::new(),
+            whole: false,
+            local: Vec::new(),
         };
         Target { service: "app".into(), install, own: OwnKeys::default() }
     };
@@ -94,8 +102,15 @@ fn only_public_differences_are_found() {
     symlink("/etc/passwd", root.join("outside")).unwrap();
 
     let to = root.to_str().unwrap().to_owned();
-    let install =
-        Install { from: "app".into(), to: to.clone(), files: None, owner: None, mode: FileMode(0o640), whole: false, local: Vec::new() };
+    let install = Install {
+        from: "app".into(),
+        to: to.clone(),
+        files: None,
+        owner: None,
+        mode: FileMode(0o640),
+        whole: false,
+        local: Vec::new(),
+    };
     let target = Target { service: "app".into(), install, own: OwnKeys::default() };
     let files = MemoryFiles::from_texts([
         ("default/app/same", "same"),

@@ -93,7 +93,8 @@ fn check_restrictions(config: &Config) -> Result {
 fn update_chroot(config: &Config, step: &Step) -> Result {
     let is_stale = |directory: &str| {
         let copy = format!("{}{directory}", config.get("queue_directory"));
-        Path::new(directory).is_dir() && (!Path::new(&copy).exists() || step.listed().any(|file| file.starts_with(directory)))
+        Path::new(directory).is_dir()
+            && (!Path::new(&copy).exists() || step.listed().any(|file| file.starts_with(directory)))
     };
     let directories = [config.get("smtp_tls_CApath"), config.get("smtpd_tls_CApath")];
     if Path::new(CHROOT_SCRIPT).exists() && directories.into_iter().any(is_stale) {

@@ -42,7 +42,9 @@ pub(super) fn named_in(config: &Config) -> Vec<Table> {
             "alias_maps" | "alias_database" => Format::Aliases,
             "tls_server_sni_maps" => Format::Files,
             // Postfix writes these itself, or only lists what others may use.
-            _ if setting.contains("_cache") || setting.starts_with("proxy_") || setting == "address_verify_map" => continue,
+            _ if setting.contains("_cache") || setting.starts_with("proxy_") || setting == "address_verify_map" => {
+                continue;
+            }
             _ => Format::Values,
         };
         for word in words(value).flat_map(|word| word.split(['{', '}'])) {
@@ -81,7 +83,8 @@ impl Table {
             Some(_) => return fail(format!("the table {} has no file", self.name(&self.source))),
         };
         // Postfix only warns of a line that it drops.
-        let drops = |line: &str| line.contains(", line ") && !line.contains("duplicate entry") && step.lists(&self.source);
+        let drops =
+            |line: &str| line.contains(", line ") && !line.contains("duplicate entry") && step.lists(&self.source);
         fail_on(messages.lines().filter(|line| line.contains("fatal: ") || drops(line)))?;
         print(&messages);
         Ok(())
@@ -93,7 +96,8 @@ impl Table {
         let workshop = Workshop::beside(&self.source)?;
         self.build(&workshop)?;
         let target = with_ending(&self.source, ending);
-        self.publish(&with_ending(&workshop.link(), ending), &target).map_err(|error| Error::file("write", &target, error))
+        self.publish(&with_ending(&workshop.link(), ending), &target)
+            .map_err(|error| Error::file("write", &target, error))
     }
 
     fn ending(&self) -> Option<&'static str> {
@@ -119,7 +123,8 @@ impl Table {
 
     /// False after a change between `hash` and `btree`, whose files have the same name.
     fn opens(&self) -> bool {
-        attempt(&["postmap", "-q", "key", &self.name(&self.source)]).is_ok_and(|output| !output.stderr.contains("fatal: "))
+        attempt(&["postmap", "-q", "key", &self.name(&self.source)])
+            .is_ok_and(|output| !output.stderr.contains("fatal: "))
     }
 
     /// Returns the warnings.
@@ -158,7 +163,8 @@ impl Workshop {
         let workshop = Workshop(source.with_file_name(".eccluster-table"));
         // A step that was killed has left it behind.
         let _ = fs::remove_dir_all(&workshop.0);
-        let made = fs::DirBuilder::new().mode(0o700).create(&workshop.0).and_then(|()| symlink(source, workshop.link()));
+        let made =
+            fs::DirBuilder::new().mode(0o700).create(&workshop.0).and_then(|()| symlink(source, workshop.link()));
         made.map_err(|error| Error::file("make", &workshop.0, error))?;
         Ok(workshop)
     }

@@ -16,7 +16,9 @@ pub(in crate::agent::recipe_steps) fn check(step: &Step) -> Result {
     let (mut units, mut stand_ins) = (BTreeSet::new(), BTreeSet::new());
     for path in step.listed() {
         match Change::of(path) {
-            Change::Unit(name) | Change::DropIn(name) if is_loadable(name, &directories) => units.extend([name.to_owned()]),
+            Change::Unit(name) | Change::DropIn(name) if is_loadable(name, &directories) => {
+                units.extend([name.to_owned()])
+            }
             // systemd reads a drop-in only for a unit.
             Change::DropIn(name) if path.exists() => {
                 let file = scratch.path().join(stand_in(name));

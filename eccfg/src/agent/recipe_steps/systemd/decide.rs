@@ -6,8 +6,16 @@ use super::change::{Change, is_drop_in_of, template_of, type_of};
 use crate::agent::services::systemd::Unit;
 
 /// Their restart would end logins, or this update. They go on until the next boot.
-const SPARED: [&str; 8] =
-    ["dbus.", "dbus-broker.", "systemd-logind.", "user@", "user-runtime-dir@", "getty@", "serial-getty@", "eccfg-agent."];
+const SPARED: [&str; 8] = [
+    "dbus.",
+    "dbus-broker.",
+    "systemd-logind.",
+    "user@",
+    "user-runtime-dir@",
+    "getty@",
+    "serial-getty@",
+    "eccfg-agent.",
+];
 
 /// In the order of their execution.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -76,7 +84,9 @@ fn is_changed(changes: &[Change<'_>], unit: &Unit) -> bool {
     let id = unit.get("Id");
     changes.iter().any(|change| match *change {
         Change::Unit(name) => name == id || (name == template_of(id) && !unit.get("FragmentPath").ends_with(id)),
-        Change::DropIn(directory) => unit.get("Names").split(' ').chain([id]).any(|name| is_drop_in_of(directory, name)),
+        Change::DropIn(directory) => {
+            unit.get("Names").split(' ').chain([id]).any(|name| is_drop_in_of(directory, name))
+        }
         Change::Link(_) => false,
         Change::Other(path) => has(unit, "EnvironmentFiles", path) || has(unit, "FragmentPath", path),
     })

@@ -40,7 +40,8 @@ pub(super) fn reload(step: &Step) -> Result {
 
     systemctl(&["stop"], &actions.stop)?;
     // systemd refuses a start after five others within ten seconds.
-    let _ = systemctl(&["reset-failed"], &[&actions.stop[..], &actions.restart_sockets[..], &actions.restart[..]].concat());
+    let _ =
+        systemctl(&["reset-failed"], &[&actions.stop[..], &actions.restart_sockets[..], &actions.restart[..]].concat());
     for (verb, units) in [
         (&["restart"][..], &actions.restart_sockets),
         (&["restart"][..], &actions.restart),
@@ -64,9 +65,11 @@ pub(super) fn probe(step: &Step) -> Result {
         }
     };
     // Reading all units would keep systemd busy.
-    let listed = run(&["systemctl", "list-units", "--plain", "--full", "--no-legend", "--state=failed,activating"])?.stdout;
+    let listed =
+        run(&["systemctl", "list-units", "--plain", "--full", "--no-legend", "--state=failed,activating"])?.stdout;
     let units = properties(listed.lines().filter_map(|line| line.split_whitespace().next()).collect())?;
-    let has_failed = |unit: &&Unit| unit.get("ActiveState") == "failed" || unit.get("SubState").starts_with("auto-restart");
+    let has_failed =
+        |unit: &&Unit| unit.get("ActiveState") == "failed" || unit.get("SubState").starts_with("auto-restart");
     let failed = units.iter().filter(has_failed).filter(counts).map(|unit| unit.get("Id"));
     fail_on(failed.map(|id| format!("{id} has failed; `journalctl -u {id}` may say why")))
 }
@@ -104,6 +107,7 @@ fn properties(names: Vec<&str>) -> Result<Vec<Unit>> {
         return Ok(Vec::new());
     }
     let shown = run(&[vec!["systemctl", "show", PROPERTIES, "--"], names].concat())?.stdout;
-    let by_id: BTreeMap<String, Unit> = shown.split("\n\n").map(Unit::parse).map(|unit| (unit.get("Id").to_owned(), unit)).collect();
+    let by_id: BTreeMap<String, Unit> =
+        shown.split("\n\n").map(Unit::parse).map(|unit| (unit.get("Id").to_owned(), unit)).collect();
     Ok(by_id.into_values().collect())
 }
