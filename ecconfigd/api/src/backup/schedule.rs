@@ -111,6 +111,12 @@ impl Schedule {
         }
     }
 
+    /// Waits until backups no longer go to this directory.
+    async fn moved_from(&self, directory: &Path) {
+        let mut settings = self.settings.subscribe();
+        drop(settings.wait_for(|now| now.as_ref().is_none_or(|now| now.directory.as_path() != directory)).await);
+    }
+
     /// Makes the backups that are due, until the server stops.
     pub(crate) async fn run(self: Arc<Self>, core: Core, draining: CancellationToken) {
         let mut settings = self.settings.subscribe();
@@ -133,8 +139,18 @@ impl Schedule {
             }
             core.audit().complete().await;
             let of_servers = core.backups().settings().await;
-            let (making, stop) = (core.clone(), draining.clone());
-            let made = blocking(move || make(&making, &schedule, &of_servers, &stop)).await;
+            let (making, stop) = (core.clone(), draining.child_token());
+            let _abandon = stop.clone().drop_guard();
+            let directory = schedule.directory.clone();
+            tracing::info!(directory = %directory.display(), "a scheduled backup begins");
+            // A directory that hangs must not hold up the one that replaces it.
+            let made = tokio::select! {
+                made = blocking(move || make(&making, &schedule, &of_servers, &stop)) => made,
+                () = self.moved_from(&directory) => {
+                    self.end(&core, &format!("the backup to {} was given up for new settings", directory.display())).await;
+                    continue;
+                }
+            };
             let failure = match made {
                 Ok(Ok(file)) => {
                     tracing::info!(file = %file.display(), "made the scheduled backup");
