@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use cluster::api::NodeRole;
 use lab::servers::Lab;
 use lab::{Line, Program, eventually, ok, voters};
+use nix::sys::signal::Signal;
 
 use super::power_loss::enroll;
+use super::restore::Node;
 
 const THIN: Line = Line { round_trip: Duration::from_millis(100), bits_per_s: Some(1_000_000) };
 
@@ -113,6 +115,21 @@ fn hung_disk_sends_agents_to_other_servers() {
     arrives("default/after");
     lab.machine(&hung).disk().set(Duration::ZERO);
     lab.wait_ready(&hung);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn agent_leaves_a_server_that_stands_still() {
+    let mut lab = Lab::cluster(1);
+    let mut web = Node::enroll(&lab, "web1");
+    web.start_agent(&lab);
+    super::commits::commit(&lab, &["n1"], "before");
+    web.wait_for(&lab, "before");
+    lab.signal("n1", Signal::SIGSTOP);
+    eventually("the agent gives up its stream", || {
+        std::fs::read_to_string(lab.path("web1/log")).ok()?.contains("did not answer within 15s").then_some(())
+    });
+    lab.kill("n1");
 }
 
 #[test]

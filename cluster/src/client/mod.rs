@@ -37,7 +37,7 @@ pub use body::{Reply, UploadWriter, upload_pipe};
 pub use call::{Call, Payload};
 pub use learned::SERVERS_FILE;
 pub use reqwest::{Body, Method, StatusCode};
-pub use sse::{EventStream, Incoming, SseEvent, SseParser};
+pub use sse::{EventStream, Incoming, SseEvent, SseParser, X_HEARTBEAT};
 
 #[doc(hidden)]
 pub use crate::api::{ApiError, Attempt, ClientError, ServerUrl};

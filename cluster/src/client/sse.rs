@@ -14,6 +14,8 @@ const EVENT_LIMIT_BYTES: usize = ANSWER_LIMIT_BYTES + (1 << 20);
 /// The time without any data after which a server is considered dead. It sends a comment every 25 seconds, so
 /// two of them are missing then.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The header in which a server promises more frequent comments: their interval in seconds.
+pub const X_HEARTBEAT: &str = "x-heartbeat";
 const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server-sent event.
@@ -187,7 +189,9 @@ impl EventStream {
                 self.backoff.reset();
                 return Ok(Incoming::Event(event));
             }
-            let error = match tokio::time::timeout(SILENCE_TIMEOUT, reply.chunk()).await {
+            let heartbeat_s = reply.header(X_HEARTBEAT).and_then(|text| text.parse::<u16>().ok());
+            let silence = heartbeat_s.map_or(SILENCE_TIMEOUT, |seconds| Duration::from_secs(3 * u64::from(seconds)));
+            let error = match tokio::time::timeout(silence, reply.chunk()).await {
                 Ok(Ok(Some(bytes))) => match parse(parser, &bytes) {
                     Ok(events) => {
                         ready.extend(events);
@@ -197,7 +201,7 @@ impl EventStream {
                 },
                 Ok(Ok(None)) => ClientError::answer(reply.server(), "the event stream ended"),
                 Ok(Err(error)) => error,
-                Err(_) => ClientError::TimedOut { server: reply.server().clone(), after: SILENCE_TIMEOUT },
+                Err(_) => ClientError::TimedOut { server: reply.server().clone(), after: silence },
             };
             // The first reconnect ignores the server's delay, because another server may be available.
             let requested = if self.backoff.failures() == 0 { None } else { parser.retry() };

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use cluster::api::epoch::X_EPOCH;
 use cluster::api::{AgentTarget, Timers};
 use cluster::api::{Problem, RevisionSpec, Target, WatchEvent, X_REVISION};
+use cluster::client::X_HEARTBEAT;
 use cluster::version::Feature;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::core::Core;
@@ -47,6 +48,9 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(60);
 /// Interval of comments in a quiet stream: they keep proxies from closing it, and reveal clients that have
 /// disconnected.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
+/// The same for agents. They must leave a server that stands still before the other servers take them for silent.
+const AGENT_HEARTBEAT: Duration = Duration::from_secs(5);
+const COMMENT: &[u8] = b": still here\n\n";
 
 /// The longest interval of polls: an hour.
 const MAX_POLL_S: u64 = 3600;
@@ -288,6 +292,7 @@ async fn target(
         let mut response = event_stream(app, caller, now.record.serial, target_events(targets, timed, agent), permit);
         if let Some(answers) = answers {
             response.extensions_mut().insert(answers);
+            response.headers_mut().insert(X_HEARTBEAT, HeaderValue::from(AGENT_HEARTBEAT.as_secs()));
         }
         return Ok(response);
     }
@@ -332,6 +337,7 @@ fn target_events(
             event = target => event?,
             () = retry => Bytes::from_static(b"event: retry\ndata: {}\n\n"),
             event = command => event,
+            () = tokio::time::sleep(AGENT_HEARTBEAT), if agent.is_some() => Bytes::from_static(COMMENT),
         };
         Some((event, (targets, timed, agent)))
     })
@@ -485,7 +491,7 @@ impl<S: Stream<Item = Bytes>> Watcher<S> {
         if !self.revalidate() {
             return None;
         }
-        next.unwrap_or(Some(Bytes::from_static(b": still here\n\n")))
+        next.unwrap_or(Some(Bytes::from_static(COMMENT)))
     }
 
     /// Revalidates the caller. Called before every event, so users are looked up only when an account has
