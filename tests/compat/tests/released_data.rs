@@ -82,7 +82,11 @@ fn compare(then: &Answer<'_>, now: &Answer<'_>) -> Option<String> {
     // Some commands print an object in each line.
     let values = |text: &str| serde_json::Deserializer::from_str(text).into_iter().collect::<Result<Vec<Value>, _>>();
     match (values(&then.output), values(&now.output)) {
-        (Ok(then), Ok(now)) if then.len() == now.len() => {
+        (Ok(mut then), Ok(mut now)) if then.len() == now.len() => {
+            // The answers to a broadcast are printed as they arrive.
+            for answers in [&mut then, &mut now] {
+                answers.sort_by_key(|answer| answer["node"].to_string());
+            }
             then.iter().zip(&now).find_map(|(then, now)| difference(then, now, ""))
         }
         _ => (then.output != now.output).then(|| format!("it was\n{}and is\n{}", then.output, now.output)),
