@@ -224,7 +224,7 @@ async fn check_console(caller: &Caller<'_>) {
     let may = caller.row.rights.ends_with('w');
     let page = browser.get(server.url("/rollouts")).header("accept", "text/html").header("cookie", &cookie).send();
     let page = page.await.unwrap().text().await.unwrap();
-    assert_eq!(page.contains("Confirm it"), may, "{name}: {page}");
+    assert_eq!(page.contains("Confirm the commit"), may, "{name}: {page}");
     let fields = [("csrf", csrf), ("step", "confirm")];
     let answer = post("/rollouts/default", &fields).header("cookie", &cookie).send().await.unwrap();
     assert_eq!(answer.status(), if may { 303 } else { 403 }, "{name} confirms in the console");

@@ -26,6 +26,7 @@ use self::grant::{role_choice, summary};
 use super::Console;
 use super::frame::{Page, Section};
 use super::parts::{ago, day};
+use super::question::Question;
 use super::submission::Submission;
 use super::visit::Visit;
 
@@ -33,7 +34,7 @@ pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
         .route("/accounts", get(page))
         .route("/accounts/password", post(change_password))
-        .route("/accounts/tokens", post(create_token))
+        .route("/accounts/tokens", get(page).post(create_token))
         .route("/accounts/tokens/{id}/revoke", post(revoke_token))
         .route("/accounts/users", get(user::new).post(user::submit))
         .route("/accounts/users/{name}", get(user::page))
@@ -66,9 +67,7 @@ async fn page(visit: Visit) -> Result<Response, ApiError> {
 
 async fn change_password(Submission { mut visit, fields }: Submission) -> Result<Response, ApiError> {
     if fields.get("password") != fields.get("password2") {
-        return Err(
-            ApiError::new(Code::Invalid, "the new password is not twice the same").hint("go back, and type it again")
-        );
+        return Err(ApiError::new(Code::Invalid, "the two new passwords differ").hint("go back, and type them again"));
     }
     let accounts = &visit.console.app.accounts;
     let old = Secret::new(fields.get("password0").to_owned());
@@ -95,7 +94,18 @@ async fn create_token(Submission { visit, fields }: Submission) -> Result<Respon
     Ok(visit.show(&Accounts { created: Some(created), ..Accounts::read(&visit).await? }))
 }
 
-async fn revoke_token(Path(id): Path<String>, Submission { visit, .. }: Submission) -> Result<Response, ApiError> {
+async fn revoke_token(Path(id): Path<String>, Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
+    let tokens: Vec<TokenInfo> = visit.get("/api/v1/tokens").await?;
+    if let Some(token) = tokens.iter().find(|token| token.id == id) {
+        let mut effects =
+            vec![format!("“{}” of {} stops working at once. You cannot undo this.", token.name, token.user)];
+        let children = tokens.iter().filter(|other| other.parent.as_ref() == Some(&id));
+        effects.extend(children.map(|child| format!("“{}” was created with that token, and ends too.", child.name)));
+        let question = Question { action: "Revoke the token".into(), effects, nodes: Vec::new(), difference: None };
+        if let Some(asking) = question.unless_agreed(&visit, &fields, "/accounts") {
+            return Ok(asking);
+        }
+    }
     visit.order(Method::DELETE, &format!("/api/v1/tokens/{}", escape(&id))).await?;
     Ok(Redirect::to("/accounts").into_response())
 }
@@ -136,12 +146,12 @@ impl Page for Accounts {
                     p { b { "The token " (created.name) } ", which is shown only now:" }
                     pre tabindex="0" { (created.token) }
                     @if self.tokens.iter().any(|token| token.id == created.id && token.limit.is_none()) {
-                        p { "It has no limits: it can do all that your account can." }
+                        p { "The token has no limits. It can do everything that your account can." }
                     }
                     p { "Valid until " (day(&created.expires)) ". A program sends it as " code { "Authorization: Bearer TOKEN" } "." }
                 }
             }
-            @if let Some(all) = &self.all { (users(&all.users)) (groups(&all.groups)) }
+            @if let Some(all) = &self.all { (users(visit, &all.users)) (groups(&all.groups)) }
             (rights::section("Your rights", &self.rights))
             (self.tokens(visit))
             (new_token(visit))
@@ -150,12 +160,13 @@ impl Page for Accounts {
     }
 }
 
-fn users(users: &[UserInfo]) -> Markup {
+fn users(visit: &Visit, users: &[UserInfo]) -> Markup {
+    let (users, pager) = visit.paged("users", users);
     html! {
         section {
             h2 { "People and programs" }
             table.rows {
-                thead { tr { th { "Account" } th { "May" } th { "Groups" } th { "Since" } } }
+                thead { tr { th { "Account" } th { "Rights" } th { "Groups" } th { "Since" } } }
                 tbody {
                     @for user in users {
                         tr {
@@ -170,6 +181,7 @@ fn users(users: &[UserInfo]) -> Markup {
                     }
                 }
             }
+            (pager)
             p { a.button href="/accounts/users" { "New account" } }
         }
     }
@@ -179,10 +191,10 @@ fn groups(groups: &[GroupInfo]) -> Markup {
     html! {
         section {
             h2 { "Groups" }
-            @if groups.is_empty() { p.empty { "None. The accounts in a group have its rights besides their own." } }
+            @if groups.is_empty() { p.empty { "There are no groups. Create a group to give several accounts the same rights." } }
             @else {
                 table.rows {
-                    thead { tr { th { "Group" } th { "May" } th { "Accounts" } } }
+                    thead { tr { th { "Group" } th { "Rights" } th { "Accounts" } } }
                     tbody {
                         @for group in groups {
                             tr {
@@ -206,17 +218,18 @@ impl Accounts {
     }
 
     fn tokens(&self, visit: &Visit) -> Markup {
+        let (tokens, pager) = visit.paged("tokens", &self.tokens);
         html! {
             section {
                 h2 { "Tokens and sessions" }
                 table.rows {
-                    thead { tr { th { "For" } th { "Account" } th { "May" } th { "Created" } th { "Ends" } td {} } }
+                    thead { tr { th { "Purpose" } th { "Account" } th { "Rights" } th { "Created" } th { "Ends" } td {} } }
                     tbody {
-                        @for token in &self.tokens {
+                        @for token in tokens {
                             tr {
                                 th scope="row" { (token.name) }
                                 td { (token.user) }
-                                td { @match &token.limit { Some(limit) => { (summary(limit)) } None => { "all of the account" } } }
+                                td { @match &token.limit { Some(limit) => { (summary(limit)) } None => { "all rights of the account" } } }
                                 td data-label="Created" { (ago(&token.created)) }
                                 td data-label="Ends" {
                                     (day(&token.expires))
@@ -226,7 +239,7 @@ impl Accounts {
                                     @if visit.session.is_some() {
                                         form.inline method="post" action={ "/accounts/tokens/" (escape(&token.id)) "/revoke" } {
                                             input type="hidden" name="csrf" value=(visit.csrf());
-                                            button.quiet aria-label={ "End " (token.name) " of " (token.user) } { "End" }
+                                            button aria-label={ "Revoke " (token.name) " of " (token.user) } { "Revoke…" }
                                         }
                                     }
                                 }
@@ -234,6 +247,7 @@ impl Accounts {
                         }
                     }
                 }
+                (pager)
             }
         }
     }
@@ -245,15 +259,15 @@ fn new_token(visit: &Visit) -> Markup {
             summary { "New token for a program" }
             form.fields method="post" action="/accounts/tokens" {
                 input type="hidden" name="csrf" value=(visit.csrf());
-                label for="name" { "What it is for" }
+                label for="name" { "Purpose" }
                 input #name name="name" required maxlength="200";
                 label for="ttl" { "Valid for" }
                 input #ttl name="ttl" value="90d" size="8";
-                label for="role" { "May" }
-                select #role name="role" { option value="" { "all that you may" } (role_choice(None)) }
-                label for="paths" { "Only these files, one " code { "REPO:GLOB" } " a line" }
+                label for="role" { "Rights" }
+                select #role name="role" { option value="" { "all rights of your account" } (role_choice(None)) }
+                label for="paths" { "Only these files, one " code { "REPO:GLOB" } " per line" }
                 textarea #paths name="paths" rows="2" spellcheck="false" {}
-                label for="read" { "Read only these files besides" }
+                label for="read" { "Further files that the token may read" }
                 textarea #read name="read" rows="2" spellcheck="false" {}
                 button.primary { "Create" }
             }
@@ -275,7 +289,7 @@ fn new_password(visit: &Visit) -> Markup {
                 label for="password2" { "New password again" }
                 input #password2 name="password2" type="password" autocomplete="new-password" required;
                 label.check { input type="checkbox" name="end_tokens" value="true"; " Also end all of your tokens" }
-                p.hint { "It ends all of your sessions, and this one, too." }
+                p.hint { "Changing the password ends all of your sessions, including this one." }
                 button.primary { "Change" }
             }
         }

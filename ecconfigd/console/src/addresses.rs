@@ -1,16 +1,16 @@
 //! Virtual addresses: who has them, why, and how to move them.
 
 mod one;
+mod orders;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::Response;
 use cluster::api::daemons::duravip::{self as answers, AddressState, Overview};
 use cluster::api::{AccountRole, NodeInfo};
 use cluster::client::escape;
-use cluster::command_line::shell_word;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -18,22 +18,19 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::ask::{NodeReply, heard_groups_with};
-use super::failure::message;
+use super::failure::notice;
 use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::parts::{Tone, badge};
-use super::submission::Submission;
+use super::parts::{Tone, badge, search_field};
 use super::visit::Visit;
 pub(super) use one::{page as one, without};
+pub(super) use orders::order;
 
 const PROGRAM: &str = "duravip";
-/// Addresses on a page, those with a problem first, and of each member.
-const SHOWN: usize = 100;
+/// The addresses that the row of a member names.
 const OF_MEMBER: usize = 4;
 /// With more addresses, none has a form to move it: each would repeat all nodes.
 const FORMS: usize = 20;
-/// As many as a subcluster may have.
-const MEMBERS: usize = 64;
 
 /// The addresses and members of all subclusters.
 #[derive(Debug, Default)]
@@ -42,6 +39,8 @@ pub(super) struct Assignments {
     node: String,
     /// False while a leader does not answer.
     complete: bool,
+    /// The members that have answered and have a leader.
+    led: Vec<String>,
     members: Vec<Member>,
     pub(super) vips: Vec<Vip>,
     warnings: Vec<String>,
@@ -126,7 +125,9 @@ fn merged(groups: Vec<Overview>) -> Assignments {
         all.members.extend(ownership.members.into_iter().map(|item| Reported { via: status.node.clone(), item }));
         all.vips.extend(ownership.vips.into_iter().map(|item| Reported { via: status.node.clone(), item }));
         all.warnings.extend(status.warnings);
-        if !ownership.complete {
+        if ownership.complete {
+            all.led.push(status.node);
+        } else {
             all.complete = false;
             all.node = status.node;
         }
@@ -136,7 +137,6 @@ fn merged(groups: Vec<Overview>) -> Assignments {
 }
 
 pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<Response, ApiError> {
-    let may_change = visit.may(Action::Command(AccountRole::Committer));
     let notices = Notices::of_program(&visit, PROGRAM).await;
     let read = match notices.nothing() {
         Some(silent) => Err(silent),
@@ -147,23 +147,9 @@ pub(super) async fn page(visit: Visit, Query(filter): Query<Filter>) -> Result<R
         Err(error) if visit.wants_json() || error.code() != Code::NotPossible => return Err(error),
         Err(error) => (Vec::new(), Assignments::default(), Some(error)),
     };
+    // Only a leader executes orders.
+    let may_change = visit.may(Action::Command(AccountRole::Committer)) && !assignments.led.is_empty();
     Ok(visit.show(&Addresses { told, assignments, notices, problem, may_change, filter }))
-}
-
-/// Has an address moved, or a node drained.
-pub(super) async fn order(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
-    let [address, node] = ["address", "node"].map(|name| shell_word(fields.get(name)));
-    let line = match fields.get("step") {
-        "move" => format!("duravip move {address} to {node}"),
-        "unpin" => format!("duravip unpin {address}"),
-        "take" => format!("duravip take {address}"),
-        "drain" => format!("duravip drain {node}"),
-        "undrain" => format!("duravip undrain {node}"),
-        _ => return Err(ApiError::new(Code::Invalid, "the form names no step")),
-    };
-    // Sent once: any member passes it to the leader, and this one has just answered.
-    visit.tell(fields.get("via"), &line).await?;
-    Ok(Redirect::to("/addresses").into_response())
 }
 
 impl Page for Addresses {
@@ -182,9 +168,9 @@ impl Page for Addresses {
             div #live data-live="timed" data-every="3" {
                 (self.notices.show())
                 @if let Some(problem) = &self.problem {
-                    @if self.notices.nothing().is_none() { (message(problem.problem())) }
+                    @if self.notices.nothing().is_none() { (notice(problem)) }
                 } @else if self.told.is_empty() {
-                    p { "No node runs duravip, so no address moves by itself." }
+                    p { "No node runs duravip, so there are no virtual addresses." }
                     p.hint { "Add " code { "duravip.toml" } " to the configuration, and start " code { "duravip run" } " on the nodes." }
                 } @else {
                     (self.all(visit))
@@ -198,10 +184,7 @@ impl Addresses {
     fn form(&self) -> Markup {
         html! {
             form.filter role="search" {
-                span.field {
-                    label for="find" { "Address, name or node" }
-                    input #find name="find" type="search" value=(self.filter.find) spellcheck="false" autocapitalize="none";
-                }
+                (search_field("Address, name or node", &self.filter.find))
                 button { "Filter" }
             }
         }
@@ -210,7 +193,7 @@ impl Addresses {
     fn all(&self, visit: &Visit) -> Markup {
         let assignments = &self.assignments;
         html! {
-            @if !assignments.complete { p.note { "The members have no leader at the moment: owners are as " (assignments.node) " knows them." } }
+            @if !assignments.complete { p.note { "The members have no leader at the moment. This page shows the owners that " (assignments.node) " knows." } }
             @for warning in &assignments.warnings { p.note { (warning) } }
             (self.addresses(visit, assignments))
             h2 { "Members" }
@@ -222,16 +205,16 @@ impl Addresses {
         let mut vips: Vec<&Vip> = assignments.vips.iter().filter(|vip| self.filter.matches(vip)).collect();
         vips.sort_by_key(|vip| vip.tone());
         let has_forms = self.may_change && vips.len() <= FORMS;
+        let (shown, pager) = visit.paged("page", &vips);
         html! {
-            @if vips.len() > SHOWN { p.quiet { (SHOWN) " of " (vips.len()) " addresses, those with a problem first" } }
-            @if self.may_change && !has_forms { p.quiet { "To move one, open it or filter for it." } }
-            @if assignments.vips.is_empty() { p.empty { "The configuration has no address." } }
+            @if self.may_change && !has_forms { p.quiet { "To move an address, open its page or filter for it." } }
+            @if assignments.vips.is_empty() { p.empty { "There is no virtual address. Add one to " code { "duravip.toml" } "." } }
             @else if vips.is_empty() { p.empty { "No address matches." } }
             @else {
                 table.rows {
-                    thead { tr { th { "Address" } th { "State" } th { "On" } @if has_forms { td {} } } }
+                    thead { tr { th { "Address" } th { "State" } th { "Owner" } @if has_forms { td {} } } }
                     tbody {
-                        @for vip in vips.into_iter().take(SHOWN) {
+                        @for vip in shown {
                             tr {
                                 th scope="row" {
                                     a href={ "/addresses/" (vip.address) } { (vip.address) }
@@ -245,12 +228,13 @@ impl Addresses {
                                     @match &vip.owner { Some(owner) => { b { (owner) } } None => { "no node" } }
                                     @if let Some(why) = &vip.why { " " span.reason { (why) } }
                                 }
-                                @if has_forms { td { (move_form(visit, vip)) } }
+                                @if has_forms { td { @if assignments.led.contains(&vip.via) { (move_form(visit, vip)) } } }
                             }
                         }
                     }
                 }
             }
+            (pager)
         }
     }
 
@@ -267,39 +251,40 @@ impl Addresses {
             members = assignments.members.iter().collect();
         }
         members.sort_by_key(|member| member.present);
+        let (shown, pager) = visit.paged("members", &members);
         html! {
-            @if members.len() > MEMBERS { p.quiet { (MEMBERS) " of " (members.len()) " members, those that are gone first" } }
             table.rows {
                 thead { tr { th { "Node" } th { "State" } th { "Addresses" } td {} } }
                 tbody {
-                    @for member in members.into_iter().take(MEMBERS) {
+                    @for member in shown {
                         tr {
                             th scope="row" { a href={ "/nodes/" (escape(&member.name)) } { (member.name) } }
                             td {
-                                (badge(if member.present { Tone::Good } else { Tone::Bad }, if member.present { "here" } else { "gone" }))
-                                @if member.leader { " leads" }
-                                @if member.witness { " votes only" }
+                                (badge(if member.present { Tone::Good } else { Tone::Bad }, if member.present { "present" } else { "absent" }))
+                                @if member.leader { " leader" }
+                                @if member.witness { " witness" }
                                 @if member.drained { " " (badge(Tone::Warn, "drained")) }
                             }
                             td data-label="Addresses" { (member.addresses) (first_of(owned.get(&*member.name))) }
                             td {
-                                @if self.may_change && !member.witness {
+                                @if self.may_change && !member.witness && assignments.led.contains(&member.via) {
                                     form.inline method="post" action="/addresses" {
                                         (hidden(visit, &member.via))
                                         input type="hidden" name="node" value=(member.name);
                                         @if member.drained {
-                                            button name="step" value="undrain" { "May have addresses again" }
+                                            button name="step" value="undrain" { "Undrain…" }
                                         } @else {
-                                            button name="step" value="drain" { "Drain" }
+                                            button name="step" value="drain" { "Drain…" }
                                         }
                                     }
                                 }
-                                " " a href={ "/addresses/without/" (escape(&member.name)) } { "What if it fails?" }
+                                " " a href={ "/addresses/without/" (escape(&member.name)) } { "Simulate a failure" }
                             }
                         }
                     }
                 }
             }
+            (pager)
         }
     }
 }
@@ -330,10 +315,10 @@ fn move_form(visit: &Visit, vip: &Vip) -> Markup {
             @if !others.is_empty() {
                 @let label = format!("Where to move {}", vip.address);
                 select name="node" aria-label=(label) { @for node in others { option value=(node) { (node) } } }
-                " " button name="step" value="move" { "Move" }
+                " " button name="step" value="move" { "Move…" }
             }
-            @if vip.pinned { " " button name="step" value="unpin" { "Let it move" } }
-            @if vip.state == AddressState::Conflict { " " button name="step" value="take" { "Assign it nevertheless" } }
+            @if vip.pinned { " " button name="step" value="unpin" { "Unpin…" } }
+            @if vip.state == AddressState::Conflict { " " button name="step" value="take" { "Assign anyway…" } }
         }
     }
 }

@@ -20,6 +20,8 @@ use super::visit::Visit;
 
 /// How long a page waits for nodes.
 const WAIT_S: u64 = 8;
+/// More than the time after which logd ends a search by itself.
+const SEARCH_WAIT_S: u64 = 15;
 /// How many nodes are asked what any of them knows. The first answer counts, so a node that has just died
 /// costs nothing.
 const ASKED: usize = 3;
@@ -169,19 +171,29 @@ impl Visit {
 
     /// Has a node do something, and waits until it has.
     pub(super) async fn tell(&self, node: &str, line: &str) -> Result<NodeReply, ApiError> {
+        self.tell_within(node, line, WAIT_S).await
+    }
+
+    /// Asks without sharing the answer: for searches, and for what a decision is based on.
+    pub(super) async fn ask_now(&self, node: &str, line: &str) -> Result<NodeReply, ApiError> {
+        self.tell_within(node, &format!("{OF_PAGE}{line}"), SEARCH_WAIT_S).await
+    }
+
+    async fn tell_within(&self, node: &str, line: &str, wait_s: u64) -> Result<NodeReply, ApiError> {
         let request = CommandRequest {
             command: line.to_owned(),
             nodes: vec![node.to_owned()],
-            timeout: Some(format!("{WAIT_S}s")),
+            timeout: Some(format!("{wait_s}s")),
             ..CommandRequest::default()
         };
-        let mut info = self.command(&request, WAIT_S).await?;
+        let mut info = self.command(&request, wait_s).await?;
         let answer = info.answers.remove(node).unwrap_or_default();
         match (answer.ok, answer.error) {
             (Some(value), _) => Ok(NodeReply { node: node.to_owned(), parts: answer.parts, value }),
             (None, error) => {
                 let message = error.unwrap_or_else(|| "no answer".to_owned());
-                let error = ApiError::new(Code::NotPossible, format!("{node}: {message}"));
+                let code = if answer.code == Code::NotFound.code() { Code::NotFound } else { Code::NotPossible };
+                let error = ApiError::new(code, format!("{node}: {message}"));
                 Err(match answer.hint {
                     Some(hint) => error.hint(hint),
                     None => error,

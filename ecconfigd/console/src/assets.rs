@@ -14,9 +14,10 @@ struct Asset {
     content: &'static str,
 }
 
-const ASSETS: [Asset; 3] = [
+const ASSETS: [Asset; 4] = [
     Asset { name: "console.css", media_type: "text/css", content: include_str!("assets/console.css") },
     Asset { name: "console.js", media_type: "text/javascript", content: include_str!("assets/console.js") },
+    Asset { name: "follow.js", media_type: "text/javascript", content: include_str!("assets/follow.js") },
     Asset { name: "icon.svg", media_type: "image/svg+xml", content: include_str!("assets/icon.svg") },
 ];
 

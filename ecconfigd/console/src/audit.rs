@@ -9,10 +9,11 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Page, Section};
-use super::parts::{Tone, badge, moment, repo_address};
+use super::parts::{Tone, badge, choice, moment, repo_address};
 use super::visit::Visit;
 
 const ENTRIES: usize = 100;
+const RESULTS: [(&str, &str); 4] = [("", "all"), ("done", "done"), ("denied", "denied"), ("failed", "failed")];
 
 /// Which entries to show; empty fields match all.
 #[derive(Debug, Default, Deserialize)]
@@ -70,14 +71,7 @@ impl Page for Audit {
                     label for="action" { "Action" }
                     input #action name="action" type="search" value=(filter.action) size="12" autocapitalize="none" placeholder="login";
                 }
-                span.field {
-                    label for="result" { "Result" }
-                    select #result name="result" {
-                        @for (value, text) in [("", "all"), ("done", "done"), ("denied", "denied"), ("failed", "failed")] {
-                            option value=(value) selected[value == filter.result] { (text) }
-                        }
-                    }
-                }
+                (choice("result", "Result", &RESULTS, &filter.result))
                 button { "Filter" }
             }
             @if self.entries.is_empty() { p.empty { "No entry matches." } } @else { (self.table()) }

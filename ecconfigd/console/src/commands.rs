@@ -5,24 +5,27 @@ use std::collections::BTreeMap;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{AccountRole, CommandInfo, CommandRequest, CommandState, NodeAnswer, NodeInfo, ProgramInfo};
 use cluster::client::escape;
+use cluster::delegation;
 use cluster::delegation::text::lines;
-use ecconfigd_api::accounts::Action;
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::{Path, Query, work_on};
 use ecconfigd_api::problem::{ApiError, Code};
 use http::{Method, StatusCode};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
-use super::failure::message;
+use super::failure::notice;
 use super::frame::{Page, Section};
 use super::parts::{Tone, ago, badge, names};
+use super::question::Question;
 use super::submission::Submission;
 use super::visit::Visit;
 
 /// How long the form waits for answers, so that most commands are done when their page comes.
 const WAIT_S: u64 = 1;
-/// Commands and different answers on a page.
-const COMMANDS: usize = 50;
+/// Commands on all pages together.
+const COMMANDS: usize = 500;
+/// Different answers on a page.
 const ANSWERS: usize = 100;
 /// Characters of all answers on a page together, and of each at least.
 const ANSWERS_CHARS: usize = 40_000;
@@ -58,6 +61,12 @@ pub(super) async fn page(visit: Visit, Query(wanted): Query<Wanted>) -> Result<R
 
 pub(super) async fn send(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
     let wanted = Wanted { command: fields.get("command").trim().to_owned(), to: fields.get("to").to_owned() };
+    if let Some(question) = question(&visit, &select(&wanted)).await? {
+        let back = format!("/commands?command={}&to={}", escape(&wanted.command), escape(&wanted.to));
+        if let Some(asking) = question.unless_agreed(&visit, &fields, &back) {
+            return Ok(asking);
+        }
+    }
     match visit.command(&select(&wanted), WAIT_S).await {
         Ok(sent) => Ok(Redirect::to(&format!("/commands/{}", sent.id)).into_response()),
         Err(error) if error.code() == Code::Invalid => {
@@ -67,6 +76,23 @@ pub(super) async fn send(Submission { visit, fields }: Submission) -> Result<Res
         }
         Err(error) => Err(error),
     }
+}
+
+/// `None` for a command that only reads, and for one that the API will call invalid.
+async fn question(visit: &Visit, request: &CommandRequest) -> Result<Option<Question>, ApiError> {
+    let declaration = delegation::parse(&request.command).ok().map(|command| command.declaration);
+    let Some(declaration) = declaration.filter(|declaration| declaration.changes) else { return Ok(None) };
+    authorize(&visit.caller, Action::Command(declaration.role))?;
+    let all = visit.nodes().await?;
+    let is_selected = |node: &NodeInfo| {
+        node.role.is_some()
+            && (request.nodes.is_empty() || request.nodes.contains(&node.name))
+            && request.subcluster.as_ref().is_none_or(|name| *name == node.subcluster)
+            && request.label.as_ref().is_none_or(|label| node.labels.contains(label))
+    };
+    let nodes = all.into_iter().filter(is_selected).map(|node| node.name).collect();
+    let effects = vec![format!("Each node runs `{}`.", request.command), format!("This will {}.", declaration.help)];
+    Ok(Some(Question { action: "Send the command".into(), effects, nodes, difference: None }))
 }
 
 /// The request of a form: `to` is empty for all nodes, or `node:`, `label:` or `subcluster:` with a name.
@@ -115,7 +141,7 @@ impl Page for Commands {
     fn main(&self, visit: &Visit) -> Markup {
         html! {
             h1 { "Commands" }
-            @if let Some(problem) = &self.problem { (message(problem.problem())) }
+            @if let Some(problem) = &self.problem { (notice(problem)) }
             @if visit.session.is_some() {
                 form.filter method="post" action="/commands" {
                     input type="hidden" name="csrf" value=(visit.csrf());
@@ -126,7 +152,7 @@ impl Page for Commands {
                     }
                     datalist #known {
                         @for program in &self.programs {
-                            @for command in &program.commands {
+                            @for command in program.commands.iter().filter(|command| visit.may(Action::Command(command.role))) {
                                 option value={ @if !program.program.is_empty() { (program.program) " " } (command.name) } {
                                     (command.help)
                                 }
@@ -143,7 +169,7 @@ impl Page for Commands {
                 }
             }
             div #live data-live {
-                @if self.commands.is_empty() { p.empty { "No command was sent lately." } } @else { (self.table()) }
+                @if self.commands.is_empty() { p.empty { "No command was sent recently. Try " code { "agent status" } ", which changes nothing." } } @else { (self.table(visit)) }
             }
             (self.known(visit))
         }
@@ -151,12 +177,13 @@ impl Page for Commands {
 }
 
 impl Commands {
-    fn table(&self) -> Markup {
+    fn table(&self, visit: &Visit) -> Markup {
+        let (commands, pager) = visit.paged("page", &self.commands);
         html! {
             table.rows {
                 thead { tr { th { "Command" } th { "On" } th { "State" } th { "Sent" } } }
                 tbody {
-                    @for command in &self.commands {
+                    @for command in commands {
                         tr {
                             th scope="row" { a href={ "/commands/" (command.id) } { (command.command) } }
                             td { (nodes(&command.nodes)) }
@@ -166,6 +193,7 @@ impl Commands {
                     }
                 }
             }
+            (pager)
         }
     }
 
@@ -180,7 +208,7 @@ impl Commands {
                             @for command in program.commands.iter().filter(|command| visit.may(Action::Command(command.role))) {
                                 tr {
                                     th scope="row" { code { (command.usage) } }
-                                    td { (command.help) @if command.role != AccountRole::Reader { " " span.reason { "recorded" } } }
+                                    td { (command.help) @if command.role != AccountRole::Reader { " " span.reason { "(recorded in the audit log)" } } }
                                 }
                             }
                         }
@@ -203,7 +231,7 @@ fn state(command: &CommandInfo) -> Markup {
         CommandState::Running => badge(Tone::Busy, &format!("{} to answer", command.waiting.len())),
         CommandState::Done if command.failed.is_empty() => badge(Tone::Good, "done"),
         CommandState::Done => badge(Tone::Bad, &format!("{} failed", command.failed.len())),
-        CommandState::Forgotten => badge(Tone::Plain, "answers gone"),
+        CommandState::Forgotten => badge(Tone::Plain, "answers expired"),
     }
 }
 

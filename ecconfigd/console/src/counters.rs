@@ -1,4 +1,4 @@
-//! Counters: which blocks of addresses a series has counted, from the largest down to one address.
+//! Counters: the addresses that a series has counted most, and its networks from the largest down to one address.
 
 mod wanted;
 
@@ -10,22 +10,24 @@ use cluster::api::daemons::cidr::{Counts, Listed, Lookup, Row, Series};
 use cluster::api::{EffectiveDocument, NodeInfo};
 use cluster::client::escape;
 use cluster::command_line::shell_word;
+use cluster::units::HumanDuration;
 use ecconfigd_api::extract::Query;
 use ecconfigd_api::problem::{ApiError, Code};
 use maud::{Markup, html};
 use serde::{Deserialize as _, Serialize, Serializer};
 use serde_json::json;
+use time::OffsetDateTime;
 
-use self::wanted::{Wanted, is_address, parents};
+use self::wanted::{ADDRESSES, Wanted, is_address, parents};
 use super::ask::groups_with;
 use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::parts::{Tone, badge, bars};
+use super::parts::{DAY, HOUR, Tone, badge, bars, block_name, second};
 use super::visit::Visit;
 
 const PROGRAM: &str = "cidr";
-/// A trend with more rows is shown by day.
-const TREND_ROWS: usize = 200;
+/// A longer trend is shown by day.
+const HOURLY_S: i64 = 8 * DAY;
 
 /// What is known about a single address.
 #[derive(Debug, Default, Serialize)]
@@ -86,7 +88,11 @@ async fn stores(visit: &Visit, nodes: &[NodeInfo]) -> Stores {
     stores
 }
 
-pub(super) async fn page(visit: Visit, Query(wanted): Query<Wanted>) -> Result<Response, ApiError> {
+pub(super) async fn page(visit: Visit, Query(mut wanted): Query<Wanted>) -> Result<Response, ApiError> {
+    // Programs get networks unless they ask for addresses, as in all releases.
+    if wanted.by.is_empty() && !visit.wants_json() {
+        wanted.by = ADDRESSES.to_owned();
+    }
     let notices = Notices::of_program(&visit, PROGRAM).await;
     let stores = stores(&visit, &visit.nodes().await?).await;
     let mut page = Counters { stores, notices, wanted, ..Counters::default() };
@@ -154,7 +160,7 @@ async fn known(
     address: Block,
     series: &[&str],
 ) -> Result<Known, ApiError> {
-    let told = visit.ask_any(servers, &format!("cidr lookup {}", name(address))).await?;
+    let told = visit.ask_any(servers, &format!("cidr lookup {}", block_name(address))).await?;
     let lookup: Lookup = serde_json::from_str(told.text().trim()).map_err(|error| ApiError::internal(&error))?;
     let mut counts = Vec::new();
     if !series.is_empty() {
@@ -166,15 +172,6 @@ async fn known(
     Ok(Known { counts, lists: lookup.found.unwrap_or_default() })
 }
 
-/// A single address has no prefix length.
-fn name(block: Block) -> String {
-    let text = block.to_string();
-    match text.split_once('/') {
-        Some((address, _)) if is_address(block) => address.to_owned(),
-        _ => text,
-    }
-}
-
 impl Page for Counters {
     fn title(&self) -> String {
         "Counters".into()
@@ -184,7 +181,7 @@ impl Page for Counters {
         Section::Counters
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Markup {
         html! {
             h1 { "Counters" }
             @if self.stores.is_empty() {
@@ -203,7 +200,7 @@ impl Page for Counters {
                     }
                     @if let Some(block) = self.block { (self.path(block)) }
                     @if let Some(known) = &self.address { (self.address(known)) }
-                    @if self.problem.is_none() { (self.counts()) }
+                    @if self.problem.is_none() { (self.counts(visit)) }
                 }
             }
         }
@@ -224,7 +221,7 @@ impl Counters {
                     }
                 }
                 span.field {
-                    label for="block" { "Address or block" }
+                    label for="block" { "Address or network" }
                     input #block.wide name="block" type="search" value=(block) placeholder="all, 10.0.0.0/8 or 10.1.2.3" spellcheck="false";
                 }
                 @if !self.series.is_empty() {
@@ -248,6 +245,7 @@ impl Counters {
                     input #limit name="limit" inputmode="numeric" pattern="[0-9]*" value=(self.wanted.rows()) size="4";
                 }
                 @if !per.is_empty() { input type="hidden" name="per" value=(per); }
+                input type="hidden" name="by" value=(self.wanted.by);
                 button { "Count" }
             }
         }
@@ -258,7 +256,7 @@ impl Counters {
             nav.path aria-label="Blocks" {
                 a href=(self.wanted.at("")) { "all" }
                 @for parent in parents(block) { " / " a href=(self.wanted.at(&parent.to_string())) { (parent) } }
-                " / " b { (name(block)) }
+                " / " b { (block_name(block)) }
             }
         }
     }
@@ -267,9 +265,12 @@ impl Counters {
     fn address(&self, known: &Known) -> Markup {
         html! {
             dl.facts {
+                @let address = escape(&self.wanted.block);
+                dt { "Blocks" }
+                dd { a href={ "/blocks?find=" (address) "&address=" (address) } { "Blocks of this address" } }
                 dt { "Lists" }
                 dd {
-                    @if known.lists.is_empty() { "No list has it." }
+                    @if known.lists.is_empty() { "The address is on no list." }
                     @for Listed { list, block, text } in &known.lists {
                         div { (badge(Tone::Warn, list)) " " (block) @if !text.is_empty() { " " span.reason { (text) } } }
                     }
@@ -277,7 +278,7 @@ impl Counters {
                 @if !self.series.is_empty() {
                     dt { "Series" }
                     dd {
-                        @if known.counts.is_empty() { "No series has it." }
+                        @if known.counts.is_empty() { "No series has counted the address." }
                         @for (series, count) in &known.counts {
                             span.item { a href=(self.wanted.of(series)) { (series) } " " b.number { (count) } }
                         }
@@ -287,13 +288,19 @@ impl Counters {
         }
     }
 
-    fn counts(&self) -> Markup {
+    fn counts(&self, visit: &Visit) -> Markup {
         let is_daily = self.wanted.is_daily();
         html! {
             @if self.series.is_empty() {
                 p.empty { "Nothing has been counted yet. Counts appear when their time window has ended." }
             } @else {
                 nav.tabs aria-label="Counts" {
+                    @if self.address.is_none() {
+                        @for (by, text) in [(ADDRESSES, "Top addresses"), ("networks", "Networks")] {
+                            a href=(self.wanted.by(by)) aria-current=[(self.wanted.by == by).then_some("true")] { (text) }
+                        }
+                        span.spacer {}
+                    }
                     a href=(self.wanted.per("")) aria-current=[(!is_daily).then_some("page")] { "Total" }
                     a href=(self.wanted.per("day")) aria-current=[is_daily.then_some("page")] { "Daily" }
                 }
@@ -301,7 +308,7 @@ impl Counters {
                     p.empty { "Nothing was counted there in that time. Counts appear when their time window has ended." }
                 } @else {
                     (self.pictured())
-                    @if is_daily || self.address.is_none() { (self.table()) }
+                    @if is_daily || self.address.is_none() { (self.table(visit)) }
                 }
             }
         }
@@ -309,31 +316,32 @@ impl Counters {
 
     /// The sum of each hour, or of each day. Rows of both families have the same times.
     fn pictured(&self) -> Markup {
-        let is_daily = self.wanted.is_daily() || self.trend.len() > TREND_ROWS;
-        // Up to the day, or to the minute.
-        let length = if is_daily { 10 } else { 16 };
-        let mut bars_of: Vec<(String, i64)> = Vec::new();
-        let mut rows: Vec<&Row> = self.trend.iter().collect();
-        rows.sort_by(|one, other| one.start.cmp(&other.start));
-        for row in rows {
-            let start: String = row.start.iter().flat_map(|start| start.chars().take(length)).collect();
-            let start = start.replace('T', " ");
-            match bars_of.last_mut().filter(|(last, _)| *last == start) {
-                Some((_, sum)) => *sum += row.count(),
-                None => bars_of.push((start, row.count())),
-            }
+        let now = OffsetDateTime::now_utc().unix_timestamp();
+        let rows: Vec<(i64, i64)> =
+            self.trend.iter().filter_map(|row| Some((second(row.start.as_ref()?)?, row.count()))).collect();
+        // `since` may also be a date. Then the chart begins with the first count.
+        let back_s = self.wanted.since.trim().parse::<HumanDuration>().map_or(0, |back| back.get().as_secs());
+        let begin = rows.iter().map(|(start, _)| *start).fold(now.saturating_sub_unsigned(back_s).max(0), i64::min);
+        let (step_s, step) =
+            if self.wanted.is_daily() || now - begin > HOURLY_S { (DAY, "day") } else { (HOUR, "hour") };
+        let mut sums: BTreeMap<i64, i64> = BTreeMap::new();
+        for (start, count) in rows {
+            let sum = sums.entry(start - start % step_s).or_default();
+            *sum = sum.saturating_add(count);
         }
-        bars(if is_daily { "Each day" } else { "Each hour" }, &bars_of)
+        bars(&format!("Events of {} per {step}", self.wanted.series), &sums, step_s, (begin, now))
     }
 
-    fn table(&self) -> Markup {
+    fn table(&self, visit: &Visit) -> Markup {
+        let (rows, pager) = visit.paged("page", &self.blocks);
+        let more = self.wanted.with_more_rows().filter(|_| self.blocks.len() >= self.wanted.rows() as usize);
         let most = self.blocks.iter().map(Row::count).max().unwrap_or(1).max(1);
         let is_daily = self.wanted.is_daily();
         html! {
             table.rows {
-                thead { tr { @if is_daily { th { "Day" } } th { "Addresses" } th { "Count" } td {} th { "Lists" } } }
+                thead { tr { @if is_daily { th { "Day" } } th { "Addresses" } th { "Events" } td {} th { "Lists" } } }
                 tbody {
-                    @for row in &self.blocks {
+                    @for row in rows {
                         tr {
                             @if is_daily { td { (row.day.as_deref().unwrap_or_default()) } }
                             th scope="row" { (self.link(&row.block)) }
@@ -344,6 +352,8 @@ impl Counters {
                     }
                 }
             }
+            (pager)
+            @if let Some(address) = more { p { a.button href=(address) { "More rows" } } }
         }
     }
 
@@ -351,7 +361,7 @@ impl Counters {
     fn link(&self, block: &str) -> Markup {
         let Ok(block) = block.parse::<Block>() else { return html! { (block) } };
         html! {
-            @if self.block == Some(block) { (name(block)) } @else { a href=(self.wanted.at(&name(block))) { (name(block)) } }
+            @if self.block == Some(block) { (block_name(block)) } @else { a href=(self.wanted.at(&block_name(block))) { (block_name(block)) } }
         }
     }
 }

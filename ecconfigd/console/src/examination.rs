@@ -23,8 +23,6 @@ use super::latest::{Age, Dated};
 use super::parts::{Tone, badge};
 use super::visit::Visit;
 
-/// Nodes on the page, those with problems first.
-const SHOWN: usize = 300;
 /// What is found changes slowly. After this time a page says how old it is.
 const EXAMINED: Duration = Duration::from_secs(30);
 const AGE: Age = Age { fresh: Duration::from_secs(20), outdated: Duration::from_secs(60), wait: Duration::ZERO };
@@ -96,7 +94,7 @@ impl Page for Examination {
         Section::Nodes
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Markup {
         // The nodes with problems first.
         let mut nodes: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
         for finding in self.findings.iter().flat_map(|findings| findings.iter()) {
@@ -104,29 +102,28 @@ impl Page for Examination {
         }
         let mut nodes: Vec<_> = nodes.into_iter().collect();
         nodes.sort_by_key(|(_, findings)| findings.iter().map(|finding| tone(finding.level)).min());
-        let more = nodes.len().saturating_sub(SHOWN);
-        nodes.truncate(SHOWN);
+        let (nodes, pager) = visit.paged("page", &nodes);
         html! {
             nav.path aria-label="Nodes" { a href="/nodes" { "nodes" } " / " b { "examination" } }
             h1 { "Examination" }
             div #live data-live data-every=(if self.findings.is_some() && self.age < EXAMINED { "20" } else { "1" }) {
                 @if self.findings.is_none() { p.empty { "The servers are being examined …" } } @else {
-                    @if self.age > EXAMINED { p.quiet { "As it was " (coarse(self.age)) " ago. The servers are being examined." } }
+                    @if self.age > EXAMINED { p.quiet { "This result is from " (coarse(self.age)) " ago. The servers are being examined." } }
                     table.rows {
-                        thead { tr { th { "Node" } th { "Problems" } th { "In order" } } }
+                        thead { tr { th { "Node" } th { "Problems" } th { "Passed checks" } } }
                         tbody {
                             @for (node, findings) in nodes {
                                 tr {
                                     th scope="row" { a href={ "/nodes/" (escape(node)) } { (node) } }
-                                    td { (problems(&findings)) }
-                                    td data-label="In order" { (good(&findings)) }
+                                    td { (problems(findings)) }
+                                    td data-label="Passed" { (good(findings)) }
                                 }
                             }
                         }
                     }
+                    (pager)
                 }
             }
-            @if more > 0 { p.quiet { "and " (more) " more nodes; those with problems are the first" } }
             p.hint { code { "eccfg doctor --deep" } " also reads every object on every server." }
         }
     }
@@ -135,7 +132,7 @@ impl Page for Examination {
 /// The findings about one node.
 pub(super) fn summary(findings: &[Finding]) -> Markup {
     let findings: Vec<&Finding> = findings.iter().collect();
-    html! { (problems(&findings)) @if !good(&findings).is_empty() { (badge(Tone::Good, "in order")) " " (good(&findings)) } }
+    html! { (problems(&findings)) @if !good(&findings).is_empty() { (badge(Tone::Good, "passed")) " " (good(&findings)) } }
 }
 
 /// What is in order, each check once: how much disk space is free, for how long the certificate is valid, and the names

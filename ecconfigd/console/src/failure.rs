@@ -7,7 +7,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::Problem;
 use cluster::client::escape;
 use ecconfigd_api::extract::accepts;
-use ecconfigd_api::problem::ProblemBody;
+use ecconfigd_api::problem::{ApiError, ProblemBody};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use maud::{Markup, html};
@@ -31,16 +31,26 @@ pub(crate) async fn problem_as_page(console: &Arc<Console>, mut parts: Parts, re
         return Redirect::to(&format!("/login?next={}", escape(&wanted))).into_response();
     }
     let visit = Visit::from_request_parts(&mut parts, console).await.ok();
-    let user = visit.as_ref().map(|visit| (visit, section_of(parts.uri.path())));
-    let mut page = html_response(console, document(console, user, &problem.title, message(&problem)));
+    let section = Section::of(parts.uri.path());
+    let user = visit.as_ref().map(|visit| (visit, section));
+    // The section itself may be what has failed.
+    let way_out =
+        if parts.method == Method::GET && status != StatusCode::NOT_FOUND { Section::Overview } else { section };
+    let main = html! { (message(&problem)) p { a href=(way_out.address()) { "Go to " (way_out.name()) } } };
+    let mut page = html_response(console, document(console, user, &problem.title, main));
     *page.status_mut() = status;
     page
 }
 
-fn section_of(path: &str) -> Section {
-    let section =
-        Section::ALL.into_iter().find(|section| section.address() != "/" && path.starts_with(section.address()));
-    section.unwrap_or(Section::Overview)
+/// A problem within a page that has its own heading.
+pub(super) fn notice(error: &ApiError) -> Markup {
+    let problem = error.problem();
+    html! {
+        div.problem role="alert" {
+            p { (problem.detail) }
+            @if let Some(hint) = &problem.hint { p.hint { (with_code(hint)) } }
+        }
+    }
 }
 
 /// What went wrong, where, and the way out.

@@ -27,39 +27,52 @@ pub(super) trait Page {
 pub(super) enum Section {
     Overview,
     Nodes,
+    Services,
     Configuration,
     Rollouts,
     Addresses,
     Logs,
     Counters,
+    Blocks,
     Commands,
     Accounts,
     Audit,
 }
 
 impl Section {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Overview,
         Self::Nodes,
+        Self::Services,
         Self::Configuration,
         Self::Rollouts,
         Self::Addresses,
         Self::Logs,
         Self::Counters,
+        Self::Blocks,
         Self::Commands,
         Self::Accounts,
         Self::Audit,
     ];
 
-    fn name(self) -> &'static str {
+    /// The section that an address belongs to.
+    pub(super) fn of(path: &str) -> Self {
+        let section =
+            Self::ALL.into_iter().find(|section| section.address() != "/" && path.starts_with(section.address()));
+        section.unwrap_or(Self::Overview)
+    }
+
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Overview => "Overview",
             Self::Nodes => "Nodes",
+            Self::Services => "Services",
             Self::Configuration => "Configuration",
             Self::Rollouts => "Rollouts",
             Self::Addresses => "Addresses",
             Self::Logs => "Logs",
             Self::Counters => "Counters",
+            Self::Blocks => "Blocks",
             Self::Commands => "Commands",
             Self::Accounts => "Accounts",
             Self::Audit => "Audit",
@@ -70,11 +83,13 @@ impl Section {
         match self {
             Self::Overview => "/",
             Self::Nodes => "/nodes",
+            Self::Services => "/services",
             Self::Configuration => "/configuration",
             Self::Rollouts => "/rollouts",
             Self::Addresses => "/addresses",
             Self::Logs => "/logs",
             Self::Counters => "/counters",
+            Self::Blocks => "/blocks",
             Self::Commands => "/commands",
             Self::Accounts => "/accounts",
             Self::Audit => "/audit",
@@ -85,8 +100,10 @@ impl Section {
     fn is_for(self, visit: &Visit) -> bool {
         let may = |action| authorize(&visit.caller, action).is_ok();
         match self {
-            Self::Overview | Self::Nodes | Self::Configuration | Self::Rollouts => true,
-            Self::Addresses | Self::Logs | Self::Counters | Self::Commands => may(Action::Command(AccountRole::Reader)),
+            Self::Overview | Self::Nodes | Self::Services | Self::Configuration | Self::Rollouts => true,
+            Self::Addresses | Self::Logs | Self::Counters | Self::Blocks | Self::Commands => {
+                may(Action::Command(AccountRole::Reader))
+            }
             Self::Accounts => may(Action::OwnAccount),
             Self::Audit => may(Action::ReadAudit),
         }

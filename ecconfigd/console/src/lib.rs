@@ -11,6 +11,7 @@
 //! * Text is escaped by `maud`, also that of administrators. The content policy allows the server's own files
 //!   and nothing inline.
 //! * A form that changes something is refused without the session's token ([`submission`]).
+//! * An action that changes nodes first shows its effect and asks ([`question`]).
 //!
 //! docs/decisions/http-api.md has the reasons.
 
@@ -23,6 +24,7 @@ mod api;
 mod ask;
 mod assets;
 mod audit;
+mod blocks;
 mod commands;
 mod configuration;
 mod counters;
@@ -37,8 +39,11 @@ mod logs;
 mod node;
 mod nodes;
 mod overview;
+mod paging;
 mod parts;
+mod question;
 mod rollouts;
+mod services;
 mod submission;
 mod visit;
 
@@ -111,6 +116,7 @@ fn routes(console: &Arc<Console>) -> Router<Arc<App>> {
         .route("/logout", post(login::log_out))
         .route("/live", get(live::events))
         .route("/nodes", get(nodes::page))
+        .route("/services", get(services::page))
         .route("/examination", get(examination::page))
         .route("/nodes/{node}", get(node::page))
         .route("/nodes/{node}/retry", post(node::retry))
@@ -118,13 +124,15 @@ fn routes(console: &Arc<Console>) -> Router<Arc<App>> {
         .route("/nodes/{node}/files/{*file}", get(node::file))
         .merge(configuration::routes())
         .route("/rollouts", get(rollouts::page))
-        .route("/rollouts/{repo}", post(rollouts::change))
+        .route("/rollouts/{repo}", get(rollouts::history).post(rollouts::change))
+        .route("/rollouts/{repo}/{revision}", get(rollouts::one))
         .route("/addresses", get(addresses::page).post(addresses::order))
         .route("/addresses/{address}", get(addresses::one))
         .route("/addresses/without/{node}", get(addresses::without))
         .route("/logs", get(logs::page))
         .route("/logs/{log}", get(logs::lines))
         .route("/counters", get(counters::page))
+        .route("/blocks", get(blocks::page).post(blocks::order))
         .route("/commands", get(commands::page).post(commands::send))
         .route("/commands/{id}", get(commands::one))
         .route("/commands/{id}/stop", post(commands::stop))

@@ -3,6 +3,7 @@
 mod json;
 mod lines;
 mod past;
+mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use serde::Serialize;
 pub(super) use self::lines::page as lines;
 use self::past::{past_lag, pictures};
 use super::ask::nodes_with;
-use super::failure::message;
+use super::failure::notice;
 use super::findings::Notices;
 use super::frame::{Page, Section};
-use super::parts::{Tone, badge, names, with_code};
+use super::parts::{Tone, badge, counted, names, with_code};
 use super::visit::Visit;
 
 const PROGRAM: &str = "logd";
@@ -137,10 +138,14 @@ impl Page for Logs {
             div #live data-live="timed" data-every="5" {
                 (self.notices.show())
                 @if let Some(problem) = &self.problem {
-                    @if self.notices.nothing().is_none() { (message(problem.problem())) }
+                    @if self.notices.nothing().is_none() { (notice(problem)) }
                 } @else if self.nodes.is_empty() {
                     p { "No node runs logd." }
                     p.hint { "Add " code { "logd.toml" } " to the configuration, and start " code { "logd run" } " on the nodes." }
+                } @else if self.nodes.iter().all(|node| node.logs.is_empty() && node.error.is_none()) {
+                    p.hint { "There are no logs. Add a table " code { "[log.NAME]" } " to " code { "logd.toml" } "." }
+                } @else if !self.is_managed {
+                    p.hint { "To read and search logs here, add a table " code { "[managers.NODE]" } " to " code { "logd.toml" } "." }
                 }
                 @for (note, nodes) in self.notes() { p.note { b { (names(&nodes)) } ": " (with_code(note)) } }
                 @if !self.nodes.is_empty() { (self.table()) (pictures(&self.past)) }
@@ -162,7 +167,7 @@ impl Logs {
                                 @if index == 0 { (self.name(log)) } @else { td {} }
                                 td data-label="Read by" { (reader) }
                                 td { (behind(lag)) }
-                                td data-label="Lost" { @if lag.dropped > 0 { (badge(Tone::Bad, &format!("{} lines", lag.dropped))) } @else { "none" } }
+                                td data-label="Lost" { @if lag.dropped > 0 { (badge(Tone::Bad, &counted(lag.dropped, "line"))) } @else { "none" } }
                             }
                         }
                     }
@@ -199,6 +204,6 @@ fn behind(lag: &Lag) -> Markup {
     let tone = if lag.seconds > LATE_S { Tone::Warn } else { Tone::Busy };
     html! {
         (badge(tone, &coarse(Duration::from_secs(lag.seconds)).to_string()))
-        " " (lag.records) " lines, " (HumanSize::approximate(lag.bytes))
+        " " (counted(lag.records, "line")) ", " (HumanSize::approximate(lag.bytes))
     }
 }

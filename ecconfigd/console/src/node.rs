@@ -1,11 +1,9 @@
 //! One node: what it runs, why it does not, and its documents and files as it gets them.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster::api::{
-    EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, ServiceHealth, StepReport,
-};
+use cluster::api::{EffectiveDocument, NodeHealth, NodeInfo, NodeReport, RenderedFile, ReportState, StepReport};
 use cluster::client::{escape, escape_path};
-use ecconfigd_api::accounts::Action;
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::{AGENT, NodeName};
@@ -18,14 +16,14 @@ use super::examination::{Finding, latest_findings, summary};
 use super::findings::Notices;
 use super::frame::{Page, Section};
 use super::parts::{
-    Tone, ago, badge, end_of, file_address, heard, highlighted, lines, revision, source, state_badge, state_of,
-    with_code,
+    Tone, ago, badge, end_of, file_address, heard, highlighted, lines, repo_address, revision, source, state_badge,
+    state_of, with_code,
 };
+use super::question::Question;
+use super::services;
 use super::submission::Submission;
 use super::visit::Visit;
 
-/// Files on the page.
-const FILES: usize = 200;
 /// Characters of the outputs of a program's commands together, and of each at least.
 const OUTPUTS_CHARS: usize = 30_000;
 const OUTPUT_CHARS: usize = 200;
@@ -76,10 +74,35 @@ async fn existing_document(visit: &Visit, node: &NodeInfo, file: &'static str) -
 /// Has the agent try its target again.
 pub(super) async fn retry(
     Path(name): Path<NodeName>,
-    Submission { visit, .. }: Submission,
+    Submission { visit, fields }: Submission,
 ) -> Result<Response, ApiError> {
+    authorize(&visit.caller, Action::RetryTarget(&name))?;
+    let info: NodeInfo = visit.get(&format!("/api/v1/nodes/{name}")).await?;
+    if let Some(asking) = retrying(&info).unless_agreed(&visit, &fields, &format!("/nodes/{name}")) {
+        return Ok(asking);
+    }
     visit.order(Method::POST, &format!("/api/v1/nodes/{name}/retry")).await?;
     Ok(Redirect::to(&format!("/nodes/{name}")).into_response())
+}
+
+fn retrying(node: &NodeInfo) -> Question {
+    let mut effects = Vec::new();
+    let mut difference = None;
+    for (repo, target) in node.target.iter().flat_map(|target| &target.repos) {
+        let to = target.revision;
+        if let Some(from) = node.runs.get(repo).map(|head| head.revision).filter(|from| *from != to) {
+            effects.push(format!("The node goes from r{from} to r{to} of {repo}."));
+            difference = Some(repo_address(repo, &format!("compare?from={from}&to={to}")));
+        }
+    }
+    effects.push("The agent checks and installs the files of its target, and reloads the services concerned.".into());
+    effects.push("If a service fails again, the agent restores the former files.".into());
+    Question {
+        action: format!("Retry the update of {}", node.name),
+        effects,
+        nodes: vec![node.name.clone()],
+        difference,
+    }
 }
 
 impl Page for Node {
@@ -100,7 +123,7 @@ impl Page for Node {
             div #live data-live data-every="10" {
                 p {
                     (state_badge(state_of(info))) " "
-                    span.quiet { @if info.hidden { "Your account may not see its reports." } @else { "heard " (heard(info.heard)) } }
+                    span.quiet { @if info.hidden { "Your account may not see the reports of this node." } @else { "heard " (heard(info.heard)) } }
                 }
                 @if let Some(reason) = &info.reason {
                     @if info.health != Some(NodeHealth::Healthy) { pre.reason tabindex="0" { (reason) } }
@@ -109,13 +132,13 @@ impl Page for Node {
                 @if self.may_retry && info.health == Some(NodeHealth::Failed) {
                     form method="post" action={ "/nodes/" (escape(&info.name)) "/retry" } {
                         input type="hidden" name="csrf" value=(visit.csrf());
-                        button.primary { "Try again" }
+                        button.primary { "Retry…" }
                         " " span.quiet { "The agent applies the same target once more." }
                     }
                 }
                 (self.notices.show())
                 (self.facts())
-                @if !info.services.is_empty() { (self.services()) }
+                @if !info.services.is_empty() { section { h2 { "Services" } (services::list(&services::of_node(info))) } }
                 @if !info.edited.is_empty() {
                     section {
                         h2 { "Edited by hand" }
@@ -127,7 +150,7 @@ impl Page for Node {
                 }
                 @for report in &info.reports { (self.program(report)) }
             }
-            (self.documents())
+            (self.documents(visit))
         }
     }
 }
@@ -158,29 +181,8 @@ impl Node {
         }
     }
 
-    fn services(&self) -> Markup {
-        let tone = |state| match state {
-            ServiceHealth::Healthy => Tone::Good,
-            ServiceHealth::Failing => Tone::Bad,
-            ServiceHealth::Unknown => Tone::Plain,
-        };
-        html! {
-            section {
-                h2 { "Services" }
-                ul.plain {
-                    @for (name, service) in &self.info.services {
-                        li {
-                            (name) " " (badge(tone(service.state), &service.state.to_string()))
-                            @for step in &service.skipped { " " (badge(Tone::Warn, &format!("{step} skipped"))) }
-                            @if let Some(reason) = &service.reason { " " span.quiet { (reason) } }
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    fn documents(&self) -> Markup {
+    fn documents(&self, visit: &Visit) -> Markup {
+        let (files, pager) = visit.paged("page", &self.files);
         let node = escape(&self.info.name);
         html! {
             section {
@@ -192,15 +194,16 @@ impl Node {
                             " " span.quiet { "merged from its layers" }
                         }
                     }
-                    @for file in self.files.iter().take(FILES) {
+                    @for file in files {
                         li {
                             a href={ "/nodes/" (node) "/files/" (escape_path(file.name.as_bytes())) } { (file.name) }
                             " " span.quiet { @if file.template { "rendered from " } @else { "from " } (file.path) }
                         }
                     }
                 }
-                @if self.files.len() > FILES {
-                    p.hint { "and " (self.files.len() - FILES) " more files; " code { "eccfg render FILE --node " (self.info.name) } " shows one" }
+                (pager)
+                @if self.files.is_empty() && self.documents.is_empty() {
+                    p.empty { "The node has no files yet. Commit files to " code { "default/" } " to give them to all nodes." }
                 }
             }
         }
@@ -243,7 +246,7 @@ impl Node {
                             " " (step.service)
                             " " span.quiet {
                                 (step.duration_ms) " ms"
-                                @if let Some(exit) = step.exit.filter(|exit| *exit != 0) { ", exit state " (exit) }
+                                @if let Some(exit) = step.exit.filter(|exit| *exit != 0) { ", exit status " (exit) }
                             }
                         }
                         @if step.output.is_empty() { p.empty { "No output." } }
@@ -286,7 +289,7 @@ impl Page for Document {
         html! {
             (path_of_node(&document.node, &document.file))
             h1 { (document.file) }
-            p.quiet { "Layers, the first one that has a value counts: " (document.search_path.join(", ")) }
+            p.quiet { "Each value comes from the first of these layers that sets it: " (document.search_path.join(", ")) }
             pre.source tabindex="0" role="region" aria-label=(self.title()) {
                 @for line in lines(&self.text) { span { (self.line(line.text)) "\n" } }
             }

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Page, Section};
-use super::parts::{heard, state_badge, state_of};
+use super::parts::{choice, counted, heard, search_field, state_badge, state_of};
 use super::visit::Visit;
 
 /// Which nodes to show.
@@ -41,9 +41,6 @@ impl Filter {
     }
 }
 
-/// Nodes on a page.
-const SHOWN: usize = 300;
-
 #[derive(Serialize)]
 #[serde(transparent)]
 struct Nodes {
@@ -69,7 +66,7 @@ const STATES: [(&str, &str); 9] = [
     ("pending", "pending"),
     ("failed", "failed"),
     ("silent", "silent"),
-    ("manual", "by hand"),
+    ("manual", "updated by hand"),
     ("unknown", "unknown"),
     ("edited", "with edits"),
 ];
@@ -87,42 +84,31 @@ impl Page for Nodes {
         html! {
             h1 { "Nodes" }
             form.filter role="search" {
-                span.field {
-                    label for="find" { "Name, label or group" }
-                    input #find name="find" type="search" value=(self.filter.find);
-                }
-                span.field {
-                    label for="show" { "State" }
-                    select #show name="show" {
-                        @for (value, text) in STATES {
-                            option value=(value) selected[value == self.filter.show] { (text) }
-                        }
-                    }
-                }
+                (search_field("Name, label or group", &self.filter.find))
+                (choice("show", "State", &STATES, &self.filter.show))
                 button { "Filter" }
                 @if visit.may(Action::ManageNodes) { a.button href="/examination" { "Disks, certificates, clocks" } }
             }
             // That a node is silent causes no event.
             div #live data-live data-every="10" {
-                @if self.nodes.len() < self.all { p.quiet { (self.nodes.len()) " of " (self.all) " nodes" } }
-                @if self.nodes.is_empty() { p.empty { "No node matches." } } @else { (self.table()) }
-                @if let (true, Some(last)) = (self.nodes.len() > SHOWN, self.nodes.get(SHOWN - 1)) {
-                    @let Filter { find, show, .. } = &self.filter;
-                    p { a href={ "?find=" (escape(find)) "&show=" (escape(show)) "&after=" (escape(&last.name)) } { "More" } }
-                }
+                @if self.nodes.len() < self.all { p.quiet { (self.nodes.len()) " of " (counted(self.all, "node")) } }
+                @if self.nodes.is_empty() { p.empty { "No node matches." } } @else { (self.table(visit)) }
+                @if self.all == 1 { p.hint { code { "eccfg node token" } " prints the command that adds another machine." } }
             }
         }
     }
 }
 
 impl Nodes {
-    fn table(&self) -> Markup {
+    fn table(&self, visit: &Visit) -> Markup {
+        let (nodes, pager) = visit.paged("page", &self.nodes);
         // Little markup for each: a page has hundreds.
         html! {
-            table.nodes {
+            table.rows.nodes {
                 thead { tr { th { "Node" } th { "State" } th { "Runs" } th { "Heard" } th { "Subcluster" } } }
-                tbody { @for node in self.nodes.iter().take(SHOWN) { (row(node)) } }
+                tbody { @for node in nodes { (row(node)) } }
             }
+            (pager)
         }
     }
 }
@@ -140,7 +126,7 @@ fn row(node: &NodeInfo) -> Markup {
                 @for (name, service) in node.services.iter().filter(|(_, service)| service.needs_attention()).take(1) {
                     " " span.reason { (first_line(&format!("{name} is {service}"))) }
                 }
-                @if !node.edited.is_empty() { " " span.reason { (node.edited.len()) " edited by hand" } }
+                @if !node.edited.is_empty() { " " span.reason { (counted(node.edited.len(), "file")) " edited by hand" } }
             }
             td {
                 @if let Some(runs) = runs {
@@ -148,7 +134,7 @@ fn row(node: &NodeInfo) -> Markup {
                     @if let Some(target) = target.filter(|target| *target != runs) { ", target r" (target) }
                 }
             }
-            td { @if node.health.is_some() { (heard(node.heard)) } }
+            td data-label="Heard" { @if node.health.is_some() { (heard(node.heard)) } }
             td { (node.subcluster) @if let Some(role) = node.role { ", " (role) } }
         }
     }

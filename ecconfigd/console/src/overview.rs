@@ -17,6 +17,7 @@ use ecconfigd_api::terms::coarse;
 use maud::{Markup, html};
 use serde::Serialize;
 
+pub(super) use self::arrivals::arrival_words;
 use self::arrivals::{Arrival, newest_commits};
 pub(super) use self::programs::DaemonSummary;
 use self::programs::{Coverage, Lag, LatestSummary, Owned, heard};
@@ -175,7 +176,7 @@ impl Overview {
                     ul.concerns { @for concern in self.concerns.iter().chain(&silenced) { li { (concern.show()) } } }
                 }
                 @if let Some(reservation) = self.reservation() {
-                    p.quiet { (reservation) @if self.is_awaited() { noscript { " " a href="/" { "Load it again." } } } }
+                    p.quiet { (reservation) @if self.is_awaited() { noscript { " " a href="/" { "Reload the page." } } } }
                 }
             }
         }

@@ -1,12 +1,15 @@
 //! Parts that several pages share: states, times, commits, differences, source text.
 
+mod axes;
 mod concern;
+mod fields;
 mod patch;
 mod picture;
 mod source;
 
 use std::time::Duration;
 
+use cidr_blocks::Block;
 use cluster::api::{Head, LogEntry, NodeHealth, NodeInfo, Rollout, RolloutNode};
 use cluster::client::{escape, escape_path};
 use cluster::units::HumanDuration;
@@ -14,8 +17,10 @@ use maud::{Markup, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+pub(super) use axes::{DAY, HOUR, utc};
 pub(super) use cluster::text::names;
 pub(super) use concern::Concern;
+pub(super) use fields::{choice, search_field};
 pub(super) use patch::patch;
 pub(super) use picture::{TimeSeries, bars, courses, owners};
 pub(super) use source::{highlighted, lines, source};
@@ -97,6 +102,16 @@ pub(super) fn moment(time: &str) -> Markup {
     html! { (ago(time)) " " span.reason { (clock) @if time.ends_with('Z') { " UTC" } } }
 }
 
+/// A time of the API in seconds since 1970.
+pub(super) fn second(time: &str) -> Option<i64> {
+    OffsetDateTime::parse(time, &Rfc3339).ok().map(OffsetDateTime::unix_timestamp)
+}
+
+/// A time of the API with its day and zone.
+pub(super) fn instant(time: &str) -> Markup {
+    html! { time datetime=(time) { (second(time).map_or_else(|| time.to_owned(), utc)) } }
+}
+
 /// The day of a time of the API.
 pub(super) fn day(time: &str) -> Markup {
     html! { time datetime=(time) title=(time) { (time.split('T').next().unwrap_or(time)) } }
@@ -114,6 +129,25 @@ fn words_for(seconds: u64) -> String {
             1 => "yesterday".into(),
             days => format!("{days} days ago"),
         },
+    }
+}
+
+/// `1 node`, `2 nodes`.
+pub(super) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
+pub(super) fn node_link(name: &str) -> Markup {
+    html! { a href={ "/nodes/" (escape(name)) } { (name) } }
+}
+
+/// A single address has no prefix length.
+pub(super) fn block_name(block: Block) -> String {
+    let text = block.to_string();
+    match text.split_once('/') {
+        Some((address, _)) if block.length() == block.family().bits() => address.to_owned(),
+        _ => text,
     }
 }
 

@@ -1,27 +1,28 @@
 //! Rollouts: how far the newest revision of each repository is, ring by ring.
 
+mod history;
+mod orders;
+
 use std::collections::BTreeMap;
 
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::Response;
 use cluster::api::{
-    AbortRequest, ClusterInfo, ConfirmRequest, LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutAction,
-    RolloutRequest, RolloutRing, RolloutStage, RolloutState, SubclusterRollout,
+    LogEntry, NodeHealth, NodeInfo, RepoInfo, Rollout, RolloutRing, RolloutStage, RolloutState, SubclusterRollout,
 };
 use cluster::client::escape;
 use cluster::documents::schema::rollout_policy;
-use cluster::version::Feature;
-use ecconfigd_api::accounts::Action;
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::{AGENT, RepoName};
 use futures::future::join_all;
-use http::Method;
 use maud::{Markup, html};
 use serde::Serialize;
 
+pub(super) use self::history::page as history;
+pub(super) use self::orders::change;
 use super::frame::{Page, Section};
-use super::parts::{Tone, ago, authorship, badge, end_of, repo_address, state_in, subject};
-use super::submission::Submission;
+use super::parts::{Tone, ago, authorship, badge, counted, end_of, repo_address, state_in, subject, with_code};
 use super::visit::Visit;
 
 /// Nodes that are named with the reason of their failure.
@@ -33,7 +34,7 @@ const REASON_CHARS: usize = 2_000;
 const SQUARES: usize = 400;
 
 #[derive(Serialize)]
-struct Newest {
+struct Progress {
     #[serde(flatten)]
     rollout: Rollout,
     /// What the commands of nodes that refuse the revision have printed, or the reason.
@@ -51,7 +52,7 @@ struct Newest {
 #[derive(Serialize)]
 #[serde(transparent)]
 struct Rollouts {
-    repos: Vec<Newest>,
+    repos: Vec<Progress>,
     /// Why other repositories are not shown.
     #[serde(skip)]
     missing: Vec<String>,
@@ -59,12 +60,19 @@ struct Rollouts {
 
 pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
     let repos: Vec<RepoInfo> = visit.get("/api/v1/repos").await?;
-    let committed = || repos.iter().filter(|repo| repo.revision > 0);
-    let answers = join_all(committed().map(|repo| newest(&visit, repo))).await;
+    let committed: Vec<&RepoInfo> = repos.iter().filter(|repo| repo.revision > 0).collect();
+    let answers = join_all(committed.iter().map(|repo| progress(&visit, &repo.name, repo.revision))).await;
     let (mut shown, mut missing) = (Vec::new(), Vec::new());
-    for (repo, answer) in committed().zip(answers) {
+    for (repo, answer) in committed.into_iter().zip(answers) {
         match answer {
-            Ok(newest) => shown.push(newest),
+            Ok(newest) => {
+                // The rollout that it waits for has the rings and the buttons. The JSON has one entry for each repository.
+                let ahead = newest.rollout.subclusters.iter().find_map(|stage| stage.behind);
+                shown.push(newest);
+                if let Some(revision) = ahead.filter(|_| !visit.wants_json()) {
+                    shown.push(progress(&visit, &repo.name, revision).await?);
+                }
+            }
             Err(error) if error.code() == Code::Forbidden => {
                 missing.push(format!("The rollout of {} is hidden from your account.", repo.name))
             }
@@ -74,9 +82,18 @@ pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
     if repos.is_empty() {
         missing.push("All repositories are hidden from your account.".to_owned());
     }
-    let mut repos = shown;
+    show(&visit, shown, missing).await
+}
+
+/// One revision of the history.
+pub(super) async fn one(visit: Visit, Path((repo, revision)): Path<(RepoName, u64)>) -> Result<Response, ApiError> {
+    let shown = progress(&visit, repo.as_str(), revision).await?;
+    show(&visit, vec![shown], Vec::new()).await
+}
+
+async fn show(visit: &Visit, mut repos: Vec<Progress>, missing: Vec<String>) -> Result<Response, ApiError> {
     repos.sort_by_key(|newest| std::cmp::Reverse(newest.commit.as_ref().map(|commit| commit.time.clone())));
-    let has_failed = |newest: &Newest| newest.rollout.nodes.values().any(|node| node.state == NodeHealth::Failed);
+    let has_failed = |newest: &Progress| newest.rollout.nodes.values().any(|node| node.state == NodeHealth::Failed);
     if repos.iter().any(has_failed) {
         let nodes: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
         repos.iter_mut().for_each(|newest| explain(&nodes, newest));
@@ -86,7 +103,7 @@ pub(super) async fn page(visit: Visit) -> Result<Response, ApiError> {
 
 /// Finds the text for each node that has failed with a revision: its own output, unless another revision, a conflict or
 /// a stopped rollout is the reason.
-fn explain(nodes: &[NodeInfo], newest: &mut Newest) {
+fn explain(nodes: &[NodeInfo], newest: &mut Progress) {
     let Rollout { repo, revision, nodes: states, .. } = &newest.rollout;
     for node in nodes {
         let Some(at) = states.get(&node.name).filter(|at| at.state == NodeHealth::Failed) else { continue };
@@ -104,49 +121,18 @@ fn reported(node: &NodeInfo) -> String {
     if output.is_empty() { node.reason.clone().unwrap_or_else(|| "no reason is known".into()) } else { output }
 }
 
-async fn newest(visit: &Visit, repo: &RepoInfo) -> Result<Newest, ApiError> {
-    let (name, revision) = (escape(&repo.name), repo.revision);
+async fn progress(visit: &Visit, repo: &str, revision: u64) -> Result<Progress, ApiError> {
+    let name = escape(repo);
     let rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}")).await?;
     // Without its difference, which may be large.
     let log: Option<Vec<LogEntry>> =
         visit.get(&format!("/api/v1/repos/{name}/log?limit=1&revision={revision}")).await.ok();
     let commit = log.and_then(|mut log| log.pop());
-    let name: RepoName = repo.name.parse().map_err(|error| ApiError::internal(&error))?;
+    let name: RepoName = repo.parse().map_err(|error| ApiError::internal(&error))?;
     let policy = rollout_policy::FILE.as_bytes();
     let (may_change, may_promote) =
         (visit.may(Action::WritePath(&name, policy)), visit.may(Action::Control(&name, policy)));
-    Ok(Newest { rollout, failures: BTreeMap::new(), commit, may_change, may_promote })
-}
-
-pub(super) async fn change(
-    Path(repo): Path<RepoName>,
-    Submission { visit, fields }: Submission,
-) -> Result<Response, ApiError> {
-    let action = match fields.get("step") {
-        "confirm" => {
-            let request = ConfirmRequest { revision: fields.get("revision").parse().ok() };
-            visit.send(Method::POST, &format!("/api/v1/repos/{repo}/confirm"), &request).await?;
-            return Ok(Redirect::to("/rollouts").into_response());
-        }
-        // The revision that the page showed: another rollout may have begun since.
-        "abort" if can_name_revision(&visit).await? => {
-            let request = AbortRequest { revision: fields.get("revision").parse().ok() };
-            visit.send(Method::POST, &format!("/api/v1/repos/{repo}/abort"), &request).await?;
-            return Ok(Redirect::to("/rollouts").into_response());
-        }
-        "pause" => RolloutAction::Pause,
-        "resume" => RolloutAction::Resume,
-        "abort" => RolloutAction::Abort,
-        "promote" => RolloutAction::Promote,
-        _ => return Err(ApiError::new(Code::Invalid, "the form names no step")),
-    };
-    visit.send(Method::POST, &format!("/api/v1/repos/{repo}/rollout"), &RolloutRequest { action }).await?;
-    Ok(Redirect::to("/rollouts").into_response())
-}
-
-async fn can_name_revision(visit: &Visit) -> Result<bool, ApiError> {
-    let cluster: ClusterInfo = visit.get("/api/v1/cluster").await?;
-    Ok(cluster.cluster_version.is_some_and(|version| version.reached >= Feature::Plans.version()))
+    Ok(Progress { rollout, failures: BTreeMap::new(), commit, may_change, may_promote })
 }
 
 impl Page for Rollouts {
@@ -162,18 +148,19 @@ impl Page for Rollouts {
         html! {
             h1 { "Rollouts" }
             div #live data-live data-every="2" {
-                @if self.repos.is_empty() && self.missing.is_empty() { p.empty { "Nothing was committed yet." } }
+                @if self.repos.is_empty() && self.missing.is_empty() { p.empty { "Commit a file under Configuration to begin the first rollout." } }
                 @for newest in &self.repos { (newest.section(visit)) }
                 @for why in &self.missing { p.empty { (why) } }
             }
-            p.hint { "With " code { ".rollout.toml" } " in a repository, its nodes get a revision in rings, and a failure undoes it." }
+            p.hint { "With " code { ".rollout.toml" } " in a repository, its nodes get each revision in groups, called rings. A revision that fails is reverted." }
         }
     }
 }
 
-impl Newest {
+impl Progress {
     fn section(&self, visit: &Visit) -> Markup {
         let Rollout { repo, revision, nodes, subclusters, .. } = &self.rollout;
+        let may_read = repo.parse::<RepoName>().is_ok_and(|repo| authorize(&visit.caller, Action::Read(&repo)).is_ok());
         html! {
             section.rollout {
                 h2 { (repo) " " a href=(repo_address(repo, &format!("commit/{revision}"))) { "r" (revision) } " " (self.state()) }
@@ -184,9 +171,10 @@ impl Newest {
                 (self.failures())
                 @for subcluster in subclusters { (self.subcluster(visit, subcluster)) }
                 @if subclusters.is_empty() {
-                    @if nodes.is_empty() { p.empty { "No node with an agent reads it." } }
+                    @if nodes.is_empty() { p.empty { "No node with an agent uses this repository." } }
                     (self.map(nodes.keys()))
                 }
+                @if may_read { p { a href={ "/rollouts/" (escape(repo)) } { "History of " (repo) } } }
             }
         }
     }
@@ -220,41 +208,38 @@ impl Newest {
                 }
             }
             @if reasons.len() > REASONS {
-                p { a href="/nodes?show=failed" { "Nodes that failed for " (reasons.len() - REASONS) " other reasons" } }
+                p { a href="/nodes?show=failed" { "Nodes that failed for " (counted(reasons.len() - REASONS, "other reason")) } }
             }
         }
     }
 
     fn subcluster(&self, visit: &Visit, subcluster: &SubclusterRollout) -> Markup {
-        let (tone, steps): (Tone, &[(&str, &str)]) = match subcluster.state {
-            RolloutStage::Waiting if subcluster.blocked => (Tone::Bad, &[("resume", "Go on")]),
-            RolloutStage::Waiting => (Tone::Plain, &[]),
-            RolloutStage::Running if subcluster.at_once => (Tone::Busy, &[]),
-            RolloutStage::Running => {
-                (Tone::Busy, &[("pause", "Pause"), ("promote", "Next ring now"), ("abort", "Stop and revert")])
-            }
-            RolloutStage::Paused => (Tone::Warn, &[("resume", "Go on"), ("abort", "Stop and revert")]),
-            RolloutStage::Done => (Tone::Good, &[]),
-            RolloutStage::Stopped => (Tone::Bad, &[("resume", "Go on")]),
-            RolloutStage::Reverted => (Tone::Bad, &[]),
+        const RESUME: (&str, &str) = ("resume", "Resume…");
+        const ABORT: (&str, &str) = ("abort", "Stop and revert…");
+        let steps: &[(&str, &str)] = match subcluster.state {
+            RolloutStage::Waiting if subcluster.blocked => &[RESUME],
+            RolloutStage::Running if !subcluster.at_once => &[("pause", "Pause"), ("promote", "Promote now…"), ABORT],
+            RolloutStage::Paused => &[RESUME, ABORT],
+            RolloutStage::Stopped => &[RESUME],
+            RolloutStage::Waiting | RolloutStage::Running | RolloutStage::Done | RolloutStage::Reverted => &[],
         };
         html! {
             p {
-                @if self.rollout.repo != subcluster.subcluster { b { (subcluster.subcluster) } " " }
-                (badge(tone, &subcluster.state.to_string()))
-                @if let Some(reason) = &subcluster.reason { " " (reason) }
+                "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
+                @if let Some(reason) = &subcluster.reason { " " (with_code(reason)) }
             }
-            ol.rings { @for ring in &subcluster.rings { (self.ring(ring)) } }
+            ol.rings { @for ring in &subcluster.rings { (self.ring(subcluster, ring)) } }
             (self.steps(visit, steps))
         }
     }
 
-    fn ring(&self, ring: &RolloutRing) -> Markup {
+    fn ring(&self, stage: &SubclusterRollout, ring: &RolloutRing) -> Markup {
         html! {
             li.reached[ring.reached] {
                 b { (ring.name) } " "
-                span.quiet { (ring.nodes.len()) " nodes" @if !ring.reached { ", to come" } }
+                span.quiet { (counted(ring.nodes.len(), "node")) @if !ring.reached { ", not reached" } }
                 (self.map(ring.nodes.iter()))
+                (hold(stage, ring))
             }
         }
     }
@@ -279,13 +264,43 @@ impl Newest {
 
     fn state_of(&self, name: &str) -> (Tone, String) {
         let node = self.rollout.nodes.get(name);
-        node.map_or_else(|| (Tone::Plain, "to come".to_owned()), |node| state_in(&self.rollout, node))
+        node.map_or_else(|| (Tone::Plain, "not reached yet".to_owned()), |node| state_in(&self.rollout, node))
     }
 
     fn steps(&self, visit: &Visit, steps: &[(&str, &str)]) -> Markup {
         let may = |(step, _): &&(&str, &str)| self.may_change && (*step != "promote" || self.may_promote);
         let steps: Vec<(&str, &str)> = steps.iter().filter(may).copied().collect();
         html! { @if !steps.is_empty() { (buttons(visit, &self.rollout, &steps)) } }
+    }
+}
+
+fn stage_badge(stage: &SubclusterRollout) -> Markup {
+    let tone = match stage.state {
+        RolloutStage::Waiting if !stage.blocked => Tone::Plain,
+        RolloutStage::Running => Tone::Busy,
+        RolloutStage::Paused => Tone::Warn,
+        RolloutStage::Done => Tone::Good,
+        RolloutStage::Waiting | RolloutStage::Stopped | RolloutStage::Reverted => Tone::Bad,
+    };
+    badge(tone, &stage.state.to_string())
+}
+
+/// The hold of a ring, and for the current ring what is left of it.
+fn hold(stage: &SubclusterRollout, ring: &RolloutRing) -> Markup {
+    let is_open = matches!(stage.state, RolloutStage::Running | RolloutStage::Paused);
+    let is_current = is_open && stage.rings.iter().rfind(|ring| ring.reached) == Some(ring);
+    let whole_s = ring.hold.get().as_secs();
+    html! {
+        @if whole_s > 0 {
+            p.reason {
+                @if !is_current { "Hold: " (ring.hold) }
+                @else if let Some(left) = stage.hold_left {
+                    meter min="0" max=(whole_s) value=(whole_s.saturating_sub(left.get().as_secs())) aria-hidden="true" {}
+                    " " b { (left) } " left of the hold of " (ring.hold)
+                }
+                @else { "The hold of " (ring.hold) " begins when these nodes are healthy." }
+            }
+        }
     }
 }
 
@@ -305,11 +320,11 @@ pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Markup {
         @if let Some(left) = rollout.confirm_within {
             div.note {
                 @if rollout.confirm_paused {
-                    p { "A restore has paused the time for its confirmation." }
+                    p { "A restore has paused the timer for the confirmation of this commit." }
                 } @else {
-                    p { "It is reverted in " b { (left) } " unless it is confirmed." }
+                    p { "The cluster reverts this commit in " b { (left) } " unless it is confirmed." }
                 }
-                @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm it")])) }
+                @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm the commit")])) }
             }
         }
     }
@@ -322,11 +337,11 @@ mod tests {
 
     use super::*;
 
-    fn newest(node: &serde_json::Value, stage: &str) -> Newest {
+    fn newest(node: &serde_json::Value, stage: &str) -> Progress {
         let stages = json!([{ "subcluster": "default", "state": stage, "rings": [] }]);
         let rollout = json!({ "repo": "default", "revision": 3, "state": "done", "nodes": { "n1": node }, "subclusters": stages });
         let rollout = serde_json::from_value(rollout).unwrap();
-        Newest { rollout, failures: BTreeMap::new(), commit: None, may_change: false, may_promote: false }
+        Progress { rollout, failures: BTreeMap::new(), commit: None, may_change: false, may_promote: false }
     }
 
     #[test]

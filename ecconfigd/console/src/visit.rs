@@ -20,6 +20,8 @@ pub(super) struct Visit {
     pub(super) caller: Caller,
     /// `None` for a program, which authenticates each request.
     pub(super) session: Option<Session>,
+    /// The query of the address, as it was sent.
+    pub(super) query: String,
     wants_json: bool,
 }
 
@@ -39,6 +41,7 @@ impl FromRequestParts<Arc<Console>> for Visit {
             connection: connection(&parts.extensions)?,
             caller,
             session,
+            query: parts.uri.query().unwrap_or_default().to_owned(),
             wants_json: wants_json(&parts.headers),
         })
     }

@@ -28,7 +28,7 @@ pub(super) fn summary(grant: &Grant) -> Markup {
         (words)
         @if !grant.paths.is_empty() { ": " span.reason { (grant.paths.join(", ")) } }
         @if !grant.read.is_empty() { ", reading " span.reason { (grant.read.join(", ")) } }
-        @if grant.control { ", and what runs commands" }
+        @if grant.control { ", with control" }
     }
 }
 
@@ -43,21 +43,21 @@ pub(super) fn role_choice(chosen: Option<AccountRole>) -> Markup {
 /// The fields of a grant. [`from_form`] reads them.
 pub(super) fn fields(grant: &Grant) -> Markup {
     html! {
-        label for="role" { "May" }
+        label for="role" { "Rights" }
         select #role name="role" { (role_choice(Some(grant.role))) }
-        label for="paths" { "Only these files, one " code { "REPO:GLOB" } " a line: those that it may write, or a reader may read" }
+        label for="paths" { "Only these files, one " code { "REPO:GLOB" } " per line. A committer may write them, and a reader may read them." }
         textarea #paths name="paths" rows="3" spellcheck="false" placeholder="all" { "\n" (grant.paths.join("\n")) }
-        label for="read" { "What a committer may read besides" }
+        label for="read" { "Further files that a committer may read" }
         textarea #read name="read" rows="2" spellcheck="false" placeholder="all" { "\n" (grant.read.join("\n")) }
         label.check {
             input type="checkbox" name="control" value="true" checked[grant.control];
-            " May also change what runs commands on the nodes"
+            " Control: may also change files that run commands as root on the nodes"
         }
     }
 }
 
 pub(super) fn from_form(fields: &Fields) -> Result<Grant, ApiError> {
-    let role = role(fields.get("role"))?.ok_or_else(|| ApiError::new(Code::Invalid, "choose what it may do"))?;
+    let role = role(fields.get("role"))?.ok_or_else(|| ApiError::new(Code::Invalid, "choose the rights"))?;
     // Administrators always may, so the field says nothing about them.
     let control = fields.get("control") == "true" && role != AccountRole::Admin;
     Ok(Grant { role, paths: fields.lines("paths"), read: fields.lines("read"), control })

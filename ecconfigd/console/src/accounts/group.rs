@@ -62,7 +62,7 @@ impl Page for Group {
         html! {
             nav.path aria-label="Accounts" { a href="/accounts" { "accounts" } " / " b { (self.title()) } }
             h1 { (self.title()) }
-            @if !info.members.is_empty() { p { "Accounts in it: " (info.members.join(", ")) } }
+            @if !info.members.is_empty() { p { "Members: " (info.members.join(", ")) } }
             form.fields method="post" action="/accounts/groups" {
                 input type="hidden" name="csrf" value=(visit.csrf());
                 label for="name" { "Name" }
@@ -70,7 +70,7 @@ impl Page for Group {
                 (grant::fields(&info.grant))
                 button.primary { "Save" }
             }
-            @if !self.is_new { (removal(visit, "/accounts/groups", &info.name, "Its accounts lose its rights at once.")) }
+            @if !self.is_new { (removal(visit, "/accounts/groups", &info.name, "The members lose the rights of this group at once.")) }
         }
     }
 }

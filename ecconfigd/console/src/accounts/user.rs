@@ -121,11 +121,11 @@ impl Page for User {
                 input #password name="password" type="password" autocomplete="new-password" required[self.is_new];
                 @if self.is_new { button.primary name="step" value="create" { "Create" } }
                 @else {
-                    label.check { input type="checkbox" name="end_tokens" value="true"; " End all of its tokens" }
+                    label.check { input type="checkbox" name="end_tokens" value="true"; " End all tokens of this account" }
                     button.primary name="step" value="change" { "Save" }
                 }
             }
-            @if !self.is_new { (removal(visit, "/accounts/users", &info.name, "Its tokens and sessions end at once.")) }
+            @if !self.is_new { (removal(visit, "/accounts/users", &info.name, "The tokens and sessions of this account end at once.")) }
         }
     }
 }

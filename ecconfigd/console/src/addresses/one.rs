@@ -16,12 +16,11 @@ use futures::future::select_ok;
 use maud::{Markup, html};
 use serde::{Deserialize as _, Serialize};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::{PROGRAM, hidden};
 use crate::ask::{NodeReply, groups_with, is_heard};
 use crate::frame::{Page, Section};
-use crate::parts::{Tone, badge, moment, owners};
+use crate::parts::{Tone, badge, moment, owners, second};
 use crate::visit::Visit;
 
 /// Entries of each node's history that are searched for an address.
@@ -56,7 +55,18 @@ struct Event {
 
 pub(crate) async fn page(visit: Visit, Path(address): Path<String>) -> Result<Response, ApiError> {
     let nodes = visit.nodes().await?;
-    let told = ask(&visit, &nodes, &format!("duravip explain {}", shell_word(&address))).await?;
+    let told = match ask(&visit, &nodes, &format!("duravip explain {}", shell_word(&address))).await {
+        Ok(told) => told,
+        Err(error) => {
+            let (_, all) = super::read(&visit, &nodes).await?;
+            let exists = all.vips.iter().any(|vip| vip.address == address);
+            return Err(if exists {
+                error
+            } else {
+                ApiError::not_found(format!("there is no virtual address {address}"))
+            });
+        }
+    };
     let explained: Explanation = told.read()?;
     // One that has not joined cannot be asked, and a silent one would delay the page.
     let may_answer = |node: &NodeInfo| node.role.is_some() && is_heard(node);
@@ -71,7 +81,7 @@ async fn ask(visit: &Visit, nodes: &[NodeInfo], line: &str) -> Result<Arc<NodeRe
     let groups = groups_with(nodes, PROGRAM);
     let asked: Vec<_> = groups.values().map(|members| Box::pin(visit.ask_any(members, line))).collect();
     if asked.is_empty() {
-        return Err(ApiError::new(Code::NotPossible, "no node runs duravip"));
+        return Err(ApiError::new(Code::NotFound, "no node runs duravip"));
     }
     select_ok(asked).await.map(|(told, _)| told)
 }
@@ -108,10 +118,6 @@ fn remove_repeats(events: &mut Vec<Event>) {
     });
 }
 
-fn second(time: &str) -> Option<i64> {
-    OffsetDateTime::parse(time, &Rfc3339).ok().map(OffsetDateTime::unix_timestamp)
-}
-
 impl Page for Address {
     fn title(&self) -> String {
         self.explained.address.clone()
@@ -136,15 +142,15 @@ impl Address {
         let explained = &self.explained;
         html! {
             p {
-                @match &explained.owner { Some(owner) => { "It is on " b { (owner) } } None => { "It is on no node" } }
+                @match &explained.owner { Some(owner) => { "The owner is " b { (owner) } } None => { "The address has no owner" } }
                 @if let Some(why) = &explained.why { ": " (why) }
                 "."
             }
             @if let Some(target) = explained.target.as_ref().filter(|target| Some(*target) != explained.owner.as_ref()) {
-                p { "It will be on " b { (target) } "." }
+                p { "The address is moving to " b { (target) } "." }
             }
             @if let Some(difference) = &explained.difference { p.problem { (difference) } }
-            h2 { "Who may have it" }
+            h2 { "Members" }
             table.rows {
                 tbody {
                     @for (node, verdict) in &explained.members {
@@ -156,9 +162,9 @@ impl Address {
                     }
                 }
             }
-            h2 { "What happened to it" }
+            h2 { "History" }
             (self.owners())
-            @if self.events.is_empty() { p.empty { "The nodes remember nothing." } } @else {
+            @if self.events.is_empty() { p.empty { "The members have recorded no event for this address." } } @else {
                 table.rows {
                     thead { tr { th { "When" } th { "Where" } th { "What" } } }
                     tbody {
@@ -178,7 +184,7 @@ impl Address {
                     (hidden(visit, &self.told.node))
                     input type="hidden" name="address" value=(self.explained.address);
                     input type="hidden" name="node" value=(node);
-                    button name="step" value="move" aria-label={ "Move it here, to " (node) } { "Move it here" }
+                    button name="step" value="move" aria-label={ "Move here, to " (node) } { "Move here…" }
                 }
             }
         }
@@ -207,7 +213,8 @@ impl Page for Simulation {
         Section::Addresses
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Markup {
+        let (moves, pager) = visit.paged("page", &self.moves);
         html! {
             nav.path aria-label="Addresses" { a href="/addresses" { "addresses" } " / " b { (self.without) } }
             h1 { (self.title()) }
@@ -215,17 +222,18 @@ impl Page for Simulation {
                 table.rows {
                     thead { tr { th { "Address" } th { "From" } th { "To" } th { "Why" } } }
                     tbody {
-                        @for moved in &self.moves {
+                        @for moved in moves {
                             tr {
                                 th scope="row" { (moved.address) }
-                                td { (moved.from.as_deref().unwrap_or("no node")) }
-                                td { @match &moved.to { Some(to) => { b { (to) } } None => { (badge(Tone::Bad, "no node")) } } }
+                                td data-label="From" { (moved.from.as_deref().unwrap_or("no node")) }
+                                td data-label="To" { @match &moved.to { Some(to) => { b { (to) } } None => { (badge(Tone::Bad, "no node")) } } }
                                 td { (moved.why) }
                             }
                         }
                     }
                 }
             }
+            (pager)
         }
     }
 }

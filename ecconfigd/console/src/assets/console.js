@@ -16,12 +16,15 @@ if (location.pathname === '/login' && location.hash.length > 40) {
   form.submit();
 }
 
-// On a phone the navigation is wider than the screen.
-one('.top nav [aria-current]')?.scrollIntoView({ block: 'nearest', inline: 'center' });
-
 async function fetchPage(address, options = {}) {
   const response = await fetch(address, { ...options, headers: { accept: 'text/html' } });
   return new DOMParser().parseFromString(await response.text(), 'text/html');
+}
+
+// Tells a focused element from all others. The buttons of two rows may differ only in their forms.
+function identity(element) {
+  const form = element.form ? `${element.form.getAttribute('action')}?${new URLSearchParams(new FormData(element.form))}` : '';
+  return [element.tagName, element.getAttribute('href'), element.value, element.textContent, form].join(' ');
 }
 
 // Exchanges the parts of the page that have changed. What is open, focused or selected stays so. Returns
@@ -44,7 +47,7 @@ async function exchange() {
   if (one('form.login', fresh)) {
     const link = document.createElement('a');
     Object.assign(link, { href: location.pathname + location.search, textContent: 'Log in again' });
-    notice.replaceChildren('Your session has ended, so this page shows nothing new. ', link);
+    notice.replaceChildren('Your session has ended, so this page is no longer updated. ', link);
     notice.hidden = false;
     hasEnded = true;
     return false;
@@ -53,7 +56,7 @@ async function exchange() {
   hasEnded = false;
   isOld = parts.length > 0 && !parts.some(part => fresh.getElementById(part.id));
   if (isOld) {
-    notice.textContent = `What is shown here is old: ${one('.problem p', fresh)?.textContent || fresh.title}`;
+    notice.textContent = `This page is out of date: ${one('.problem p', fresh)?.textContent || fresh.title}`;
     notice.hidden = false;
     return true;
   }
@@ -62,13 +65,14 @@ async function exchange() {
     const next = fresh.getElementById(part.id);
     const selection = getSelection();
     const isSelected = !selection.isCollapsed && part.contains(selection.anchorNode);
-    const isUsed = part.contains(document.activeElement) && document.activeElement.closest('form');
-    if (!next || isSelected || isUsed || next.innerHTML === part.innerHTML) continue;
+    const isUsed = part.contains(document.activeElement) && document.activeElement.matches('input, select, textarea');
+    const isChosen = [...part.querySelectorAll('select')].some(select => select.selectedIndex > 0 && select.form?.contains(document.activeElement));
+    if (!next || isSelected || isUsed || isChosen || next.innerHTML === part.innerHTML) continue;
     const open = [...part.querySelectorAll('details')].map(details => details.open);
-    const focused = part.contains(document.activeElement) ? document.activeElement.getAttribute('href') : null;
+    const focused = part.contains(document.activeElement) ? identity(document.activeElement) : null;
     part.replaceWith(next);
     next.querySelectorAll('details').forEach((details, index) => { if (index < open.length) details.open = open[index]; });
-    if (focused) one(`[href="${CSS.escape(focused)}"]`, next)?.focus();
+    if (focused) [...next.querySelectorAll('a, button, summary, [tabindex]')].find(other => identity(other) === focused)?.focus({ preventScroll: true });
   }
   return true;
 }
@@ -244,52 +248,17 @@ if (committed && location.pathname.includes('/commit/')) {
 const editor = one('form.editor');
 if (editor) edit(editor);
 
-// A log: shows new lines as they arrive.
-function follow(table) {
-  const button = Object.assign(document.createElement('button'), { type: 'button', textContent: 'Follow' });
-  const headers = { 'content-type': 'application/json', 'x-csrf-token': document.body.dataset.csrf };
-  const rows = one('tbody', table);
-  const view = table.parentElement;
-  let stop = null;
-
-  function show(lines) {
-    const isAtEnd = view.scrollTop + view.clientHeight > view.scrollHeight - 8;
-    for (const { time, node, line } of lines) {
-      const row = rows.insertRow();
-      for (const text of [time.slice(0, 23).replace('T', ' '), node, line]) row.insertCell().textContent = text;
-    }
-    while (rows.rows.length > 5000) rows.deleteRow(0);
-    if (isAtEnd) view.scrollTop = view.scrollHeight;
-  }
-
-  async function start() {
-    const command = { command: table.dataset.follow, nodes: [table.dataset.manager], timeout: '1h' };
-    const response = await fetch('/api/v1/commands', { method: 'POST', headers, body: JSON.stringify(command) });
-    const answer = await response.json();
-    if (!response.ok) throw new Error(answer.detail);
-    const address = `/api/v1/commands/${answer.id}`;
-    const stream = new EventSource(address);
-    // It begins with the newest lines, which the page has already.
-    rows.replaceChildren();
-    view.scrollTop = view.scrollHeight;
-    stream.addEventListener('answer', event => show(JSON.parse(event.data).part || []));
-    stream.addEventListener('end', () => stop?.());
-    button.textContent = 'Stop';
-    stop = () => {
-      stop = null;
-      stream.close();
-      button.textContent = 'Follow';
-      fetch(address, { method: 'DELETE', headers, keepalive: true });
-    };
-  }
-
-  button.addEventListener('click', () => {
-    if (stop) stop();
-    else start().catch(error => { button.textContent = error.message; });
-  });
-  addEventListener('pagehide', () => stop?.());
-  one('form.filter').append(button);
-  view.scrollTop = view.scrollHeight;
+// Charts show the values under the pointer at once, and on touch. Without scripts, browsers show the same text later.
+const readout = Object.assign(document.createElement('div'), { className: 'readout', hidden: true });
+document.body.append(readout);
+function showValues(event) {
+  const slot = event.target.closest?.('.chart .slot');
+  readout.hidden = !slot;
+  if (!slot) return;
+  slot.dataset.values ??= slot.removeChild(slot.firstChild).textContent;
+  readout.textContent = slot.dataset.values;
+  const rightmost = document.documentElement.clientWidth - readout.offsetWidth - 8;
+  readout.style.left = `${Math.max(8, Math.min(event.pageX + 12, rightmost))}px`;
+  readout.style.top = `${event.pageY - readout.offsetHeight - 12}px`;
 }
-const lines = one('[data-follow]');
-if (lines) follow(lines);
+for (const type of ['pointermove', 'pointerdown']) document.addEventListener(type, showValues);

@@ -7,6 +7,7 @@ use serde::Deserialize;
 /// The least and the most rows of a table.
 const ROWS: std::ops::RangeInclusive<u32> = 1..=1_000;
 const DEFAULT_ROWS: u32 = 50;
+pub(super) const ADDRESSES: &str = "addresses";
 /// Series in one query.
 const SERIES: usize = 64;
 
@@ -32,6 +33,9 @@ pub(crate) struct Wanted {
     /// `day` for the counts of each day, empty for their sum.
     #[serde(default)]
     pub(super) per: String,
+    /// [`ADDRESSES`] for single addresses, else the networks of the next size.
+    #[serde(default)]
+    pub(super) by: String,
 }
 
 impl Wanted {
@@ -59,7 +63,12 @@ impl Wanted {
     pub(super) fn rows_query(&self, block: Option<Block>) -> String {
         let least = self.least.trim().parse::<u64>().map(|least| format!(" threshold {least}")).unwrap_or_default();
         let daily = if self.is_daily() { " aggregate daily" } else { "" };
-        let (asked, size, rows) = (self.count(block, &self.series), inner(block), self.rows());
+        let size = match block {
+            _ if self.by != ADDRESSES => inner(block),
+            Some(block) => block.family().bits().to_string(),
+            None => "32, 128".to_owned(),
+        };
+        let (asked, rows) = (self.count(block, &self.series), self.rows());
         format!("{asked} cidrsize {size}{daily}{least} mark lists order by count limit {rows}")
     }
 
@@ -89,13 +98,23 @@ impl Wanted {
         Self { per: per.to_owned(), ..self.clone() }.address()
     }
 
+    /// The same page with addresses or with networks.
+    pub(super) fn by(&self, by: &str) -> String {
+        Self { by: by.to_owned(), ..self.clone() }.address()
+    }
+
+    /// The same page with as many rows as there can be, unless it has them already.
+    pub(super) fn with_more_rows(&self) -> Option<String> {
+        (self.rows() < *ROWS.end()).then(|| Self { limit: ROWS.end().to_string(), ..self.clone() }.address())
+    }
+
     /// The same page for another series.
     pub(super) fn of(&self, series: &str) -> String {
         Self { series: series.to_owned(), ..self.clone() }.address()
     }
 
     fn address(&self) -> String {
-        let Self { on, series, block, since, least, limit, per } = self;
+        let Self { on, series, block, since, least, limit, per, by } = self;
         let fields = [
             ("on", on),
             ("series", series),
@@ -103,6 +122,7 @@ impl Wanted {
             ("least", least),
             ("limit", limit),
             ("per", per),
+            ("by", by),
             ("block", block),
         ];
         let given = fields.into_iter().filter(|(_, value)| !value.is_empty());

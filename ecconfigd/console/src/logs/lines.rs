@@ -5,114 +5,21 @@ use std::sync::Arc;
 use axum::response::Response;
 use cluster::api::daemons::logd::{Line, Remainder};
 use cluster::client::escape;
-use cluster::command_line::shell_word;
+use cluster::version::Feature;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::terms::OF_PAGE;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
-use time::format_description::well_known::Rfc3339;
-use time::{Duration, OffsetDateTime};
 
+use super::search::{AROUND, LINES, MODES, Search, TRACE, trace_address};
 use super::{PROGRAM, managers};
 use crate::ask::{NodeReply, nodes_with};
+use crate::assets;
+use crate::failure::notice;
 use crate::frame::{Page, Section};
+use crate::parts::{choice, counted};
 use crate::visit::Visit;
-
-const LINES: usize = 200;
-
-/// Which lines to show: the newest ones that match, and without a search the newest of all.
-#[derive(Debug, Default, Deserialize)]
-pub(crate) struct Search {
-    /// The node whose files are read; empty for any.
-    #[serde(default)]
-    manager: String,
-    #[serde(default)]
-    find: String,
-    /// The number of lines of the same node before and after a match; empty for none.
-    #[serde(default)]
-    around: String,
-    #[serde(default)]
-    node: String,
-    #[serde(default)]
-    since: String,
-    #[serde(default)]
-    until: String,
-}
-
-/// Choices of the lines around a match: value and text.
-const AROUND: [(&str, &str); 4] = [
-    ("", "matches alone"),
-    ("3", "with 3 lines around"),
-    ("10", "with 10 lines around"),
-    ("50", "with 50 lines around"),
-];
-/// How far back a search goes that names no time. All files of a log may be hundreds of gigabytes.
-const SEARCHED: &str = "24h";
-
-impl Search {
-    /// Adds the time that a search begins at if its user has named none.
-    fn limited(mut self) -> Self {
-        if !self.find.is_empty() && self.since.trim().is_empty() {
-            self.since = SEARCHED.into();
-        }
-        self
-    }
-
-    /// Whether it is for the newest lines of all.
-    fn is_tail(&self) -> bool {
-        [&self.find, &self.since, &self.until].iter().all(|field| field.trim().is_empty())
-    }
-
-    fn command(&self, log: &str) -> String {
-        let option = |name: &str, value: &str| match value.trim() {
-            "" => String::new(),
-            value => format!(" {name}={}", shell_word(value)),
-        };
-        let (node, log) = (option("--node", &self.node), shell_word(log));
-        let time = [option("--since", &self.since), option("--until", &self.until)].concat();
-        if self.is_tail() {
-            return format!("logd tail --json --lines={LINES}{node} -- {log}");
-        }
-        let around = if self.find.is_empty() { String::new() } else { option("--context", &self.around) };
-        let find = shell_word(&self.find);
-        format!("logd grep --json --newest --ignore-case --lines={LINES}{around}{node}{time} -- {find} {log}")
-    }
-
-    /// The address of the same search with another end.
-    fn before(&self, until: &str) -> String {
-        let Self { manager, find, around, node, .. } = self;
-        let since = match self.since.trim() {
-            "" => day_before(until).unwrap_or_else(|| SEARCHED.into()),
-            since => since.to_owned(),
-        };
-        let fields = [
-            ("manager", manager.as_str()),
-            ("find", find),
-            ("around", around),
-            ("node", node),
-            ("since", &since),
-            ("until", until),
-        ];
-        let given = fields.into_iter().filter(|(_, value)| !value.is_empty());
-        let query: Vec<String> = given.map(|(name, value)| format!("{name}={}", escape(value))).collect();
-        format!("?{}", query.join("&"))
-    }
-
-    /// Why there are no lines.
-    fn nothing(&self) -> &'static str {
-        match (self.find.as_str(), self.is_tail()) {
-            ("", true) => "The log is empty.",
-            ("", false) => "There are no lines of that time.",
-            _ => "No line matches in that time.",
-        }
-    }
-}
-
-/// The newest lines of a quiet log may be older than a day.
-fn day_before(time: &str) -> Option<String> {
-    let time = OffsetDateTime::parse(time, &Rfc3339).ok()?;
-    time.checked_sub(Duration::days(1))?.format(&Rfc3339).ok()
-}
 
 #[derive(Default, Serialize)]
 struct Lines {
@@ -125,6 +32,11 @@ struct Lines {
     /// The manager lacks what is older than this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     complete_since: Option<String>,
+    /// The files that the manager could not read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unread: Vec<String>,
+    #[serde(skip)]
+    can_trace: bool,
     #[serde(skip)]
     nodes: Vec<String>,
     /// The nodes that have lines in files. Each may have other ones.
@@ -147,11 +59,12 @@ pub(crate) async fn page(
     let nodes = visit.nodes().await?;
     let (managers, mut nodes) = (managers(&visit, &nodes).await, nodes_with(&nodes, PROGRAM));
     if managers.is_empty() {
-        return Err(ApiError::new(Code::NotPossible, format!("no node has the lines of a log {log}"))
+        return Err(ApiError::new(Code::NotFound, format!("no node has the lines of a log {log}"))
             .hint("the managers of logd.toml aggregate logs"));
     }
     nodes.sort();
-    let mut page = Lines { nodes, managers, search: search.limited(), log, ..Lines::default() };
+    let can_trace = visit.supports(Feature::Plans).await?;
+    let mut page = Lines { can_trace, nodes, managers, search: search.limited(), log, ..Lines::default() };
     if let Err(error) = page.read(&visit).await {
         // Most often an expression or a time that cannot be read. A person gets the form back.
         if visit.wants_json() || error.code() != Code::NotPossible {
@@ -172,27 +85,32 @@ impl Page for Lines {
     }
 
     fn main(&self, _: &Visit) -> Markup {
-        let newest = Search { node: self.search.node.clone(), ..Search::default() }.command(&self.log);
-        let follow = newest.replacen("--json", "--json --follow", 1);
+        let follow = self.search.is_tail().then(|| format!("{OF_PAGE}{}", self.search.follow_command(&self.log)));
         html! {
             nav.path aria-label="Logs" { a href="/logs" { "logs" } " / " b { (self.log) } }
             h1 { (self.log) }
             (self.form())
-            @if let Some(problem) = &self.problem { p.problem role="alert" { (problem.problem().detail) } }
+            @if let Some(problem) = &self.problem { (notice(problem)) }
+            @if !self.unread.is_empty() {
+                p.note { "Lines may be missing. The manager could not read " (counted(self.unread.len(), "file")) ", such as " code { (self.unread[0]) } "." }
+            }
             @if let Some(time) = &self.complete_since {
-                p.note { "This manager has all lines only since " (time) ". Another one may have the earlier ones." }
+                p.note { "This manager has all lines only since " (short(time)) ". Another manager may have the earlier lines." }
             }
             @if let Some(time) = &self.searched_until {
-                p.note { "The search took too long and ended at " (short(time)) ". Name a shorter time." }
+                p.note { "The search took too long and ended at " (short(time)) ". Search a shorter time, or for whole words without context." }
             }
-            @if self.problem.is_none() && self.lines.is_empty() { p.empty { (self.search.nothing()) } }
+            @if self.problem.is_none() && self.lines.is_empty() { p.empty #nothing { (self.search.nothing()) } }
             @if let (true, Some(first)) = (self.has_earlier, self.lines.first()) {
                 p { a href=(self.search.before(&first.time)) { "Earlier lines" } }
             }
+            @if !self.search.is_tail() { p { a href={ "/logs/" (escape(&self.log)) } { "Newest lines" } } }
+            p #following role="status" {}
+            script src=(assets::address("follow.js")) defer {}
             @if self.problem.is_none() {
                 div.scroll tabindex="0" role="region" aria-label="Lines" {
-                    table.lines #lines data-follow=(follow) data-manager=(self.manager) {
-                        tbody { @for line in &self.lines { (row(line)) } }
+                    table.lines #lines data-follow=[follow] data-probe={ (OF_PAGE) "logd version" } data-manager=(self.manager) {
+                        tbody { @for line in &self.lines { (self.row(line)) } }
                     }
                 }
             }
@@ -203,12 +121,25 @@ impl Page for Lines {
 impl Lines {
     /// Asks the manager that was chosen, or else always the same one as long as it answers.
     async fn ask(&self, visit: &Visit, line: &str) -> Result<Arc<NodeReply>, ApiError> {
-        if !self.search.manager.is_empty() {
-            return visit.ask(&self.search.manager, line).await;
-        }
-        let Some((first, others)) = self.managers.split_first() else { return visit.ask_any(&[], line).await };
-        match visit.ask(first, line).await {
-            Err(error) if error.code() == Code::NotPossible && !others.is_empty() => visit.ask_any(others, line).await,
+        let managers = if self.search.manager.is_empty() {
+            &self.managers[..]
+        } else {
+            std::slice::from_ref(&self.search.manager)
+        };
+        let Some((first, others)) = managers.split_first() else { return visit.ask_any(&[], line).await };
+        let answer = if self.search.is_tail() {
+            visit.ask(first, line).await
+        } else {
+            visit.ask_now(first, line).await.map(Arc::new)
+        };
+        match answer {
+            Err(error) if matches!(error.code(), Code::NotPossible | Code::NotFound) && !others.is_empty() => {
+                // The log is unknown only if the first manager does not know it either.
+                visit
+                    .ask_any(others, line)
+                    .await
+                    .map_err(|other| if other.code() == Code::NotFound { error } else { other })
+            }
             answer => answer,
         }
     }
@@ -225,6 +156,7 @@ impl Lines {
         }
         let remainder = told.read::<Option<Remainder>>()?.unwrap_or_default();
         self.has_earlier = remainder.has_earlier || is_cut;
+        self.unread = remainder.unread;
         self.searched_until = remainder.more_since;
         self.complete_since = remainder.complete_since;
         self.manager.clone_from(&told.node);
@@ -233,12 +165,14 @@ impl Lines {
 
     fn form(&self) -> Markup {
         let Search { find, around, node, since, until, .. } = &self.search;
+        let modes: Vec<_> = MODES.into_iter().filter(|(mode, _)| self.can_trace || *mode != TRACE).collect();
         html! {
             form.filter role="search" {
                 span.field {
                     label for="find" { "Find" }
-                    input #find.wide name="find" type="search" value=(find) placeholder="a regular expression" spellcheck="false";
+                    input #find.wide name="find" type="search" value=(find) spellcheck="false";
                 }
+                (choice("mode", "as", &modes, self.search.mode()))
                 select name="around" aria-label="Lines around each match" {
                     @for (value, text) in AROUND { option value=(value) selected[value == around] { (text) } }
                 }
@@ -269,46 +203,35 @@ impl Lines {
             }
         }
     }
-}
 
-/// A time of a line up to the millisecond, as the page's script has it, too.
-fn short(time: &str) -> String {
-    time.chars().take(23).collect::<String>().replace('T', " ")
-}
-
-fn row(line: &Line) -> Markup {
-    html! {
-        tr.context[line.context].gap[line.after_gap] {
-            td { time datetime=(line.time) { (short(&line.time)) } }
-            td { (line.node) }
-            td { (line.line) }
+    fn row(&self, line: &Line) -> Markup {
+        html! {
+            tr.context[line.context].gap[line.after_gap] {
+                td { time datetime=(line.time) { (short(&line.time)) } }
+                td { (line.node) }
+                td {
+                    @if let Some((before, id, after)) = around_queue_id(&line.line).filter(|_| self.can_trace) {
+                        (before) a href=(trace_address(id, &line.time, &self.manager)) title="Trace this mail" { (id) } (after)
+                    } @else { (line.line) }
+                }
+            }
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A time of a line up to the millisecond, with its zone. `follow.js` writes it the same way.
+fn short(time: &str) -> String {
+    let Some((day, rest)) = time.split_once('T') else { return time.to_owned() };
+    let (clock, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
+    let zone = if zone.starts_with('Z') || zone.starts_with("+00:00") { "UTC" } else { zone };
+    format!("{day} {clock:.12} {zone:.6}")
+}
 
-    #[test]
-    fn searches_are_quoted_as_typed() {
-        let search = |find: &str, around: &str, since: &str| Search {
-            find: find.into(),
-            around: around.into(),
-            since: since.into(),
-            node: "n1".into(),
-            ..Search::default()
-        };
-        assert_eq!(search("", "3", "").limited().command("web"), "logd tail --json --lines=200 --node=n1 -- web");
-        let grep = "logd grep --json --newest --ignore-case --lines=200";
-        let quoted = search("--a 'b'", "", " 2h ").limited().command("web");
-        assert_eq!(quoted, format!(r"{grep} --node=n1 --since=2h -- '--a '\''b'\''' web"));
-        assert_eq!(
-            search("x", "3", "").limited().command("web"),
-            format!("{grep} --context=3 --node=n1 --since=24h -- x web")
-        );
-        assert_eq!(search("", "", "").before("21:40"), "?node=n1&since=24h&until=21%3A40");
-        let earlier = search("", "", "").before("2026-12-24T03:47:40.1Z");
-        assert!(earlier.starts_with("?node=n1&since=2026-12-23T03"), "{earlier}");
-    }
+/// Splits a line of Postfix at its queue id.
+fn around_queue_id(line: &str) -> Option<(&str, &str, &str)> {
+    let (before, rest) = line.split_at(line.find("]: ")? + "]: ".len());
+    let (id, after) = rest.split_at(rest.find(": ")?);
+    let is_id =
+        id.len() >= 5 && id.chars().all(|c| c.is_ascii_alphanumeric()) && id.chars().any(|c| c.is_ascii_digit());
+    (is_id && before.contains("postfix")).then_some((before, id, after))
 }

@@ -66,19 +66,17 @@ pub(super) fn pictures(past: &[PastLag]) -> Markup {
             @let lines: Vec<_> = readers.iter().map(|one| TimeSeries { name: one.name, steps: &one.steps }).collect();
             @let title = match most(readers) {
                 Some(seconds) if seconds >= 60 => format!("The readers of {log} were at most {} behind", words(seconds)),
-                _ => format!("The readers of {log} were never a minute behind"),
+                _ => format!("The readers of {log} were less than a minute behind"),
             };
-            (courses(&title, &lines, STEP_S, now, HEIGHT_S, words))
+            (courses(&title, &lines, STEP_S, now, HEIGHT_S))
         }
         @if logs.len() > PICTURED { p.quiet { "The readers of the other logs were less far behind." } }
     }
 }
 
-/// Coarse, so that the table has a row for what matters.
 fn words(seconds: i64) -> String {
     match seconds {
-        ..60 => "less than a minute".into(),
-        60..7200 => format!("{} min", seconds / 60),
+        ..7200 => format!("{} min", seconds / 60),
         _ => format!("{} h", seconds / 3600),
     }
 }
@@ -97,6 +95,6 @@ mod tests {
         let shown = pictures(&(0..6).map(reader).collect::<Vec<_>>()).into_string();
         assert_eq!(shown.matches("<figure").count(), PICTURED);
         assert!(shown.contains("readers of log5 were at most 5 min behind") && !shown.contains("log1"), "{shown}");
-        assert!(pictures(&[reader(0)]).into_string().contains("readers of log0 were never a minute behind"));
+        assert!(pictures(&[reader(0)]).into_string().contains("readers of log0 were less than a minute behind"));
     }
 }

@@ -56,6 +56,11 @@ fn arrival(repo: String, commit: LogEntry, nodes: &[NodeInfo]) -> Arrival {
     Arrival { count: count(&repo, commit.revision.unwrap_or(u64::MAX), nodes), repo, commit }
 }
 
+/// Such as `on 2 of 3, 1 failed`.
+pub(crate) fn arrival_words(repo: &str, revision: u64, nodes: &[NodeInfo]) -> String {
+    count(repo, revision, nodes).words()
+}
+
 fn count(repo: &str, revision: u64, nodes: &[NodeInfo]) -> Count {
     let includes = |heads: &BTreeMap<String, Head>| heads.get(repo).is_some_and(|head| head.revision >= revision);
     let mut count = Count::default();
@@ -118,6 +123,7 @@ impl Count {
         let mut words = match nodes {
             _ if self.hidden => "hidden".to_owned(),
             0 => "no agents".to_owned(),
+            1 if healthy == 1 => "on 1 of 1".to_owned(),
             _ if healthy == nodes => format!("on all {nodes}"),
             _ => format!("on {healthy} of {nodes}"),
         };

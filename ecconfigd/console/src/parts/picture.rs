@@ -1,157 +1,175 @@
-//! Pictures of numbers. Each has its numbers as a table, too.
+//! Charts over time. Each shows its values on hover, and has them as a table, too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use ecconfigd_api::terms::coarse;
 use maud::{Markup, html};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-/// The height of the highest bar, and the place of each. The style stretches the picture.
-const HEIGHT: i64 = 100;
-const PLACE: usize = 10;
-/// A few bars are not as wide as the page.
-const PLACES: usize = 24;
-/// The width of a picture of owners, and how many colors the style has for them.
-const WIDTH: i64 = 1000;
+use super::axes::{HOUR, TimeAxis, ValueAxis, percent, utc};
+
+/// How many colors the style has.
 const COLORS: usize = 6;
-/// Between a line and the edge.
-const MARGIN: i64 = 3;
 
-/// A bar for each number, with its name.
-pub(crate) fn bars(title: &str, values: &[(String, i64)]) -> Markup {
-    let most = values.iter().map(|(_, value)| *value).max().unwrap_or(0).max(1);
-    let width = values.len().max(PLACES) * PLACE;
-    html! {
-        figure.bars {
-            figcaption { (title) }
-            svg viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(title) {
-                @for (index, (name, value)) in values.iter().enumerate() {
-                    @let height = (value * HEIGHT / most).max(1);
-                    rect x=(index * PLACE + 1) y=(HEIGHT - height) width=(PLACE - 2) height=(height) {
-                        title { (name) ": " (value) }
-                    }
-                }
-            }
-            details {
-                summary { "As a table" }
-                table { tbody { @for (name, value) in values { tr { th scope="row" { (name) } td { (value) } } } } }
-            }
-        }
-    }
+/// A span of time, with the text of each value in it.
+struct Slot {
+    begin: i64,
+    end: i64,
+    values: Vec<String>,
 }
 
-/// Who had something one after the other: each name with the second at which it began. The last one has it
-/// until `end`.
-pub(crate) fn owners(title: &str, turns: &[(String, i64)], end: i64) -> Markup {
-    let Some((_, begin)) = turns.first() else { return html! {} };
-    let mut names: Vec<&str> = turns.iter().map(|(name, _)| name.as_str()).collect();
-    names.sort_unstable();
-    names.dedup();
-    let place = |second: i64| (second - begin) * WIDTH / (end - begin).max(1);
-    let ends = turns.iter().skip(1).map(|(_, begin)| *begin).chain([end]);
-    let class = |name: &str| format!("owner{}", names.iter().position(|known| *known == name).unwrap_or(0) % COLORS);
-    html! {
-        figure.bars {
-            figcaption { (title) }
-            svg.strip viewBox={ "0 0 " (WIDTH) " 10" } preserveAspectRatio="none" role="img" aria-label=(title) {
-                @for ((name, begin), end) in turns.iter().zip(ends) {
-                    @let (left, right) = (place(*begin), place(end));
-                    rect class=(class(name)) x=(left) y="0" width=((right - left).max(1)) height="10" { title { (name) } }
-                }
-            }
-            p { @for name in &names { span.key.(class(name)) { (name) } " " } }
-            details {
-                summary { "As a table" }
-                table {
-                    tbody {
-                        @for (name, begin) in turns.iter().rev() {
-                            tr { th scope="row" { (name) } td { "since " (time_of(*begin)) } }
+struct Chart<'a> {
+    title: &'a str,
+    time: TimeAxis,
+    /// The name of each value of a slot.
+    columns: Vec<&'a str>,
+    /// The name of each color.
+    legend: Vec<&'a str>,
+    slots: Vec<Slot>,
+}
+
+impl Chart<'_> {
+    fn show(&self, kind: &str, marks: &Markup) -> Markup {
+        html! {
+            figure.chart.(kind) {
+                figcaption { (self.title) }
+                div.plot {
+                    svg role="img" aria-label=(self.title) {
+                        (self.time.labels())
+                        (marks)
+                        @for slot in &self.slots {
+                            rect.slot x=(percent(self.time.at(slot.begin))) width=(self.time.width(slot.begin, slot.end)) height="100%" {
+                                title {
+                                    "From " (utc(slot.begin))
+                                    @for (name, value) in self.columns.iter().zip(&slot.values) { "\n" (name) ": " (value) }
+                                }
+                            }
                         }
                     }
                 }
+                p {
+                    @for (index, name) in self.legend.iter().enumerate() { span.key.(color(index)) { (name) } " " }
+                    span.reason { (self.time.caption()) }
+                }
+                details { summary { "As a table" } (self.table()) }
+            }
+        }
+    }
+
+    fn table(&self) -> Markup {
+        html! {
+            table {
+                thead { tr { th { "From" } @for name in &self.columns { th { (name) } } } }
+                tbody {
+                    @for slot in self.slots.iter().rev() {
+                        tr { th scope="row" { (utc(slot.begin)) } @for value in &slot.values { td { (value) } } }
+                    }
+                }
             }
         }
     }
 }
 
-/// A number over time, with its name: when each step began, in seconds, and the value until the next one.
+fn color(index: usize) -> String {
+    format!("owner{}", index % COLORS)
+}
+
+/// A bar for the events of each step, by the second at which it begins. The axis covers at least `span`.
+pub(crate) fn bars(title: &str, counts: &BTreeMap<i64, i64>, step_s: i64, span: (i64, i64)) -> Markup {
+    let begin = counts.keys().copied().fold(span.0, i64::min);
+    let end = counts.keys().copied().fold(span.1, i64::max);
+    let time = TimeAxis::new(begin - begin % step_s, end - end % step_s + step_s);
+    let axis = ValueAxis::new(counts.values().copied().max().unwrap_or(0), 1);
+    let gap = step_s / 10;
+    let marks = html! {
+        (axis.labels("events"))
+        @for (begin, count) in counts.iter().filter(|(_, count)| **count > 0) {
+            @let top = axis.at(*count).min(99.0);
+            rect.bar x=(percent(time.at(begin + gap))) width=(time.width(begin + gap, begin + step_s - gap))
+                y=(percent(top)) height=(percent(100.0 - top)) {}
+        }
+    };
+    let slot =
+        |(begin, count): (&i64, &i64)| Slot { begin: *begin, end: begin + step_s, values: vec![count.to_string()] };
+    let slots = counts.iter().map(slot).collect();
+    Chart { title, time, columns: vec!["Events"], legend: Vec::new(), slots }.show("values", &marks)
+}
+
+/// The owners of something, each with the second at which its turn began. The last turn lasts until `end`.
+pub(crate) fn owners(title: &str, turns: &[(String, i64)], end: i64) -> Markup {
+    let Some((_, begin)) = turns.first() else { return html! {} };
+    let time = TimeAxis::new(*begin, end);
+    let legend = Vec::from_iter(turns.iter().map(|(name, _)| name.as_str()).collect::<BTreeSet<_>>());
+    let ends = turns.iter().skip(1).map(|(_, begin)| *begin).chain([end]);
+    let slots: Vec<Slot> = turns
+        .iter()
+        .zip(ends)
+        .map(|((name, begin), end)| Slot { begin: *begin, end, values: vec![name.clone()] })
+        .collect();
+    let marks = html! {
+        @for slot in &slots {
+            @let index = legend.iter().position(|name| *name == slot.values[0].as_str()).unwrap_or(0);
+            rect.bar.(color(index)) x=(percent(time.at(slot.begin))) width=(time.width(slot.begin, slot.end)) height="100%" {}
+        }
+    };
+    Chart { title, time, columns: vec!["Owner"], legend, slots }.show("strip", &marks)
+}
+
+/// A duration over time, with its name: when each step began, and the value until the next one. Both are seconds.
 pub(crate) struct TimeSeries<'a> {
     pub(crate) name: &'a str,
     pub(crate) steps: &'a [(i64, i64)],
 }
 
-/// A line for each course until `end`. A line ends where no step follows within `step_s`: the number is not known
-/// there. The picture is at least `height` high, so that what hardly matters looks like it. The table has the numbers
-/// as `show` says them.
-pub(crate) fn courses(
-    title: &str,
-    courses: &[TimeSeries<'_>],
-    step_s: i64,
-    end: i64,
-    height: i64,
-    show: impl Fn(i64) -> String,
-) -> Markup {
+/// A line for each course until `end`. A line ends where no step follows within `step_s`: the value is not known
+/// there. The axis reaches at least `height_s`, so that small values look small.
+pub(crate) fn courses(title: &str, courses: &[TimeSeries<'_>], step_s: i64, end: i64, height_s: i64) -> Markup {
     let steps = || courses.iter().flat_map(|course| course.steps);
     let Some(begin) = steps().map(|(begin, _)| *begin).min() else { return html! {} };
-    // The clock of the node that has counted may be ahead.
-    let end = end.max(begin);
-    let most = steps().map(|(_, value)| *value).max().unwrap_or(0).max(height).max(1);
-    let across = |second: i64| (second.clamp(begin, end) - begin) * WIDTH / (end - begin).max(1);
-    // The line at the top and that at the bottom are as thick as the others.
-    let down = |value: i64| HEIGHT - MARGIN - value * (HEIGHT - 2 * MARGIN) / most;
-    let path = |course: &TimeSeries<'_>| {
-        let mut path = String::new();
-        let mut known_until = None;
-        for (begin, value) in course.steps {
-            let to = if known_until == Some(*begin) { 'V' } else { 'M' };
-            let place = if to == 'V' { String::new() } else { format!("{} ", across(*begin)) };
-            path.push_str(&format!("{to}{place}{}H{}", down(*value), across(begin + step_s)));
-            known_until = Some(begin + step_s);
+    let time = TimeAxis::new(begin, end);
+    let most = steps().map(|(_, value)| *value).fold(height_s, i64::max);
+    let (unit, unit_name) = if most > 2 * HOUR { (HOUR, "hours") } else { (60, "minutes") };
+    let axis = ValueAxis::new(most, unit);
+    let marks = html! {
+        (axis.labels(unit_name))
+        svg viewBox="0 0 100 100" preserveAspectRatio="none" {
+            @for (index, course) in courses.iter().enumerate() {
+                path class=(color(index)) d=(outline(course, step_s, &time, &axis)) {}
+            }
         }
-        path
     };
-    html! {
-        figure.bars {
-            figcaption { (title) }
-            svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(title) {
-                @for (index, course) in courses.iter().enumerate() {
-                    path.{ "owner" (index % COLORS) } d=(path(course)) { title { (course.name) } }
-                }
-            }
-            p {
-                @for (index, course) in courses.iter().enumerate() { span.key.{ "owner" (index % COLORS) } { (course.name) } " " }
-                span.quiet { "since " (time_of(begin)) }
-            }
-            details { summary { "As a table" } (table(courses, step_s, end, show)) }
-        }
-    }
+    let legend: Vec<&str> = courses.iter().map(|course| course.name).collect();
+    Chart { title, time, columns: legend.clone(), legend, slots: slots_of(courses, step_s) }.show("values", &marks)
 }
 
-/// The numbers of all courses, the newest first. Rows that say the same are one.
-fn table(courses: &[TimeSeries<'_>], step_s: i64, end: i64, show: impl Fn(i64) -> String) -> Markup {
+fn outline(course: &TimeSeries<'_>, step_s: i64, time: &TimeAxis, axis: &ValueAxis) -> String {
+    let mut path = String::new();
+    let mut known_until = None;
+    for (begin, value) in course.steps {
+        let start = if known_until == Some(*begin) { "V".to_owned() } else { format!("M{:.1} ", time.at(*begin)) };
+        path.push_str(&format!("{start}{:.1}H{:.1}", axis.at(*value), time.at(begin + step_s)));
+        known_until = Some(begin + step_s);
+    }
+    path
+}
+
+/// Adjacent steps with the same values are one slot.
+fn slots_of(courses: &[TimeSeries<'_>], step_s: i64) -> Vec<Slot> {
     let known: Vec<BTreeMap<i64, i64>> = courses.iter().map(|course| course.steps.iter().copied().collect()).collect();
-    let begins = known.iter().flat_map(|steps| steps.keys().copied());
-    let times: BTreeSet<i64> = begins.flat_map(|begin| [begin, begin + step_s]).filter(|time| *time < end).collect();
-    let says = |time: i64| -> Vec<String> {
-        known.iter().map(|steps| steps.get(&time).map_or_else(|| "unknown".into(), |value| show(*value))).collect()
+    let begins: BTreeSet<i64> = known.iter().flat_map(|steps| steps.keys().copied()).collect();
+    let text = |seconds: Option<&i64>| match seconds {
+        Some(seconds) => coarse(Duration::from_secs(seconds.unsigned_abs())).to_string(),
+        None => "unknown".to_owned(),
     };
-    let mut rows: Vec<(i64, Vec<String>)> = times.into_iter().map(|time| (time, says(time))).collect();
-    rows.dedup_by(|next, row| next.1 == row.1);
-    html! {
-        table {
-            thead { tr { th { "Since" } @for course in courses { th { (course.name) } } } }
-            tbody {
-                @for (time, row) in rows.iter().rev() {
-                    tr { th scope="row" { (time_of(*time)) } @for text in row { td { (text) } } }
-                }
-            }
+    let mut slots: Vec<Slot> = Vec::new();
+    for begin in begins {
+        let values: Vec<String> = known.iter().map(|steps| text(steps.get(&begin))).collect();
+        match slots.last_mut().filter(|last| last.end == begin && last.values == values) {
+            Some(last) => last.end += step_s,
+            None => slots.push(Slot { begin, end: begin + step_s, values }),
         }
     }
-}
-
-fn time_of(second: i64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp(second).ok().and_then(|time| time.format(&Rfc3339).ok());
-    time.unwrap_or_default().replace('T', " ").replace('Z', " UTC")
+    slots
 }
 
 #[cfg(test)]
@@ -162,7 +180,7 @@ mod tests {
     fn owners_have_the_width_of_their_time() {
         let turns = [("n2".to_owned(), 100), ("n1".to_owned(), 150), ("n2".to_owned(), 175)];
         let picture = owners("Owners", &turns, 200).into_string();
-        for bar in [r#"owner1" x="0" y="0" width="500""#, r#"owner0" x="500" y="0" width="250""#] {
+        for bar in [r#"owner1" x="0.00%" width="50.00%""#, r#"owner0" x="50.00%" width="25.00%""#] {
             assert!(picture.contains(bar), "{picture}");
         }
         assert_eq!(owners("Owners", &[], 200).into_string(), "");
@@ -170,27 +188,20 @@ mod tests {
 
     #[test]
     fn course_has_gaps_where_it_is_unknown() {
-        let (one, two) = ([(0, 0), (100, 94), (300, 47)], [(0, 0), (100, 94)]);
+        let (one, two) = ([(0, 0), (100, 60), (300, 30)], [(0, 0), (100, 60)]);
         let all = [TimeSeries { name: "n1", steps: &one }, TimeSeries { name: "n2", steps: &two }];
-        let picture = courses("Lag", &all, 100, 400, 0, |value| format!("{value}s")).into_string();
-        assert!(picture.contains(r#"d="M0 97H250V3H500M750 50H1000""#), "{picture}");
-        let low = courses("Lag", &all, 100, 400, 940, |value| format!("{value}s")).into_string();
-        assert!(low.contains(r#"d="M0 97H250V88H500"#), "{low}");
-        let row = |time: i64, row: &str| format!("<th scope=\"row\">{}</th>{row}", time_of(time));
-        assert!(picture.contains(&row(300, "<td>47s</td><td>unknown</td>")), "{picture}");
-        let same = courses("Lag", &all, 100, 400, 0, |_| "little".into()).into_string();
-        assert_eq!(same.matches("<tr>").count(), 4, "a head and three rows: {same}");
-        assert_eq!(courses("Lag", &[], 100, 400, 0, |_| String::new()).into_string(), "");
-        let ahead = courses("Lag", &all, 100, -1, 0, |value| format!("{value}s")).into_string();
-        assert!(ahead.contains("M0 97H0"), "{ahead}");
+        let picture = courses("Lag", &all, 100, 400, 0).into_string();
+        assert!(picture.contains(r#"d="M0.0 100.0H25.0V0.0H50.0M75.0 50.0H100.0""#), "{picture}");
+        assert!(picture.contains("From 1970-01-01 00:05 UTC\nn1: 30s\nn2: unknown"), "{picture}");
+        assert_eq!(courses("Lag", &[], 100, 400, 0).into_string(), "");
+        assert!(!courses("Lag", &all, 100, -1, 0).into_string().contains("NaN"));
     }
 
     #[test]
-    fn bars_are_as_high_as_their_numbers() {
-        let values = [("14:00".to_owned(), 50), ("15:00".to_owned(), 200)];
-        let picture = bars("Each hour", &values).into_string();
-        assert!(picture.contains(r#"y="75" width="8" height="25""#), "{picture}");
-        assert!(picture.contains(r#"y="0" width="8" height="100""#), "{picture}");
-        assert!(bars("Nothing", &[]).into_string().contains("viewBox=\"0 0 240 100\""));
+    fn bars_stand_at_their_times() {
+        let counts = BTreeMap::from([(0, 50), (3 * HOUR, 200)]);
+        let picture = bars("Each hour", &counts, HOUR, (0, 0)).into_string();
+        assert!(picture.contains(r#"x="2.50%" width="20.00%" y="75.00%" height="25.00%""#), "{picture}");
+        assert!(picture.contains(r#"x="77.50%" width="20.00%" y="0.00%" height="100.00%""#), "{picture}");
     }
 }

@@ -1,0 +1,121 @@
+//! What became of each revision of a repository.
+
+use axum::response::Response;
+use cluster::api::{LogEntry, NodeInfo, RolloutStage, RolloutSummary};
+use ecconfigd_api::extract::{Path, Query};
+use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::terms::RepoName;
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::stage_badge;
+use crate::frame::{Page, Section};
+use crate::overview::arrival_words;
+use crate::parts::{Tone, ago, authorship, badge, subject, with_code};
+use crate::visit::Visit;
+
+const COMMITS: usize = 25;
+
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct Start {
+    /// The newest revision on the page.
+    upto: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Entry {
+    #[serde(flatten)]
+    summary: RolloutSummary,
+    commit: LogEntry,
+    /// On how many nodes it runs.
+    #[serde(skip)]
+    arrival: String,
+}
+
+#[derive(Serialize)]
+struct History {
+    repo: String,
+    rollouts: Vec<Entry>,
+    #[serde(skip)]
+    is_newest: bool,
+}
+
+pub(crate) async fn page(
+    visit: Visit,
+    Path(repo): Path<RepoName>,
+    Query(Start { upto }): Query<Start>,
+) -> Result<Response, ApiError> {
+    let at = upto.map(|revision| format!("&revision={revision}")).unwrap_or_default();
+    let log: Vec<LogEntry> =
+        visit.get(&format!("/api/v1/repos/{repo}/log?limit={COMMITS}&first_parent=true{at}")).await?;
+    let newest = log.iter().filter_map(|commit| commit.revision).max().unwrap_or(0);
+    let address =
+        format!("/api/v1/repos/{repo}/rollouts?after={}&upto={newest}", newest.saturating_sub(COMMITS as u64));
+    let (summaries, nodes) =
+        tokio::join!(visit.get::<Vec<RolloutSummary>>(&address), visit.get::<Vec<NodeInfo>>("/api/v1/nodes"));
+    let nodes = nodes?;
+    let mut rollouts = Vec::new();
+    for summary in summaries? {
+        // After a push of many commits, the log has fewer revisions. The next page goes on from here.
+        let Some(commit) = log.iter().find(|commit| commit.revision == Some(summary.revision)) else { break };
+        let arrival = arrival_words(repo.as_str(), summary.revision, &nodes);
+        rollouts.push(Entry { summary, commit: commit.clone(), arrival });
+    }
+    Ok(visit.show(&History { repo: repo.to_string(), rollouts, is_newest: upto.is_none() }))
+}
+
+impl Page for History {
+    fn title(&self) -> String {
+        format!("Rollouts of {}", self.repo)
+    }
+
+    fn section(&self) -> Section {
+        Section::Rollouts
+    }
+
+    fn main(&self, _: &Visit) -> Markup {
+        let oldest = self.rollouts.last().map_or(0, |entry| entry.summary.revision);
+        html! {
+            nav.path aria-label="Rollouts" { a href="/rollouts" { "rollouts" } " / " b { (self.repo) } }
+            h1 { (self.title()) }
+            div #live data-live {
+                @if self.rollouts.is_empty() { p.empty { "The first commit to this repository begins its first rollout." } }
+                @else {
+                    table.rows {
+                        thead { tr { th { "Revision" } th { "Commit" } th { "Outcome" } } }
+                        tbody { @for entry in &self.rollouts { (self.row(entry)) } }
+                    }
+                }
+                p.actions {
+                    @if !self.is_newest { a.button href={ "/rollouts/" (self.repo) } { "Newest" } }
+                    @if oldest > 1 { a.button rel="next" href={ "?upto=" (oldest - 1) } { "Older" } }
+                }
+            }
+        }
+    }
+}
+
+impl History {
+    fn row(&self, Entry { summary, commit, arrival }: &Entry) -> Markup {
+        let is_reverted = summary.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted);
+        // Without rings, "done" says only that the revision was sent.
+        let stages = summary.subclusters.iter().filter(|stage| !stage.at_once || stage.state != RolloutStage::Done);
+        html! {
+            tr {
+                th scope="row" { a href={ "/rollouts/" (self.repo) "/" (summary.revision) } { "r" (summary.revision) } }
+                td { (subject(&commit.message)) div.reason { (authorship(commit)) ", " (ago(&commit.time)) } }
+                td.long {
+                    @for stage in stages {
+                        div {
+                            @if stage.subcluster != self.repo { (stage.subcluster) " " }
+                            (stage_badge(stage))
+                            @if let Some(reason) = &stage.reason { " " span.reason { (with_code(subject(reason))) } }
+                        }
+                    }
+                    @if summary.unconfirmed { (badge(Tone::Busy, "unconfirmed")) " " }
+                    @if !is_reverted { span.reason { (arrival) } }
+                }
+            }
+        }
+    }
+}

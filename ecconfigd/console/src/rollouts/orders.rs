@@ -1,0 +1,128 @@
+//! Pauses, resumes, promotes, aborts and confirms. The steps that change nodes ask first.
+
+use axum::response::{IntoResponse as _, Redirect, Response};
+use cluster::api::{
+    AbortRequest, ConfirmRequest, NodeInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing, RolloutStage,
+    SubclusterRollout,
+};
+use cluster::version::Feature;
+use ecconfigd_api::extract::Path;
+use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::terms::RepoName;
+use http::Method;
+
+use super::progress;
+use crate::parts::{repo_address, subject};
+use crate::question::Question;
+use crate::submission::Submission;
+use crate::visit::Visit;
+
+const BACK: &str = "/rollouts";
+
+pub(crate) async fn change(
+    Path(repo): Path<RepoName>,
+    Submission { visit, fields }: Submission,
+) -> Result<Response, ApiError> {
+    // The revision that the page showed: another rollout may have begun since.
+    let revision = fields.get("revision").parse::<u64>().ok();
+    let action = match fields.get("step") {
+        "confirm" => {
+            visit.send(Method::POST, &format!("/api/v1/repos/{repo}/confirm"), &ConfirmRequest { revision }).await?;
+            return Ok(Redirect::to(BACK).into_response());
+        }
+        "pause" => RolloutAction::Pause,
+        "resume" => RolloutAction::Resume,
+        "abort" => RolloutAction::Abort,
+        "promote" => RolloutAction::Promote,
+        _ => return Err(ApiError::new(Code::Invalid, "the form names no step")),
+    };
+    if action != RolloutAction::Pause {
+        let revision = revision.ok_or_else(|| ApiError::new(Code::Invalid, "the form names no revision"))?;
+        let question = question(&visit, repo.as_str(), revision, action).await?;
+        if let Some(asking) = question.unless_agreed(&visit, &fields, BACK) {
+            return Ok(asking);
+        }
+    }
+    if action == RolloutAction::Abort && visit.supports(Feature::Plans).await? {
+        visit.send(Method::POST, &format!("/api/v1/repos/{repo}/abort"), &AbortRequest { revision }).await?;
+    } else {
+        visit.send(Method::POST, &format!("/api/v1/repos/{repo}/rollout"), &RolloutRequest { action }).await?;
+    }
+    Ok(Redirect::to(BACK).into_response())
+}
+
+async fn question(visit: &Visit, repo: &str, revision: u64, action: RolloutAction) -> Result<Question, ApiError> {
+    let shown = progress(visit, repo, revision).await?;
+    let rollout = &shown.rollout;
+    if rollout.confirm_within.is_none() && open_stages(rollout).next().is_none() {
+        return Err(ApiError::new(Code::NotPossible, format!("the rollout of r{revision} of {repo} has ended")));
+    }
+    let name = match &shown.commit {
+        Some(commit) => format!("r{revision} of {repo} (“{}”)", subject(&commit.message)),
+        None => format!("r{revision} of {repo}"),
+    };
+    if action == RolloutAction::Abort {
+        return Ok(aborting(rollout, &name));
+    }
+    let all: Vec<NodeInfo> = visit.get("/api/v1/nodes").await?;
+    let mut question = match action {
+        RolloutAction::Promote => promoting(rollout, &name),
+        _ => resuming(rollout, &name, &all),
+    };
+    // One rollout may bring several revisions.
+    let targets = all.iter().filter(|node| question.nodes.contains(&node.name)).filter_map(|node| node.target.as_ref());
+    let oldest = targets.filter_map(|target| target.repos.get(repo)).map(|head| head.revision).min();
+    question.difference = oldest.map(|from| repo_address(repo, &format!("compare?from={from}&to={revision}")));
+    Ok(question)
+}
+
+fn open_stages(rollout: &Rollout) -> impl Iterator<Item = &SubclusterRollout> {
+    rollout.subclusters.iter().filter(|stage| !matches!(stage.state, RolloutStage::Done | RolloutStage::Reverted))
+}
+
+fn rings_to_come(stage: &SubclusterRollout) -> impl Iterator<Item = &RolloutRing> {
+    stage.rings.iter().filter(|ring| !ring.reached && !ring.nodes.is_empty())
+}
+
+fn aborting(rollout: &Rollout, name: &str) -> Question {
+    let Rollout { repo, revision, nodes, .. } = rollout;
+    let effects = vec![
+        format!("The cluster reverts {name} with a new commit. No further node gets the revision."),
+        "The nodes that have the revision restore their former files, and reload the services concerned.".to_owned(),
+    ];
+    let difference = Some(repo_address(repo, &format!("commit/{revision}")));
+    Question { action: format!("Revert r{revision}"), effects, nodes: nodes.keys().cloned().collect(), difference }
+}
+
+fn promoting(rollout: &Rollout, name: &str) -> Question {
+    let mut effects = vec!["The current ring passes now, even if its nodes are not healthy.".to_owned()];
+    let mut nodes = Vec::new();
+    for stage in open_stages(rollout).filter(|stage| !stage.at_once && !stage.rings.is_empty()) {
+        let next = rings_to_come(stage).next();
+        nodes.extend(next.iter().flat_map(|ring| ring.nodes.clone()));
+        effects.push(match next {
+            Some(ring) => format!("In {}, the ring {} gets {name}.", stage.subcluster, ring.name),
+            None => format!("In {}, the rollout ends. A later failure no longer reverts {name}.", stage.subcluster),
+        });
+    }
+    Question { action: format!("Promote r{}", rollout.revision), effects, nodes, difference: None }
+}
+
+fn resuming(rollout: &Rollout, name: &str, all: &[NodeInfo]) -> Question {
+    let mut effects = Vec::new();
+    let mut nodes = Vec::new();
+    for stage in open_stages(rollout) {
+        let subcluster = &stage.subcluster;
+        if stage.blocked || stage.state == RolloutStage::Stopped {
+            effects.push(format!(
+                "In {subcluster}, the cluster gives up its revert. All nodes get the newest revision, which contains \
+                 the failed change unless a commit has corrected it."
+            ));
+            nodes.extend(all.iter().filter(|node| node.subcluster == *subcluster).map(|node| node.name.clone()));
+        } else {
+            effects.push(format!("In {subcluster}, the remaining rings get {name}, one after the other."));
+            nodes.extend(rings_to_come(stage).flat_map(|ring| ring.nodes.clone()));
+        }
+    }
+    Question { action: format!("Resume the rollout of r{}", rollout.revision), effects, nodes, difference: None }
+}
