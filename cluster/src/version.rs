@@ -58,6 +58,8 @@ pub enum Feature {
     Diagnosis,
     /// The parents of tokens, and the records from which the names in certificates follow.
     Trust,
+    /// The values of secrets in the replicated state, and the approvals of nodes.
+    Secrets,
     /// Between servers: pulses, measured sync times and round trips, and transfers that report progress and resume.
     Pulses,
     /// Servers compare their histories, and rebuild one that went back in time. Also the command for a new epoch, and
@@ -97,6 +99,7 @@ impl Feature {
             Self::Plans
             | Self::Diagnosis
             | Self::Trust
+            | Self::Secrets
             | Self::Continuity
             | Self::Pulses
             | Self::AnsibleRules

@@ -194,6 +194,9 @@ pub struct TokenRequest {
     /// `reader`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub read: Vec<String>,
+    /// Limits the token to setting new values of these secrets, as `REPO:NAME`. With `paths` or `read` it is refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
 }
 
 /// How the name of a token of `eccfg login` begins, in all releases. Nothing else distinguishes those that exist, and

@@ -9,8 +9,8 @@ use zeroize::Zeroizing;
 
 use crate::os::files::{self, FileError};
 
-/// The work for trying a passphrase: 2^16 rounds take 64 MiB and about 0.2 seconds.
-const WORK_FACTOR: u8 = 16;
+/// The work for trying a passphrase: that of the program age. Its 2^18 rounds take 256 MiB and about a second.
+const WORK_FACTOR: u8 = 18;
 /// Files of other programs may need more; 2^20 rounds take 1 GiB.
 const MAX_WORK_FACTOR: u8 = 20;
 /// A file of keys has a few lines.

@@ -34,6 +34,7 @@ pub mod recipes;
 pub mod schema;
 pub mod search_path;
 pub mod services;
+pub mod secrets;
 pub(crate) mod text;
 pub mod tree;
 

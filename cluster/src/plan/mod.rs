@@ -8,4 +8,5 @@ pub mod gate;
 pub mod node;
 pub mod rights;
 pub mod services;
+pub mod secrets;
 pub mod templates;

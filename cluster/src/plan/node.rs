@@ -15,9 +15,11 @@ use globset::GlobSetBuilder;
 use super::rights::Patterns;
 use super::services::Catalog;
 use super::templates::{EXTENSION, FILE_RULES, LayerFile, RULES_FILE, Renderer, rendered_name};
+use super::templates::{PlannedContent, Revealed, SecretValues};
 use crate::api::ServiceDeclaration;
 use crate::documents::schema::values::PathGlob;
-use crate::documents::{ConfError, DocumentKind, FileKind, Files, FilesError, NodeConf};
+use crate::documents::secrets::Reference;
+use crate::documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Finding, NodeConf};
 
 /// The file that decides about the groups of nodes, by its path in a working copy.
 pub const CLUSTER_FILE: &str = "global/cluster.toml";
@@ -60,6 +62,26 @@ impl<'a> Planner<'a> {
     /// What the node gets of a file: a template is rendered, and of a link it is the target.
     pub fn content(&mut self, file: &LayerFile) -> Result<Vec<u8>, ConfError> {
         self.renderer.content(file)
+    }
+
+    /// The same, with the secrets that it has placeholders for.
+    pub fn planned(&mut self, file: &LayerFile) -> Result<PlannedContent, ConfError> {
+        self.renderer.planned(file)
+    }
+
+    /// See [`Renderer::reveal`].
+    pub fn reveal(&mut self, file: &LayerFile, values: SecretValues) -> Result<Revealed, ConfError> {
+        self.renderer.reveal(file, values)
+    }
+
+    /// Why a service of this node may not use a secret in a template; `None` if it may.
+    pub fn secret_refusal(&self, secret: &Reference, service: &str, template: &str) -> Option<Finding> {
+        secret.refusal(self.conf(), service, template)
+    }
+
+    /// Whether a template calls `secret()`, or includes one by name that does.
+    pub(super) fn names_secret(&self, template: &str) -> bool {
+        self.renderer.names_secret(template).unwrap_or(false)
     }
 
     /// Whether a template, a `vars.yml` or a `.files.toml` may read one of these paths of the tree on this node. The

@@ -191,6 +191,10 @@ limits! {
     file_size: HumanSize = HumanSize::from_mib(64), at least HumanSize::from_kib(1);
     /// The total size of the files that a commit adds or modifies.
     commit_size: HumanSize = HumanSize::from_mib(512), at least HumanSize::from_kib(1);
+    /// The size of the value of a secret.
+    secret_size: HumanSize = HumanSize::from_kib(64), at least HumanSize::from_kib(1);
+    /// How long before it expires a certificate among the secrets gives a finding.
+    secret_notice: HumanDuration = HumanDuration::from_secs(14 * 24 * 3600), at least HumanDuration::from_secs(1);
     /// Paths that a commit changes.
     commit_paths: u32 = 100_000, at least 1;
     /// The time for rendering the templates that a commit affects, on all nodes together. What takes longer

@@ -10,6 +10,7 @@ use super::syntax::{Language, check_syntax};
 use super::{ChangeKind, Collector, FilesError, Finding, Proposal, ProposedRepo, duplicates, nodes};
 use crate::documents::Document;
 use crate::documents::files::MAX_DOCUMENT_BYTES;
+use crate::documents::secrets::{self, Reference};
 use crate::documents::text::conflict_markers;
 
 /// Larger files without a known syntax are data, in which a merge leaves no markers.
@@ -48,6 +49,14 @@ impl FileChecker<'_, '_> {
             let findings = GateRules::parse(&data).err().unwrap_or_default();
             findings.into_iter().for_each(|finding| self.refuse(finding));
             return Ok(());
+        }
+        if secrets::name_at(path).is_some() {
+            let findings = Reference::parse(path, &data).err().unwrap_or_default();
+            findings.into_iter().for_each(|finding| self.refuse(finding));
+            return Ok(());
+        }
+        if let Some(note) = private_key(path, &data) {
+            self.collector.note(Finding { repo: self.repo.to_owned(), ..note });
         }
         if let Some(finding) = lfs_pointer(path, &data) {
             self.refuse_if_new(path, vec![finding], |data| lfs_pointer(path, data).into_iter().collect())?;
@@ -141,6 +150,13 @@ fn add_way_out(finding: &mut Finding, is_document: bool, data: &[u8]) {
         _ => "if the file is right",
     };
     finding.hint = Some(format!("{kind}, list its path under skip_syntax in .gate.toml"));
+}
+
+fn private_key(path: &str, data: &[u8]) -> Option<Finding> {
+    let line = secrets::private_key_line(data)?;
+    let message = "this is a private key: once committed, it stays in the history, where every node can read it";
+    let hint = "replace the key, and store the new one with `eccfg secret set`";
+    Some(Finding { line, column: 1, ..Finding::whole(path, message).with_hint(hint) })
 }
 
 /// git stores these lines in place of a file that it keeps on an LFS server, which nodes do not ask.

@@ -71,6 +71,9 @@ pub fn controls(repo: &str, path: &[u8]) -> Controls {
     if path == ROLLOUT || path == crate::plan::templates::RULES_FILE {
         return Controls::Everything;
     }
+    if crate::documents::secrets::name_at(path).is_some() {
+        return Controls::Everything;
+    }
     let in_layer = if repo == GLOBAL { path } else { path.split_once('/').map_or("", |(_, inner)| inner) };
     if is_firewall_list(in_layer) {
         return Controls::Everything;

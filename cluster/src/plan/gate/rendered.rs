@@ -11,7 +11,7 @@ use super::syntax::{Language, check_syntax};
 use super::{Files, Finding};
 use crate::documents::ConfError;
 use crate::documents::files::MAX_DOCUMENT_BYTES;
-use crate::plan::templates::{LayerFile, Renderer, rendered_name};
+use crate::plan::templates::{LayerFile, PlannedContent, Renderer, rendered_name};
 
 pub(super) struct RenderedSyntax<'a> {
     /// The repositories, each of which has its `.gate.toml`.
@@ -36,7 +36,11 @@ impl<'a> RenderedSyntax<'a> {
         if !Self::applies(renderer, name) {
             return renderer.check_all([file]);
         }
-        let data = renderer.content(file)?;
+        let PlannedContent { data, secrets } = renderer.planned(file)?;
+        // A placeholder has not passed through the filters that would quote it.
+        if !secrets.is_empty() {
+            return Ok(());
+        }
         let key = (name.to_owned(), Sha256::digest(&data).into());
         if data.len() as u64 > MAX_DOCUMENT_BYTES || self.valid.contains(&key) {
             return Ok(());

@@ -25,7 +25,7 @@ pub struct Effect {
 }
 
 const FAILS: &str = "it cannot be rendered or installed";
-const OUT_OF_TIME: &str = "the comparison takes longer than render_time in ecconfigd.toml";
+pub(crate) const OUT_OF_TIME: &str = "the comparison takes longer than render_time in ecconfigd.toml";
 
 /// Ends a comparison.
 enum Stop {

@@ -21,6 +21,7 @@ use std::collections::{BTreeSet, HashMap};
 
 pub use self::data::is_inert;
 pub use self::effect::Effect;
+pub(crate) use self::effect::OUT_OF_TIME;
 pub use self::inputs::Inputs;
 pub use self::managed::{check_reading, first_effect};
 pub use self::reading::Reading;

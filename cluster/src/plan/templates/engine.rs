@@ -10,10 +10,11 @@ use std::error::Error as _;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use minijinja::syntax::SyntaxConfig;
+use minijinja::value::Rest;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
-use super::filters;
 use super::inputs::Scope;
+use super::{filters, secrets};
 use crate::sync::locked;
 
 /// What one template may cost: instructions, and 64 bytes of data each. A loop over 10,240 addresses with all
@@ -68,6 +69,12 @@ impl Engine {
         locked(&self.texts).get(path).cloned()
     }
 
+    /// Why there is no filter of this name, which has only letters, digits and dots.
+    pub(super) fn filter_error(&self, name: &str) -> Option<String> {
+        let known = self.environment.render_str(&format!("{{% if {name:?} is filter %}}yes{{% endif %}}"), ());
+        known.is_ok_and(|answer| answer.is_empty()).then(|| format!("filter {name} is unknown; {}", super::SWITCH_HINT))
+    }
+
     pub(super) fn render(&self, path: &str, scope: &Arc<Scope>) -> Result<String, Error> {
         *locked(&self.current) = Some(Arc::clone(scope));
         let template = self.environment.get_template(&format!("/{path}"));
@@ -78,13 +85,20 @@ impl Engine {
 }
 
 fn add_functions(environment: &mut Environment<'_>, current: &Current) {
+    for (name, function) in secrets::FUNCTIONS {
+        let current = Arc::clone(current);
+        environment.add_function(name, move |arguments: Rest<Value>| {
+            let printer = locked(&current).as_ref().map(|scope| Arc::clone(&scope.printer));
+            function(&printer.unwrap_or_default(), &arguments.0)
+        });
+    }
     let current = Arc::clone(current);
     environment.add_function("document", move |file: String| match locked(&current).clone() {
         Some(scope) => scope.document(&file),
         None => Err(Error::new(ErrorKind::InvalidOperation, "nothing is being rendered")),
     });
     environment.add_function("secret", |_name: Option<Value>| -> Result<String, Error> {
-        Err(Error::new(ErrorKind::InvalidOperation, "secret() is reserved for later, and gives nothing yet"))
+        Err(Error::new(ErrorKind::InvalidOperation, secrets::MISPLACED))
     });
 }
 

@@ -12,6 +12,7 @@ use minijinja::{Error, ErrorKind, Value};
 use serde_json::json;
 
 use super::ansible::variables::{Hosts, Parsed, Variables};
+use super::secrets::Printer;
 use crate::documents::schema::cluster::{Cluster, Node};
 use crate::documents::{DocumentKind, NodeConf};
 use crate::sync::locked;
@@ -162,6 +163,7 @@ fn addresses_of(document: Option<&serde_json::Value>) -> Value {
 #[derive(Debug)]
 pub(super) struct Scope {
     inputs: Arc<Inputs>,
+    pub printer: Arc<Printer>,
     missing: Mutex<BTreeSet<Input>>,
     /// The variables have flags of their own: a loop reads them on every turn.
     has_used_node: AtomicBool,
@@ -171,9 +173,10 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn new(inputs: Arc<Inputs>) -> Arc<Self> {
+    pub(super) fn new(inputs: Arc<Inputs>, printer: Arc<Printer>) -> Arc<Self> {
         Arc::new(Self {
             inputs,
+            printer,
             missing: Mutex::default(),
             has_used_node: AtomicBool::new(false),
             has_used_variables: AtomicBool::new(false),

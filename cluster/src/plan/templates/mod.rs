@@ -20,6 +20,7 @@ mod install;
 mod reads;
 mod references;
 mod rules;
+mod secrets;
 mod shared;
 mod worker;
 
@@ -38,12 +39,15 @@ pub(crate) use self::inputs::VARIABLES;
 pub use self::inputs::YAML_VARIABLES;
 pub use self::install::{LayerFile, install_set};
 pub use self::rules::{ANSIBLE_RULES, RULES_FILE, Rules};
+pub use self::secrets::{PlannedContent, Revealed, SecretValues};
 pub use self::worker::{Limits, WORKER_ARGUMENT, use_workers, worker_main};
 
 use self::ansible::{Snippet, Subject};
 use self::inputs::{Input, Inputs, Scope, Used};
+use self::secrets::Printer;
 use self::shared::{Identity, Shared};
 use self::worker::{Node, Task, Work, WorkerError};
+use crate::documents::secrets::Reference;
 use crate::documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Finding, NodeConf, Position};
 
 /// The ending of a template's name.
@@ -134,16 +138,38 @@ impl<'a> Renderer<'a> {
 
     /// What the node gets of a file: a template is rendered, and of a link it is the target. An absent file is empty.
     pub fn content(&mut self, file: &LayerFile) -> Result<Vec<u8>, ConfError> {
-        let data = match &file.kind {
-            _ if file.is_absent => return Ok(Vec::new()),
-            FileKind::Link(target) => return Ok(target.clone()),
-            _ if file.is_template() => self.perform(Work::Render(file.path.clone(), file.item.clone()))?.into_bytes(),
-            _ => self.shared.files.read(&file.path)?.unwrap_or_default(),
+        self.planned(file).map(|content| content.data)
+    }
+
+    /// The same, with the secrets that it has placeholders for.
+    pub fn planned(&mut self, file: &LayerFile) -> Result<PlannedContent, ConfError> {
+        let (data, secrets) = match &file.kind {
+            _ if file.is_absent => return Ok(PlannedContent::default()),
+            FileKind::Link(target) => return Ok(PlannedContent { data: target.clone(), secrets: Vec::new() }),
+            _ if file.is_template() => {
+                let (text, secrets) = self.with_placeholders(&file.path, file.item.clone())?;
+                (text.into_bytes(), secrets)
+            }
+            _ => (self.shared.files.read(&file.path)?.unwrap_or_default(), Vec::new()),
         };
         if file.is_template() || file.item.is_some() {
             self.count(&file.path, data.len())?;
         }
-        Ok(data)
+        Ok(PlannedContent { data, secrets })
+    }
+
+    fn with_placeholders(&self, path: &str, item: Option<Item>) -> Result<(String, Vec<Reference>), ConfError> {
+        let mut text = self.perform(Work::Render(path.to_owned(), item))?;
+        let names = text.split_off(text.rfind('\n').unwrap_or(text.len()));
+        let secrets = names.split_whitespace().filter_map(|name| Reference::find(self.shared.files, name).transpose());
+        Ok((text, secrets.collect::<Result<_, _>>()?))
+    }
+
+    /// Renders a template with the values of its secrets. An error has only file and line.
+    pub fn reveal(&mut self, file: &LayerFile, values: SecretValues) -> Result<Revealed, ConfError> {
+        let revealed: Revealed = self.ask(Work::Reveal(file.path.clone(), file.item.clone(), values))?;
+        self.count(&file.path, revealed.text.len())?;
+        Ok(revealed)
     }
 
     /// The path of the node's file of a name in the layers.
@@ -153,7 +179,7 @@ impl<'a> Renderer<'a> {
 
     /// Renders one template, by its path in the tree: `default/nginx/nginx.conf.j2`.
     pub fn render(&mut self, path: &str) -> Result<String, ConfError> {
-        let text = self.perform(Work::Render(path.to_owned(), None))?;
+        let (text, _) = self.with_placeholders(path, None)?;
         self.count(path, text.len())?;
         Ok(text)
     }
@@ -217,7 +243,7 @@ impl<'a> Renderer<'a> {
                 return known.map_err(refused);
             }
         }
-        let (result, used) = self.attempt(path, Subject::Template, None)?;
+        let (result, used) = self.attempt(path, Subject::Template, None, &Arc::default())?;
         let result = result.map(drop);
         if !used.node {
             let identities = self.identities(&used)?;
@@ -233,16 +259,30 @@ impl<'a> Renderer<'a> {
     }
 
     fn perform_here(&self, work: &Work) -> Result<String, ConfError> {
-        let render = |path: &str, item: Option<&Item>| {
+        let render = |path: &str, item: Option<&Item>, printer: &Arc<Printer>| {
             self.load(path)?;
             let item = item.map(|item| self.value_of(item)).transpose()?;
-            self.evaluate(path, Subject::Template, item.as_ref())
+            self.attempt(path, Subject::Template, item.as_ref(), printer)?.0.map_err(refused)
         };
         Ok(match work {
-            Work::Render(path, item) => render(path, item.as_ref())?.to_string(),
+            Work::Render(path, item) => {
+                let printer = Arc::new(Printer::default());
+                let text = render(path, item.as_ref(), &printer)?;
+                [text.as_str().unwrap_or_default(), printer.names().as_str()].join("\n")
+            }
+            Work::Reveal(path, item, values) => {
+                let printer = Arc::new(Printer::new(values.clone()));
+                let text = render(path, item.as_ref(), &printer).map_err(secrets::without_reason)?.to_string();
+                let revealed = Revealed { text, forms: printer.forms() };
+                serde_json::json!(revealed).to_string()
+            }
             Work::Check(templates) => {
                 for (path, item) in templates {
-                    if item.is_some() { render(path, item.as_ref()).map(drop) } else { self.check_here(path) }?;
+                    if item.is_some() {
+                        render(path, item.as_ref(), &Arc::default()).map(drop)
+                    } else {
+                        self.check_here(path)
+                    }?;
                 }
                 String::new()
             }
@@ -307,7 +347,7 @@ impl<'a> Renderer<'a> {
     }
 
     fn evaluate(&self, path: &str, subject: Subject<'_>, item: Option<&Value>) -> Result<Value, ConfError> {
-        self.attempt(path, subject, item)?.0.map_err(refused)
+        self.attempt(path, subject, item, &Arc::default())?.0.map_err(refused)
     }
 
     /// Renders a template that was read, or a value of a document, and returns what it used.
@@ -316,6 +356,7 @@ impl<'a> Renderer<'a> {
         path: &str,
         subject: Subject<'_>,
         item: Option<&Value>,
+        printer: &Arc<Printer>,
     ) -> Result<(Result<Value, Finding>, Used), ConfError> {
         let mut inputs = self.inputs.borrow_mut();
         let inputs =
@@ -323,7 +364,8 @@ impl<'a> Renderer<'a> {
         // Inputs are known only when the template asks for them. It is rendered again after each that was
         // missing; every attempt reads at least one more file, so this ends.
         loop {
-            let scope = Scope::new(Arc::clone(inputs));
+            printer.reset();
+            let scope = Scope::new(Arc::clone(inputs), Arc::clone(printer));
             let result = match self.shared.rules()? {
                 Rules::Ansible => {
                     self.shared.ansible().evaluate(path, subject, item, &scope).map_err(|finding| *finding)
@@ -334,6 +376,10 @@ impl<'a> Renderer<'a> {
             };
             let missing = scope.take_missing();
             if missing.is_empty() {
+                let result = match result {
+                    Ok(text) => printer.complete(path, text).map_err(|finding| *finding),
+                    failed => failed,
+                };
                 return Ok((result, scope.used()));
             }
             drop(scope);

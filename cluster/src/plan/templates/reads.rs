@@ -8,9 +8,10 @@ use std::rc::Rc;
 use super::ansible::variables::Layer;
 use super::ansible::{Mentions, Source, candidates, sources_of};
 use super::file_rules::Rule;
+use super::references::{included, secrets_in};
 use super::worker::Work;
 use super::{FILE_RULES, RULES_FILE, Renderer, VARIABLES, YAML_VARIABLES, facts};
-use crate::documents::{ConfError, Document, DocumentKind, Effective};
+use crate::documents::{ConfError, Document, DocumentKind, Effective, secrets};
 
 /// Among changed names: the variables or facts of another node. No name in a layer begins with `/`.
 const OTHER_NODES: &str = "/hostvars";
@@ -51,6 +52,7 @@ impl Renderer<'_> {
         let layers = self.conf.search_path().directories();
         let name_of = |path: &'p String| match path.split_once('/') {
             Some((layer, name)) if layers.iter().any(|own| own == layer) => Some(name),
+            _ if secrets::name_at(path).is_some() => Some(path.as_str()),
             Some((_, VARIABLES | YAML_VARIABLES | facts::FILE)) => {
                 self.follows_ansible().unwrap_or(true).then_some(OTHER_NODES)
             }
@@ -94,6 +96,23 @@ impl Renderer<'_> {
             scans.push(scan);
         }
         self.may_use(path, &scans, names)
+    }
+
+    /// Whether the text of a template calls `secret()`, or includes one by a literal name that does.
+    pub(crate) fn names_secret(&self, path: &str) -> Result<bool, ConfError> {
+        let (mut seen, mut rest) = (BTreeSet::new(), vec![path.to_owned()]);
+        while let Some(file) = rest.pop() {
+            let data = self.shared.read(&file)?.unwrap_or_default();
+            let text = String::from_utf8_lossy(&data);
+            if secrets_in(&text).next().is_some() {
+                return Ok(true);
+            }
+            let names = text.split("{%").skip(1).filter_map(included).flatten();
+            for name in names.flat_map(|name| candidates(name, &file, path)) {
+                rest.extend(self.locate(&name)?.filter(|_| seen.insert(name)));
+            }
+        }
+        Ok(false)
     }
 
     /// A rule reads the file that it is about: it can install that under any name.

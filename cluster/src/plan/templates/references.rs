@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::engine::joined;
 use super::inputs::VARIABLES;
 use crate::documents::DocumentKind;
+use crate::documents::secrets::path_of;
 
 /// Names in the layers; `None` if the template computes one.
 pub(super) type Names = Option<BTreeSet<String>>;
@@ -26,11 +27,17 @@ impl References {
             [("vars", VARIABLES), ("vips", DocumentKind::Duravip.file_name()), ("node", cluster), ("nodes", cluster)];
         let variables = variables.into_iter().filter(|(variable, _)| after_word(text, variable).next().is_some());
         let named = after_word(text, "document").map(|call| Some(argument(call)?.to_owned()));
+        let named = named.chain(secrets_in(text).map(|name| Some(path_of(name))));
         let documents = variables.map(|(_, file)| Some(file.to_owned())).chain(named).collect();
         let templates = text.match_indices("{%").filter_map(|(at, _)| included(&text[at + 2..]));
         let templates = templates.map(|included| Some(joined(included?, name))).collect();
         Self { templates, documents }
     }
+}
+
+/// The names in the calls of `secret()`.
+pub(super) fn secrets_in(text: &str) -> impl Iterator<Item = &str> {
+    after_word(text, "secret").filter_map(argument)
 }
 
 /// The rest of the text after each occurrence of a word.
@@ -53,7 +60,7 @@ fn argument(text: &str) -> Option<&str> {
 }
 
 /// The template that a tag reads: `Some(None)` if it computes the name, `None` if the tag reads none.
-fn included(tag: &str) -> Option<Option<&str>> {
+pub(super) fn included(tag: &str) -> Option<Option<&str>> {
     let tag = tag.strip_prefix(['-', '+']).unwrap_or(tag).trim_start();
     let word = tag.find(|character: char| !is_word(character)).unwrap_or(tag.len());
     if !["include", "import", "from", "extends"].contains(&&tag[..word]) {

@@ -19,6 +19,7 @@ use super::engine::Engine;
 use super::inputs::{Input, Loaded, Used, nodes_of, value_of};
 use super::reads::{Role, Scan};
 use super::references::References;
+use super::secrets::Rewriter;
 use super::worker::Session;
 use super::{FILE_RULES, Rule, Rules, VARIABLES, YAML_VARIABLES, ansible, facts, rendered_name};
 use crate::documents::schema::cluster::{Cluster, Node};
@@ -192,8 +193,21 @@ impl<'a> Shared<'a> {
             return Ok(true);
         }
         let Some(data) = self.files.read(path)? else { return Ok(false) };
-        self.engine.add(path, text_of(path, data)?);
+        self.engine.add(path, self.with_secrets(path, text_of(path, data)?)?);
         Ok(true)
+    }
+
+    /// The text that the engine gets for a template.
+    fn with_secrets(&self, path: &str, text: String) -> Result<String, ConfError> {
+        if !Rewriter::may_apply(&text) {
+            return Ok(text);
+        }
+        let is_basic = self.rules()? == Rules::Basic;
+        let (header, syntax) = if is_basic { Default::default() } else { ansible::header_and_syntax(&text) };
+        let filter_error =
+            |name: &str| if is_basic { self.engine.filter_error(name) } else { ansible::filter_error(name) };
+        let rewriter = Rewriter { files: self.files, syntax, filter_error: &filter_error };
+        Ok(format!("{header}{}", rewriter.rewrite(path, &text[header.len()..])?))
     }
 
     /// What a template may read; `None` if there is no such file.
@@ -202,8 +216,8 @@ impl<'a> Shared<'a> {
             return Ok(Some(Rc::clone(known)));
         }
         let name = path.split_once('/').map_or(path, |(_, name)| name);
-        let text = if self.load(path)? { self.engine.text(path) } else { None };
-        let Some(text) = text else { return Ok(None) };
+        let Some(data) = self.files.read(path)? else { return Ok(None) };
+        let text = text_of(path, data)?;
         let references = Rc::new(References::of(name, &text));
         self.references.borrow_mut().insert(path.to_owned(), Rc::clone(&references));
         Ok(Some(references))

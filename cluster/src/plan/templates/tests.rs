@@ -101,7 +101,7 @@ fn mistakes_have_a_line_and_a_reason() {
         ("{{ document('nosuch.toml') }}", "no layer of this node has nosuch.toml"),
         ("{{ document('/etc/passwd') }}", "documents are TOML files"),
         ("{{ document('../../etc/x.toml') }}", "named as in the layers"),
-        ("{{ secret('key') }}", "secret() is reserved"),
+        ("{{ secret('key') }}", "there is no secret key"),
         ("{% include 'nosuch.j2' %}", "nosuch.j2"),
         ("{% for i in range(100000) %}{% for j in range(100000) %}{% endfor %}{% endfor %}", "takes too long"),
         ("{{ 'x' * 99999999 * 10 }}", ""),

@@ -18,6 +18,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
+use minijinja::syntax::SyntaxConfig;
+use minijinja::value::Rest;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
 pub(super) use self::scope::{Source, sources_of};
@@ -26,6 +28,7 @@ pub(super) use self::translate::Mentions;
 use self::translate::{Form, INTERNAL, Translation};
 use super::engine::{MAX_RECURSION, Texts, innermost, joined, message_of};
 use super::inputs::Scope;
+use super::secrets;
 use crate::documents::Finding;
 use crate::sync::locked;
 
@@ -70,6 +73,17 @@ impl Store {
             .map(|path| self.translate(&path, &self.text(&path), Form::Included(source::header_of(&top))).0)
             .unwrap_or_default()
     }
+}
+
+/// The header of a template, and the syntax that it sets.
+pub(super) fn header_and_syntax(text: &str) -> (&str, SyntaxConfig) {
+    let header = source::header_of(text);
+    (header, source::Options::parse(header).unwrap_or_default().syntax)
+}
+
+/// Why there is no filter of this name.
+pub(super) fn filter_error(name: &str) -> Option<String> {
+    library::Kind::Filter.find(name).err()
 }
 
 fn id_of(name: &str) -> &str {
@@ -135,6 +149,12 @@ impl Engine {
         environment.set_recursion_limit(MAX_RECURSION);
         environment.set_unknown_method_callback(python::methods::call);
         library::add(&mut environment);
+        for (name, function) in secrets::FUNCTIONS {
+            let shared = Arc::clone(&store);
+            environment.add_function(format!("{INTERNAL}{name}"), move |arguments: Rest<Value>| {
+                function(&shared.current().inputs.printer, &arguments.0)
+            });
+        }
         let shared = Arc::clone(&store);
         environment
             .add_function(format!("{INTERNAL}document"), move |name: &str| shared.current().inputs.document(name));

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
-use super::protocol::{self, Task, ToParent, ToWorker};
+use super::protocol::{self, Task, ToParent, ToWorker, Work};
 use super::serve::NO_SANDBOX;
 use super::{Limits, WORKER_ARGUMENT};
 use crate::documents::{ConfError, FileKind, Files, FilesError, Findings};
@@ -71,7 +71,8 @@ impl Session {
             worker.session = self.0;
             match worker.run(files, task, limits) {
                 Ok(result) => {
-                    loan.0 = Some(worker);
+                    // No later template runs in memory that has held a secret.
+                    loan.0 = Some(worker).filter(|_| !matches!(task.work, Work::Reveal(..)));
                     return Ok(result);
                 }
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {

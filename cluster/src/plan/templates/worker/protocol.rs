@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::documents::Finding;
 use crate::plan::templates::reads::Role;
-use crate::plan::templates::{Item, Rule};
+use crate::plan::templates::{Item, Rule, SecretValues};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::plan::templates) struct Task {
@@ -20,7 +20,10 @@ pub(in crate::plan::templates) struct Task {
 /// All that parses or evaluates a template.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::plan::templates) enum Work {
+    /// The answer is the text, and a last line with the names of its secrets.
     Render(String, Option<Item>),
+    /// With the values of secrets. The worker ends afterwards.
+    Reveal(String, Option<Item>, SecretValues),
     /// Only a failure is of interest.
     Check(Vec<(String, Option<Item>)>),
     /// The names that a rule of `.files.toml` gives.
@@ -33,7 +36,7 @@ impl Work {
     /// The files that are at fault if it exceeds a limit.
     pub fn paths(&self) -> Vec<&str> {
         match self {
-            Self::Render(path, _) | Self::Scan(path, _) => vec![path],
+            Self::Render(path, _) | Self::Reveal(path, ..) | Self::Scan(path, _) => vec![path],
             Self::Check(templates) => templates.iter().map(|(path, _)| path.as_str()).collect(),
             Self::Names(rule) => vec![&rule.key.file],
         }

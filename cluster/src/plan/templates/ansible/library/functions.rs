@@ -6,6 +6,7 @@ use minijinja::Value;
 
 use super::super::python::{Omitted, Result, dict, entries, error, is_dict, is_list, items, list, operators, pairs};
 use super::{Call, Entry};
+use crate::plan::templates::secrets;
 
 pub(super) const NO_CLOCK: &str = "templates have no clock: put the date or the serial number into vars.yml";
 
@@ -23,7 +24,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     ("query", "plugin * **", lookup),
     ("q", "plugin * **", lookup),
     ("now", "* **", |_| Err(error(format!("now() is not available; {NO_CLOCK}")))),
-    ("secret", "*", |_| Err(error("secret() is reserved for later, and gives nothing yet"))),
+    ("secret", "*", |_| Err(error(secrets::MISPLACED))),
 ];
 
 pub(super) const OPERATORS: &[Entry] = &[
@@ -46,7 +47,9 @@ pub(super) const OPERATORS: &[Entry] = &[
 ];
 
 pub fn is_function(name: &str) -> bool {
-    ["range", "namespace", "document"].contains(&name) || FUNCTIONS.iter().any(|entry| entry.0 == name)
+    ["range", "namespace", "document"].contains(&name)
+        || name.starts_with(secrets::PREFIX)
+        || FUNCTIONS.iter().any(|entry| entry.0 == name)
 }
 
 fn lookup(call: &Call<'_>) -> Result {

@@ -7,6 +7,8 @@ use minijinja::machinery::ast::{BinOp, BinOpKind, Call, CallArg, Compare, Compar
 
 use super::super::library::{Kind, is_function, takes_undefined};
 use super::{INTERNAL, NO_FILES, Writer, quoted};
+use crate::documents::secrets::path_of;
+use crate::plan::templates::secrets;
 
 fn range(span: Span) -> Range<usize> {
     span.start_offset as usize..span.end_offset as usize
@@ -215,6 +217,12 @@ impl<'a> Writer<'a> {
         let at = extent(&call.expr);
         match &call.expr {
             Expr::Var(function) if is_function(function.id) && !self.bound.contains(&function.id) => {
+                if function.id.starts_with(secrets::PREFIX) && !self.may_read_files() {
+                    return self.refuse(secrets::MISPLACED, at);
+                }
+                if let ("secret", [CallArg::Pos(name)]) = (function.id, &call.args[..]) {
+                    self.out.mentions.documents.extend(constant_text(name).map(|name| Some(path_of(&name))));
+                }
                 if function.id == "document" {
                     if !self.may_read_files() {
                         return self.refuse(NO_FILES, at);

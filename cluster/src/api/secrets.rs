@@ -1,0 +1,118 @@
+//! Secrets: their versions, grants and uses. Only [`SecretValue`] has a value, and no account ever receives one.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// In a grant, the group that has every node.
+pub const ALL_NODES: &str = "all";
+
+/// A secret without its values.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SecretInfo {
+    /// The repository that it belongs to.
+    pub repo: String,
+    /// The name by which templates use it.
+    pub name: String,
+    /// The version on `main`; null if `main` does not have the secret.
+    pub version: Option<String>,
+    pub grant: SecretGrant,
+    /// The versions whose values the servers have, newest first.
+    pub versions: Vec<SecretVersion>,
+    /// Where the present targets of the nodes use it.
+    pub uses: Vec<SecretUse>,
+}
+
+/// Who may use a secret: these services, on the nodes of these groups and on these nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SecretGrant {
+    /// The names of services.
+    pub services: Vec<String>,
+    /// Groups of `cluster.toml`; `all` has every node.
+    pub groups: Vec<String>,
+    /// The names of nodes.
+    pub nodes: Vec<String>,
+}
+
+impl SecretGrant {
+    /// Whether it names a node that has these groups.
+    pub fn covers(&self, node: &str, groups: &[String]) -> bool {
+        self.nodes.iter().any(|named| named == node)
+            || self.groups.iter().any(|group| group == ALL_NODES || groups.contains(group))
+    }
+}
+
+impl fmt::Display for SecretGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.services.is_empty() {
+            return f.write_str("no service");
+        }
+        let groups = self.groups.iter().map(|group| format!("group {group}"));
+        let places: Vec<String> = groups.chain(self.nodes.iter().cloned()).collect();
+        write!(f, "{} on {}", self.services.join(", "), places.join(", "))
+    }
+}
+
+/// One stored value of a secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SecretVersion {
+    /// Random hex digits.
+    pub id: String,
+    /// When it was stored, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The account that has stored it.
+    pub author: String,
+    /// When the first of its certificates expires, in milliseconds since 1970; null if it has none.
+    pub expires_ms: Option<u64>,
+    /// `main`, a target or a pending revert names it, so it cannot be destroyed.
+    pub in_use: bool,
+}
+
+/// A file with a secret on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SecretUse {
+    /// The node.
+    pub node: String,
+    /// The service that installs the file.
+    pub service: String,
+    /// The template, by its path in a working copy.
+    pub file: String,
+    /// The version in the node's target.
+    pub version: String,
+    /// False while the node gets no values, because it lacks an administrator's approval.
+    pub approved: bool,
+}
+
+/// A value, on its way to a voter or to a node.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SecretValue {
+    /// The text.
+    pub value: String,
+}
+
+impl fmt::Debug for SecretValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretValue(…)")
+    }
+}
+
+/// A node's request for a value. The server verifies each field against the node's target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SecretFetch {
+    /// The secret.
+    pub name: String,
+    /// Its version.
+    pub version: String,
+    /// The service that needs it.
+    pub service: String,
+    /// The directory of the layers in which a template uses it.
+    pub from: String,
+}
