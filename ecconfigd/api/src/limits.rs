@@ -47,6 +47,10 @@ pub struct Limits {
     pub push_objects: u32,
     /// Bytes of a file that the API returns in one response.
     pub file_bytes: u64,
+    /// The value of a secret.
+    pub secret_bytes: u64,
+    /// How long before it expires a certificate among the secrets gives a finding.
+    pub secret_notice: Duration,
     pub connections: usize,
     /// Open connections of one address (or IPv6 /64). Generous, because a site behind NAT is one address.
     pub connections_per_address: usize,
@@ -108,6 +112,8 @@ impl From<&Settings> for Limits {
     fn from(set: &Settings) -> Self {
         Self {
             header_bytes: set.header_size.bytes() as usize,
+            secret_bytes: set.secret_size.bytes(),
+            secret_notice: set.secret_notice.get(),
             header_count: set.header_count as usize,
             header_timeout: set.header_timeout.get(),
             idle_timeout: set.idle_timeout.get(),

@@ -89,6 +89,7 @@ async fn create_token(Submission { visit, fields }: Submission) -> Result<Respon
         role,
         paths: fields.lines("paths"),
         read: fields.lines("read"),
+        secrets: Vec::new(),
     };
     let created = visit.post("/api/v1/tokens", &request).await?;
     Ok(visit.show(&Accounts { created: Some(created), ..Accounts::read(&visit).await? }))

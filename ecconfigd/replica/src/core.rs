@@ -53,6 +53,7 @@ mod resumption;
 mod review;
 mod rollout_task;
 mod rollouts;
+mod secrets;
 mod subclusters;
 #[cfg(test)]
 pub(crate) mod test_group;
@@ -98,6 +99,7 @@ pub use self::reports::Reports;
 pub use self::repositories::Repos;
 pub use self::review::{Remark, Review};
 pub use self::rollouts::Rollouts;
+pub use self::secrets::Secrets;
 pub use self::subclusters::Subclusters;
 pub use self::trials::Trials;
 pub use self::watches::Watches;

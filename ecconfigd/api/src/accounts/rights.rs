@@ -26,12 +26,15 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         }
         Action::ReadCluster | Action::Renew => true,
         Action::ReadReports(node) => role != NodeRole::Client || node == name,
-        Action::Follow(node) | Action::Report(node) | Action::RetryTarget(node) => node == name,
+        Action::Follow(node) | Action::Report(node) | Action::RetryTarget(node) | Action::FetchSecret(node) => {
+            node == name
+        }
         Action::ResetPassword => role == NodeRole::Voter,
         Action::Commit(_)
         | Action::Command(_)
         | Action::WritePath(..)
         | Action::Control(..)
+        | Action::GrantSecrets(_)
         | Action::CreateRepo
         | Action::ManageRepo(_)
         | Action::PinLeader

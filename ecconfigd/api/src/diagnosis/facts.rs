@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::api::{NodeFailure, NodeReport, Stop, Target};
+use cluster::api::{NodeFailure, NodeReport, SecretInfo, Stop, Target};
 use cluster::documents::Files as _;
 use cluster::plan::templates::RULES_FILE;
 use cluster::sync::locked;
@@ -41,6 +41,8 @@ pub(super) struct Facts {
     pub repos: Vec<RepoFacts>,
     /// The newest of each subcluster with rings.
     pub rollouts: BTreeMap<RepoName, Rollout>,
+    pub secrets: std::result::Result<Vec<SecretInfo>, String>,
+    pub secret_notice: std::time::Duration,
     pub owed_reverts: Vec<RevertRecord>,
     pub confirmations: Vec<ConfirmationRecord>,
     pub review: std::result::Result<Arc<Review>, String>,
@@ -98,6 +100,8 @@ impl Facts {
             repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
             recorded: core.diagnosis().findings()?,
             rollouts: core.rollouts().newest(),
+            secrets: core.secrets().all().map_err(|error| error.to_string()),
+            secret_notice: app.limits.current().secret_notice,
             owed_reverts: core.rollouts().owed_reverts(),
             confirmations: core.rollouts().confirmations(),
             review: core.review().map_err(|error| error.to_string()),

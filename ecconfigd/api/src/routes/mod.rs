@@ -11,6 +11,7 @@ mod nodes;
 mod openapi;
 mod operations;
 mod repos;
+mod secrets;
 mod time_limit;
 
 use std::sync::Arc;
@@ -86,6 +87,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(nodes::managed::routes())
         .merge(nodes::routes())
         .merge(trust::routes())
+        .merge(secrets::routes())
         .merge(own::routes())
         .merge(commands::routes())
         .merge(rollouts::commands())

@@ -100,6 +100,7 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
             &["CommitRequest.message", "MultiCommitRequest.message"],
             json!({ "pattern": MESSAGE, "minLength": 1, "maxLength": super::repos::commits::MESSAGE_MAX_BYTES }),
         ),
+        (&["SecretValue.value"], json!({ "minLength": 1, "format": "password" })),
         (&["NodeReport.program"], pattern(PROGRAM)),
         (&["CommandRequest.timeout", "NodeTokenRequest.ttl", "TokenRequest.ttl"], pattern(DURATION)),
         (&["SilenceRequest.duration", "TrialRequest.timeout"], pattern(DURATION)),
@@ -118,6 +119,7 @@ fn parameter_texts() -> Vec<(&'static [&'static str], Value)> {
         (&["repo", "subcluster"], pattern(REPO)),
         (&["node", "name"], pattern(NODE)),
         (&["revision", "from", "to"], pattern(REVISION)),
+        (&["secret"], pattern("^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$")),
         (&["confirm"], pattern(DURATION)),
         (&["Idempotency-Key"], json!({ "pattern": "^[!-~]([ -~]*[!-~])?$", "minLength": 1, "maxLength": 256 })),
     ]

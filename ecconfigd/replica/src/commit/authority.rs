@@ -32,7 +32,7 @@ pub(super) struct Authority<'a> {
 /// The files of a subcluster's repository and of `global`.
 type Both<'a> = [Box<dyn Files + 'a>; 2];
 
-fn mounted<'a>([subcluster, global]: &'a Both<'a>) -> Mounted<&'a dyn Files, &'a dyn Files> {
+pub(super) fn mounted<'a>([subcluster, global]: &'a Both<'a>) -> Mounted<&'a dyn Files, &'a dyn Files> {
     Mounted { subcluster: &**subcluster, global: &**global }
 }
 
@@ -144,7 +144,10 @@ impl Authority<'_> {
         nodes.retain(|declared| Some(declared.node) != self.builder.client.node());
         let nodes = &nodes;
         let comparison = Comparison { subcluster: subcluster.as_str(), nodes, before, after, changed };
-        first_effect(comparison, deadline).map_err(Error::internal)
+        match first_effect(comparison, deadline).map_err(Error::internal)? {
+            None => cluster::plan::secrets::first_effect(comparison, deadline).map_err(Error::internal),
+            effect => Ok(effect),
+        }
     }
 
     fn refusal(&self, subcluster: &RepoName, effect: &Effect, when: &str) -> Error {
@@ -157,7 +160,7 @@ impl Authority<'_> {
         Error::Forbidden(format!("{user} needs the permission control for this change: {when}{why}"))
     }
 
-    fn shown(&self, subcluster: &RepoName, path: &str) -> String {
+    pub(super) fn shown(&self, subcluster: &RepoName, path: &str) -> String {
         if !self.builder.client.reads_layer(subcluster, path) {
             return "a hidden file".into();
         }
@@ -179,7 +182,7 @@ impl Authority<'_> {
     }
 
     /// Changed paths, as in a subcluster's working copy.
-    fn paths(&self, subcluster: &RepoName, counts: impl Fn(&RepoName, &Change) -> bool) -> BTreeSet<String> {
+    pub(super) fn paths(&self, subcluster: &RepoName, counts: impl Fn(&RepoName, &Change) -> bool) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
         for (name, repo) in self.proposed.iter().filter(|(name, _)| name.is_global() || *name == subcluster) {
             let changes = repo.changes.iter().filter(|change| counts(name, change));
@@ -188,7 +191,12 @@ impl Authority<'_> {
         paths
     }
 
-    fn both(&self, subcluster: &RepoName, side: fn(&Proposed<'_>) -> Oid, limit_bytes: u64) -> Result<Both<'_>> {
+    pub(super) fn both(
+        &self,
+        subcluster: &RepoName,
+        side: fn(&Proposed<'_>) -> Oid,
+        limit_bytes: u64,
+    ) -> Result<Both<'_>> {
         let of = |name: &RepoName| -> Result<Box<dyn Files + '_>> {
             if let Some(repo) = self.proposed.get(name) {
                 return Ok(self.tree(name, repo.reader, side(repo), limit_bytes));

@@ -24,6 +24,7 @@ mod proposer;
 mod push;
 mod queue;
 mod reachable;
+mod secrets;
 #[cfg(test)]
 mod tests;
 mod trial;

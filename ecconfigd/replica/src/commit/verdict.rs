@@ -164,6 +164,9 @@ impl BatchBuilder {
         let authority = Authority { builder: self, proposed, recorder: &reads };
         let may_quote = authority.check_reading()?;
         let mut report = gate_check::run(&self.view, version, proposed, &self.limits, meanwhile, &reads, may_quote)?;
+        if report.is_pass() {
+            report.findings = authority.check_secrets(Instant::now() + self.limits.render_time)?;
+        }
         authority.conceal(&mut report)?;
         if report.is_pass() {
             let deadline = Instant::now() + self.limits.render_time;

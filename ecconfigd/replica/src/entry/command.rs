@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AccountRecord, ActorRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, DiagnosisChange,
     GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, RevertsRecord,
-    RolloutRecord, TargetRecord, TokenRecord, TrustChange, UserRecord, WitnessRecord,
+    RolloutRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord, WitnessRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -279,6 +279,8 @@ pub enum Op {
         /// It only gives the last restore a higher number, unless that has one above `after` already.
         renumbers: bool,
     },
+    /// Changes the versions of secrets, or approves a node.
+    Secret(SecretChange),
 }
 
 impl Op {
@@ -288,6 +290,7 @@ impl Op {
             // Its entry is what older servers refuse, with a message that names the version.
             Op::RaiseVersion { version, .. } => *version,
             Op::Trust(_) => Feature::Trust.version(),
+            Op::Secret(_) => Feature::Secrets.version(),
             Op::Alerts(_) => Feature::Alerts.version(),
             Op::RecordCommand(_) => Feature::Commands.version(),
             Op::SetRollout { .. } | Op::SetReverts { .. } => Feature::Rollouts.version(),

@@ -16,6 +16,7 @@ mod paths;
 mod paused;
 mod rebuild;
 mod rollout;
+mod secrets;
 mod snapshot;
 mod trust;
 
@@ -39,6 +40,7 @@ pub use rollout::{
     ConfirmationRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
     WitnessRecord,
 };
+pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;
 pub(crate) use trust::MAX_CERTIFICATES;
 pub use trust::{AddressAuthor, AddressRecord, EnrolmentRecord, TrustChange};

@@ -18,6 +18,7 @@ mod delegation;
 mod diagnosis;
 mod nodes;
 mod rollouts;
+mod secrets;
 mod subclusters;
 mod token_parents;
 mod trust;
@@ -305,6 +306,7 @@ impl Applying<'_, '_> {
             Op::RegisterNode { record, token } => self.register_node(record, token.as_deref()),
             Op::AddCertificate { node, certificate } => self.add_certificate(node, certificate),
             Op::Trust(change) => self.change_trust(change),
+            Op::Secret(change) => self.change_secrets(change),
             Op::PutReport(report) => self.put_report(report),
             Op::Tick => self.tick(),
             Op::Freeze { repo, frozen } => self.freeze(repo, *frozen),

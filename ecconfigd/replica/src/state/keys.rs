@@ -19,6 +19,9 @@
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
 //! parent/<id>                      the id of the API token that created this API token or one-time token
 //! enrolment/<node>                 how a node was admitted, and the names that it gave
+//! approved/<node>                  the time of the enrolment for which an administrator has allowed secrets
+//! secret/<repo>/<name>/<version>   who has stored a version of a secret, and when it expires
+//! sealed/<repo>/<name>/<version>   its encrypted value
 //! servernames/<node>               the names in a server's certificate
 //! address/<node>                   its latest addresses in cluster.toml, and whether each was set with `control`
 //! audit/<u64>  auditpart/<u64>     an entry as text; the last entry of the file that begins with this one
@@ -41,7 +44,7 @@ use std::ops::Range;
 
 use repos::{Oid, RefName};
 
-use crate::entry::{NodeName, RepoName, Selector, UploadId};
+use crate::entry::{NodeName, RepoName, SecretId, Selector, UploadId};
 
 /// The format of the records, which is the cluster version.
 pub(super) const FORMAT: &[u8] = b"m/format";
@@ -88,6 +91,8 @@ const PARTS: &[u8] = b"parts/";
 pub(super) const TARGETS: &[u8] = b"target/";
 pub(super) const ROLLOUTS: &[u8] = b"rollout/";
 pub(super) const WITNESSES: &[u8] = b"witness/";
+pub(super) const SECRETS: &[u8] = b"secret/";
+pub(super) const SEALED: &[u8] = b"sealed/";
 pub(super) const USERS: &[u8] = b"user/";
 pub(super) const TOKENS: &[u8] = b"token/";
 pub(super) const NODE_TOKENS: &[u8] = b"ntoken/";
@@ -202,6 +207,20 @@ pub(super) fn token_parent(id: &str) -> Vec<u8> {
 
 pub(super) fn enrolment(node: &NodeName) -> Vec<u8> {
     join(&[b"enrolment/", node.as_str().as_bytes()])
+}
+
+pub(super) fn approval(node: &NodeName) -> Vec<u8> {
+    join(&[b"approved/", node.as_str().as_bytes()])
+}
+
+/// `kind` is [`SECRETS`] or [`SEALED`].
+pub(super) fn secret(kind: &[u8], id: &SecretId) -> Vec<u8> {
+    join(&[&secrets(kind, &id.repo), id.name.as_bytes(), b"/", id.version.as_bytes()])
+}
+
+/// The prefix of [`secret`].
+pub(super) fn secrets(kind: &[u8], repo: &RepoName) -> Vec<u8> {
+    join(&[kind, repo.as_str().as_bytes(), b"/"])
 }
 
 pub(super) fn server_names(node: &NodeName) -> Vec<u8> {

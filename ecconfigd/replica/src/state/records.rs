@@ -12,8 +12,8 @@ use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
     AccountRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingRecord, GrantRecord, Head,
-    NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SilenceRecord, TokenRecord, UploadId,
-    UserRecord, VettingRecord,
+    NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SecretId, SecretRecord, SilenceRecord,
+    TokenRecord, UploadId, UserRecord, VettingRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -150,6 +150,24 @@ impl State {
 
     pub(crate) fn enrolment(&self, node: &NodeName) -> Result<Option<EnrolmentRecord>, StateError> {
         self.get(&keys::enrolment(node))
+    }
+
+    /// The time of the enrolment for which a node was approved.
+    pub(crate) fn approval(&self, node: &NodeName) -> Result<Option<u64>, StateError> {
+        self.get(&keys::approval(node))
+    }
+
+    pub(crate) fn secret(&self, id: &SecretId) -> Result<Option<SecretRecord>, StateError> {
+        self.get(&keys::secret(keys::SECRETS, id))
+    }
+
+    pub(crate) fn secrets(&self, repo: &RepoName) -> Result<Vec<SecretRecord>, StateError> {
+        self.scan(&keys::secrets(keys::SECRETS, repo))
+    }
+
+    /// The encrypted value of a secret.
+    pub(crate) fn sealed(&self, id: &SecretId) -> Result<Option<Vec<u8>>, StateError> {
+        self.get(&keys::secret(keys::SEALED, id))
     }
 
     pub(crate) fn server_names(&self, node: &NodeName) -> Result<Vec<String>, StateError> {

@@ -6,6 +6,7 @@ mod daemons;
 mod files;
 mod hardware;
 mod nodes;
+mod secrets;
 mod servers;
 
 pub(super) use self::servers::of_checkup;
@@ -24,6 +25,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     servers::judge(facts, &mut verdicts);
     let of_servers = verdicts.passed.len();
     continuity::judge(facts, &mut verdicts);
+    secrets::judge(facts, &mut verdicts);
     changes::judge(facts, &mut verdicts);
     files::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));

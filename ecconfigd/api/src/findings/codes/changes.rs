@@ -11,6 +11,15 @@ kinds! {
         "Files in the directory of a service are not installed",
         "Remove them from the repository, or add them to `files` in the service's `install` in `agent.toml`. Copies \
          that were installed earlier stay on the machines until you remove them.");
+    SECRET_EXPIRING = warn("secret-expiring", topic::SERVICES,
+        "A certificate among the secrets expires within `secret_notice`",
+        "Renew the certificate, and store it together with its key by `eccfg secret set`.");
+    SECRET_EXPIRED = bad("secret-expired", topic::SERVICES,
+        "A certificate among the secrets has expired",
+        "Renew the certificate, and store it together with its key by `eccfg secret set`.");
+    SECRET_MISSING = warn("secret-missing", topic::SERVICES,
+        "A repository names a secret without a value, as the copy of another repository does",
+        "Store a value with `eccfg secret set`, or run `eccfg secret delete`. Name the repository with `--repo`.");
     REPOSITORY_FROZEN = warn("repository-frozen", topic::ROLLOUT,
         "A repository is frozen, and takes no commits",
         "Run `eccfg subcluster resolve {REPO}`.");

@@ -83,6 +83,10 @@ async fn create(
         return Err(ApiError::new(Code::TooMany, format!("{user} has {TOKENS_MAX} tokens")).hint("revoke some"));
     }
     let limit = match (limit(&request)?, &caller.principal) {
+        (Some(_), _) if !request.secrets.is_empty() => return Err(invalid("a token for secrets has no other limits")),
+        (None, _) if !request.secrets.is_empty() => {
+            Some(crate::routes::secrets::token_limit(&caller, &request.secrets)?)
+        }
         (Some(limit), Principal::User { rights, .. }) => Some(within(limit, rights)),
         (limit, _) => limit,
     };

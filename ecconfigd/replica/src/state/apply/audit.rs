@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Applying;
 use crate::entry::{
-    ActorRecord, AuditOutcome, Author, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, TrustChange, rfc3339,
+    ActorRecord, AuditOutcome, Author, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, SecretChange,
+    TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -214,6 +215,9 @@ fn describe(op: &Op) -> Option<Description> {
         }
         Op::DeleteToken { id } => description("token.revoke", id),
         Op::Trust(TrustChange::EndJoinTokens { user }) => description("token.revoke-all", user),
+        Op::Secret(SecretChange::Store { record, .. }) => description("secret.set", &record.id),
+        Op::Secret(SecretChange::Destroy { id, .. }) => description("secret.destroy", id),
+        Op::Secret(SecretChange::Approve { node, .. }) => description("node.approve", node),
         Op::PutNodeToken(token) => description("node.token", &token.subcluster),
         Op::RegisterNode { record, .. } => description("node.enroll", &record.name),
         Op::Trust(TrustChange::Enrol { record, enrolment }) => {

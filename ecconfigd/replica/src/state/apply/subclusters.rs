@@ -73,9 +73,15 @@ impl Applying<'_, '_> {
                 self.table.remove(&key)?;
             }
         }
-        for prefix in
-            [keys::refs(name), keys::revisions(name), keys::commits(name), keys::parts_of(name), keys::vettings(name)]
-        {
+        for prefix in [
+            keys::refs(name),
+            keys::revisions(name),
+            keys::commits(name),
+            keys::parts_of(name),
+            keys::vettings(name),
+            keys::secrets(keys::SECRETS, name),
+            keys::secrets(keys::SEALED, name),
+        ] {
             for key in self.table.keys(&prefix)? {
                 self.table.remove(&key)?;
             }

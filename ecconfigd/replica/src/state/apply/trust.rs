@@ -56,6 +56,7 @@ impl Applying<'_, '_> {
     pub(super) fn forget_enrolment(&mut self, node: &NodeName) -> Result<(), StateError> {
         if self.view.supports_trust() {
             self.table.remove(&keys::enrolment(node))?;
+            self.table.remove(&keys::approval(node))?;
             self.table.remove(&keys::server_names(node))?;
         }
         Ok(())

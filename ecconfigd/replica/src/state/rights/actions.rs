@@ -27,6 +27,10 @@ pub enum Action<'a> {
     WritePath(&'a RepoName, &'a [u8]),
     /// The same for a file, or a part of it, that runs commands on the nodes.
     Control(&'a RepoName, &'a [u8]),
+    /// Create, grant, delete and destroy the secrets of a repository.
+    GrantSecrets(&'a RepoName),
+    /// Fetch values for a node. No account may.
+    FetchSecret(&'a NodeName),
     CreateRepo,
     /// Freeze, thaw or overwrite a repository with a copy.
     ManageRepo(&'a RepoName),
@@ -108,7 +112,8 @@ impl Grant {
             | Action::ReadAudit
             | Action::Backup
             | Action::Report(_) => self.role == Role::Admin,
-            Action::Renew => false,
+            Action::GrantSecrets(repo) => self.control && self.write.covers(repo),
+            Action::Renew | Action::FetchSecret(_) => false,
         }
     }
 }
@@ -122,6 +127,8 @@ fn describe(action: Action<'_>) -> String {
         Action::Commit(repo) => format!("commit to {repo}"),
         Action::WritePath(repo, path) => format!("change {}", file(repo, path)),
         Action::Control(repo, path) => format!("change what runs commands in {}", file(repo, path)),
+        Action::GrantSecrets(repo) => format!("manage the secrets of {repo}, which needs control over all of it"),
+        Action::FetchSecret(node) => format!("fetch secrets for {node}"),
         Action::CreateRepo => "create repositories".into(),
         Action::ManageRepo(repo) => format!("freeze, thaw, replace or delete {repo}"),
         Action::PinLeader => "pin the leadership".into(),

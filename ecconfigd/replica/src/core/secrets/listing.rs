@@ -1,0 +1,122 @@
+//! What can be shown about secrets: which versions are in use, and where. All of it blocks.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::api::{SecretInfo, SecretUse};
+use cluster::documents::secrets::Reference;
+use cluster::plan::node::Planner;
+use cluster::plan::rights::Declared;
+use cluster::plan::secrets::{Search, services_in};
+
+use super::Secrets;
+use crate::entry::{NodeRecord, RepoName, SecretId};
+use crate::error::{Error, Result};
+use crate::rollout::{self, Heads};
+use crate::state::View;
+use crate::tree_files::TreeFiles;
+
+impl Secrets<'_> {
+    /// The secrets of all repositories, without their uses.
+    pub fn all(self) -> Result<Vec<SecretInfo>> {
+        let view = self.core.view();
+        let mut all = Vec::new();
+        for (repo, known) in view.repos.iter() {
+            let mut secrets = BTreeMap::new();
+            let named = |name: &str| SecretInfo { repo: repo.to_string(), name: name.into(), ..SecretInfo::default() };
+            for Reference { name, version, grant, .. } in self.references(&view, repo, known.record.head.revision)? {
+                secrets.insert(name.clone(), SecretInfo { version: Some(version), grant, ..named(&name) });
+            }
+            let mut records = self.core.replicated().state().secrets(repo)?;
+            records.sort_by_key(|record| Reverse(record.index));
+            let in_use = if records.is_empty() { BTreeSet::new() } else { self.in_use(&view, repo)? };
+            for record in records {
+                let secret = secrets.entry(record.id.name.clone()).or_insert_with(|| named(&record.id.name));
+                let is_used = in_use.contains(&record.id);
+                secret.versions.push(record.api(is_used));
+            }
+            all.extend(secrets.into_values());
+        }
+        Ok(all)
+    }
+
+    /// The secrets of the readable repositories, with their uses in readable subclusters.
+    pub fn with_uses(self, is_readable: impl Fn(&RepoName) -> bool) -> Result<Vec<SecretInfo>> {
+        let mut all = self.all()?;
+        all.retain(|secret| secret.repo.parse::<RepoName>().is_ok_and(|repo| is_readable(&repo)));
+        let view = self.core.view();
+        for subcluster in view.targets.keys().filter(|name| is_readable(name)) {
+            let Some(targets) = view.targets_of(subcluster) else { continue };
+            let mut alike: BTreeMap<u64, (&Heads, Vec<&NodeRecord>)> = BTreeMap::new();
+            for node in view.nodes.values().filter(|node| node.subcluster == *subcluster) {
+                let target = &targets.of(&node.name).record;
+                alike.entry(target.serial).or_insert((&target.repos, Vec::new())).1.push(node);
+            }
+            for (heads, nodes) in alike.into_values() {
+                for (id, used) in self.uses(&view, subcluster, heads, &nodes)? {
+                    if let Some(secret) = all.iter_mut().find(|one| one.repo == id.repo.as_str() && one.name == id.name)
+                    {
+                        secret.uses.push(used);
+                    }
+                }
+            }
+        }
+        all.iter_mut().for_each(|secret| secret.uses.dedup());
+        Ok(all)
+    }
+
+    /// The uses on nodes that have the same target.
+    fn uses(
+        self,
+        view: &View,
+        subcluster: &RepoName,
+        heads: &Heads,
+        nodes: &[&NodeRecord],
+    ) -> Result<Vec<(SecretId, SecretUse)>> {
+        let files = rollout::files(view, subcluster, heads)?;
+        let search = Search::new(&files).map_err(Error::internal)?;
+        let mut found = Vec::new();
+        let Some(shared) = Planner::new(&files, "", None).ok().filter(|_| !search.is_empty()) else { return Ok(found) };
+        for record in nodes {
+            let (node, approved) = (record.name.as_str(), self.is_approved(record)?);
+            let services = view.judged.get(&record.name).map(Vec::as_slice).unwrap_or_default();
+            let mut planner = shared.for_node(node, subcluster.as_str());
+            for service in services_in(&files, Declared { node, services }, subcluster.as_str()) {
+                for file in search.files(&mut planner, &service).map_err(Error::internal)?.into_values() {
+                    found.extend(file.content.secrets.iter().map(|secret| {
+                        let used = SecretUse {
+                            node: node.to_owned(),
+                            service: service.name.clone(),
+                            file: file.source.path.clone(),
+                            version: secret.version.clone(),
+                            approved,
+                        };
+                        (SecretId::of(subcluster, secret), used)
+                    }));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The versions that `main` or a target names, or that a revert by the cluster could bring back.
+    pub(super) fn in_use(self, view: &View, repo: &RepoName) -> Result<BTreeSet<SecretId>> {
+        let targets = view.targets.values().chain(view.ahead.values().map(|ahead| &ahead.target));
+        let heads = targets.filter_map(|target| target.record.repos.get(repo).copied()).chain(view.head(repo));
+        let mut revisions: BTreeSet<u64> = heads.map(|head| head.revision).collect();
+        let open = rollout::revertible(self.core.replicated().state(), view, repo, repo)?;
+        revisions.extend(open.into_iter().map(|revision| revision - 1));
+        let mut found = BTreeSet::new();
+        for revision in revisions {
+            found.extend(self.references(view, repo, revision)?.iter().map(|secret| SecretId::of(repo, secret)));
+        }
+        Ok(found)
+    }
+
+    fn references(self, view: &View, repo: &RepoName, revision: u64) -> Result<Vec<Reference>> {
+        let known = view.repos.get(repo).ok_or_else(|| Error::no_repo(repo))?;
+        let reader = known.store.reader().map_err(Error::internal)?;
+        let tree = rollout::tree_at(self.core.replicated().state(), &reader, repo, revision)?;
+        Reference::all(&TreeFiles::new(reader, tree)).map_err(Error::internal)
+    }
+}

@@ -1,0 +1,158 @@
+//! Secrets: storing and destroying versions, and handing values to nodes.
+//!
+//! Invariants:
+//! * A value is encrypted before it is proposed, and is decrypted only for a node.
+//! * A fetch is decided from the node's target and enrolment. What the node reports has no part in it.
+//! * A value leaves the server only after its fetch is in the audit log.
+//!
+//! Non-goals: commits. A stored version has no effect until a commit names it (`commit/secrets.rs`).
+
+mod key;
+mod listing;
+
+use cluster::api::{SecretFetch, SecretValue, ServiceDeclaration};
+use cluster::documents::secrets::VERSION_DIGITS;
+use cluster::plan::node::Planner;
+use cluster::plan::secrets::Search;
+use cluster::sync::blocking;
+use cluster::version::Feature;
+use x509_parser::pem::Pem;
+
+use self::key::Key;
+use super::Core;
+use crate::actor::Actor;
+use crate::entry::{AuditEvent, NodeName, NodeRecord, Op, RepoName, SecretChange, SecretId, SecretRecord};
+use crate::environment::now_ms;
+use crate::error::{Error, Result};
+use crate::rollout;
+
+/// The largest value whatever the settings say: it has to fit into one log entry.
+const MAX_VALUE_BYTES: u64 = 1 << 20;
+
+#[derive(Clone, Copy)]
+pub struct Secrets<'a> {
+    core: &'a Core,
+}
+
+impl Core {
+    pub fn secrets(&self) -> Secrets<'_> {
+        Secrets { core: self }
+    }
+}
+
+impl Secrets<'_> {
+    /// Stores a new version of a secret.
+    pub async fn store(self, actor: &Actor, repo: RepoName, name: String, value: SecretValue) -> Result<SecretRecord> {
+        if value.value.len() as u64 > MAX_VALUE_BYTES {
+            return Err(Error::TooLarge { what: "the value".into(), limit_bytes: MAX_VALUE_BYTES });
+        }
+        let random = self.core.replicated().state().environment().random().map_err(Error::internal)?;
+        let id = SecretId { repo, name, version: hex::encode(&random[..VERSION_DIGITS / 2]) };
+        let author = actor.record().user;
+        let (record, sealed) = self
+            .off_thread(move |core| {
+                let expires_ms = expiry_ms(&value.value);
+                let sealed = Key::load(core.data_dir())?.seal(&id, value)?;
+                Ok((SecretRecord { id, index: 0, time_ms: now_ms(), author, expires_ms }, sealed))
+            })
+            .await?;
+        let change = SecretChange::Store { record: record.clone(), sealed };
+        self.change(actor, change, "repository", record.id.repo.as_str()).await?;
+        Ok(record)
+    }
+
+    /// Removes the value of a version that nothing uses.
+    pub async fn destroy(self, actor: &Actor, id: SecretId) -> Result<()> {
+        self.core.catch_up().await?;
+        let (view, repo) = (self.core.view(), id.repo.clone());
+        let head = view.head(&repo).ok_or_else(|| Error::no_repo(&repo))?.commit;
+        if self.off_thread(move |core| core.secrets().in_use(&view, &repo)).await?.contains(&id) {
+            return Err(Error::NotPossible(format!("{id} is in use: on main, in a target, or for a pending revert")));
+        }
+        let name = id.to_string();
+        self.change(actor, SecretChange::Destroy { id, head }, "version", &name).await
+    }
+
+    /// Lets the machine that has a node's name at present fetch values.
+    pub async fn approve(self, actor: &Actor, node: &NodeName) -> Result<()> {
+        self.core.catch_up().await?;
+        let joined_time_ms = self.core.nodes().get(node)?.joined_time_ms;
+        self.change(actor, SecretChange::Approve { node: node.clone(), joined_time_ms }, "node", node.as_str()).await
+    }
+
+    /// Whether an administrator has vouched for the name of a node. A voter has the key anyway.
+    pub fn is_approved(self, node: &NodeRecord) -> Result<bool> {
+        let (view, state) = (self.core.view(), self.core.replicated().state());
+        let member = view.members.get(&node.name);
+        // The record of a server's join follows the join itself.
+        let enrolment =
+            state.enrolment(&node.name)?.filter(|known| member.is_none_or(|member| member.token == known.token));
+        Ok(member.is_some_and(|member| member.voter)
+            || enrolment.is_some_and(|enrolment| enrolment.bound)
+            || state.approval(&node.name)? == Some(node.joined_time_ms))
+    }
+
+    /// A value for the node that asks.
+    pub async fn fetch(self, actor: &Actor, node: NodeName, request: SecretFetch) -> Result<SecretValue> {
+        // A server that lags may not know that a grant has ended.
+        self.core.catch_up().await?;
+        let detail = format!("for {}", request.service);
+        let (id, value) = self
+            .off_thread(move |core| {
+                let key = Key::load(core.data_dir())?;
+                let id = core.secrets().permit(&node, &request)?;
+                let missing =
+                    || Error::NotPossible(format!("the servers have no value for {id}; set the secret again"));
+                let value = key.open(&id, core.replicated().state().sealed(&id)?.ok_or_else(missing)?)?;
+                Ok((id, value))
+            })
+            .await?;
+        self.core.audit().record(vec![AuditEvent { detail, ..actor.event("secret.fetch", id.to_string()) }]).await?;
+        Ok(value)
+    }
+
+    /// The version that a node asks for, if it may have it. Blocks.
+    fn permit(self, node: &NodeName, request: &SecretFetch) -> Result<SecretId> {
+        let SecretFetch { name, version, service, from } = request;
+        let record = self.core.nodes().get(node)?;
+        if !self.is_approved(&record)? {
+            return Err(Error::Forbidden(format!(
+                "{node} was not enrolled with a token for its name, and gets no secrets until an administrator runs \
+                 `eccfg node approve {node}`"
+            )));
+        }
+        let target = self.core.watches().target(node)?;
+        let files = rollout::files(&self.core.view(), &record.subcluster, &target.record.repos)?;
+        let mut planner =
+            Planner::new(&files, node.as_str(), Some(record.subcluster.as_str())).map_err(Error::internal)?;
+        let declared = ServiceDeclaration { installs: vec![from.clone()], ..ServiceDeclaration::default() };
+        let found = Search::new(&files).and_then(|search| search.files(&mut planner, &declared));
+        let mut used = found.map_err(Error::internal)?.into_values().flat_map(|file| file.content.secrets);
+        let Some(secret) = used.find(|secret| secret.name == *name && secret.version == *version) else {
+            return Err(Error::Forbidden(format!(
+                "the target of {node} does not use this version of the secret {name}"
+            )));
+        };
+        match planner.secret_refusal(&secret, service, from) {
+            Some(finding) => Err(Error::Forbidden(finding.message)),
+            None => Ok(SecretId::of(&record.subcluster, &secret)),
+        }
+    }
+
+    async fn change(self, actor: &Actor, change: SecretChange, kind: &'static str, name: &str) -> Result<()> {
+        self.core.replicated().require(Feature::Secrets)?;
+        self.core.replicated().propose_simple(actor, Op::Secret(change), kind, name).await
+    }
+
+    async fn off_thread<T: Send + 'static>(self, work: impl FnOnce(&Core) -> Result<T> + Send + 'static) -> Result<T> {
+        let core = self.core.clone();
+        blocking(move || work(&core)).await.map_err(Error::internal)?
+    }
+}
+
+/// When the first of the certificates in a text expires.
+fn expiry_ms(text: &str) -> Option<u64> {
+    let blocks = Pem::iter_from_buffer(text.as_bytes()).map_while(std::result::Result::ok);
+    let ends = blocks.filter_map(|pem| Some(pem.parse_x509().ok()?.validity().not_after.timestamp()));
+    ends.min().map(|seconds| u64::try_from(seconds).unwrap_or(0) * 1000)
+}
