@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[command(next_help_heading = "Common options")]
 pub struct CommonOptions {
     /// A server of the cluster; repeat it for more, tried in order [env: ECCFG_SERVER, comma-separated]
-    #[arg(long, alias = "s", value_name = "URL", global = true)]
+    #[arg(long, aliases = ["s", "se"], value_name = "URL", global = true)]
     pub server: Vec<String>,
     /// The certificate of the cluster's CA [env: ECCFG_CA]
     #[arg(long, alias = "c", value_name = "FILE", global = true)]

@@ -33,8 +33,8 @@ pub mod print;
 pub mod recipes;
 pub mod schema;
 pub mod search_path;
-pub mod services;
 pub mod secrets;
+pub mod services;
 pub(crate) mod text;
 pub mod tree;
 

@@ -7,6 +7,6 @@ pub mod daemons;
 pub mod gate;
 pub mod node;
 pub mod rights;
-pub mod services;
 pub mod secrets;
+pub mod services;
 pub mod templates;

@@ -245,7 +245,7 @@ impl Agent {
             has_waited: self.has_attempted,
             cut_off: self.cluster.cut_off.borrow_and_update().then(Instant::now),
         };
-        let attempted = updater.attempt(&situation, &self.cluster, debounce).await;
+        let attempted = super::secrets::attempt(updater, &situation, &self.cluster, debounce).await;
         self.publish_deadline(updater);
         attempted
     }

@@ -19,9 +19,11 @@ pub mod fault;
 mod follow;
 mod held;
 pub(crate) mod install;
+mod mask;
 pub(crate) mod recipe_steps;
 mod renewal;
 mod report;
+mod secrets;
 mod servers;
 mod services;
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Runs a request until the agent stops, or has to go back: a request that is never answered must delay neither.
-    async fn unless_urgent<T>(&self, request: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn unless_urgent<T>(&self, request: impl Future<Output = T>) -> Option<T> {
         let mut cut_off = self.cut_off.clone();
         tokio::select! {
             biased;

@@ -39,6 +39,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         role: None,
         paths: Vec::new(),
         read: Vec::new(),
+        secrets: Vec::new(),
     };
     let created = client.create_token(&request).await?;
     keep.store(&config, &created.token, &client.preferred_server(), client.ca_pem())?;

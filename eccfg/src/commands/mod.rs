@@ -36,6 +36,7 @@ mod revert;
 mod rollback;
 mod rollout;
 mod running;
+mod secret;
 mod show;
 mod silence;
 mod status;
@@ -83,6 +84,7 @@ pub enum Command {
     Clone(clone::Args),
     Overlay(overlay::Args),
     Put(put::Args),
+    Secret(secret::Args),
     Log(log::Args),
     Show(show::Args),
     Effective(effective::Args),
@@ -152,6 +154,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Clone(args) => clone::run(&args, cx).await,
         Command::Overlay(args) => overlay::run(&args, cx).await,
         Command::Put(args) => put::run(&args, cx).await,
+        Command::Secret(args) => secret::run(&args, cx).await,
         Command::Log(args) => log::run(&args, cx).await,
         Command::Show(args) => show::run(&args, cx).await,
         Command::Effective(args) => effective::run(&args, cx).await,

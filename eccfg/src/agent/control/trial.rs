@@ -121,7 +121,7 @@ impl Updater {
             return Ok(Err(busy));
         }
         let target = Target { serial: self.record.get().applied_serial, repos, frozen: Vec::new() };
-        let update = Update::plain(&target, self.changed_since_applied(&target)?);
+        let update = Update { is_trial: true, ..Update::plain(&target, self.changed_since_applied(&target)?) };
         if self.only_unchanged && !self.is_clean().await? {
             return refused("there are local edits, and autoupdate is \"ifunchanged\"".into());
         }

@@ -47,6 +47,9 @@ pub(crate) struct Known {
     pub(crate) installed: BTreeSet<String>,
     /// Those that were edited or deleted by hand, each with the state in which it was installed.
     pub(crate) edited: BTreeMap<String, FileState>,
+    /// Those that have a secret.
+    #[serde(default)]
+    pub(crate) secret: BTreeSet<String>,
 }
 
 /// Which files are wanted, and where new ones belong.
@@ -289,6 +292,10 @@ impl Search<'_> {
                 return Ok(());
             }
             Kind::Link { target } => Content::Link(target.clone().into_bytes()),
+            Kind::File { .. } if self.selection.known.as_ref().is_some_and(|known| known.secret.contains(path)) => {
+                self.leave_out(path, "it has a secret; change its template, or run `eccfg secret set`");
+                return Ok(());
+            }
             Kind::File { .. } if has_private_key(&data) => {
                 self.leave_out(path, "it has a private key");
                 return Ok(());

@@ -32,7 +32,7 @@ impl InstallError {
                 FileError::Poisoned { path } => Some(path),
             },
             Self::Access(error) | Self::Journal(JournalError::Access(error)) => Path::new(error.path()).parent(),
-            Self::Journal(_) | Self::Template(_) => None,
+            Self::Journal(_) | Self::Template(_) | Self::MissingSecrets(_) => None,
         }
     }
 }

@@ -40,7 +40,12 @@ impl Installer {
             (path, state)
         };
         let installed = directories.iter().flat_map(|directory| below(&self.inventory.files, directory));
-        Known { edited: edited.map(accepted).collect(), installed: installed.map(|(path, _)| path.clone()).collect() }
+        let secret = self.inventory.files.iter().filter(|(_, file)| !file.secrets.is_empty());
+        Known {
+            secret: secret.map(|(path, _)| path.clone()).collect(),
+            edited: edited.map(accepted).collect(),
+            installed: installed.map(|(path, _)| path.clone()).collect(),
+        }
     }
 
     /// Records that the present edits of these files are committed, or forgets that.

@@ -38,6 +38,9 @@ pub(crate) struct Inventory {
     /// The paths at which `.files.toml` allows no file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) absent: BTreeMap<String, AbsentFile>,
+    /// Files with secrets that no service has any more. They are removed when no way back needs them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) abandoned: BTreeSet<String>,
 }
 
 /// The entry of `install` that an absent file belongs to.
@@ -60,6 +63,9 @@ pub(crate) struct InstalledFile {
     pub(crate) to: String,
     /// The file of the working copy that it was made from.
     pub(crate) layer: String,
+    /// The secrets in it, as `NAME@VERSION`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) secrets: BTreeSet<String>,
     #[serde(flatten)]
     pub(crate) state: FileState,
 }

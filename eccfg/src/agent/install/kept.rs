@@ -65,6 +65,8 @@ impl Installer {
                 state: installed.state.clone(),
                 data: journal.content(&installed.state).to_vec(),
                 is_template: false,
+                secrets: installed.secrets.clone(),
+                placeholders: None,
             };
             wanted.files.insert(path.clone(), file);
             scope.insert(path.clone());

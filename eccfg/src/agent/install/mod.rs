@@ -30,6 +30,7 @@ mod plan;
 pub(crate) mod preview;
 mod saved;
 pub(crate) mod sealed;
+mod secrets;
 mod wanted;
 mod whole;
 
@@ -69,6 +70,7 @@ pub(crate) struct Installer {
     /// The agent's directories, in which nothing is installed, as they are configured and without links.
     own: Vec<String>,
     inventory: Inventory,
+    secrets: secrets::Store,
     /// False after a failed write of the inventory.
     is_stored: bool,
     /// The installation that has begun.
@@ -96,6 +98,8 @@ pub(crate) enum InstallError {
     Access(#[from] AccessError),
     #[error(transparent)]
     Template(ConfError),
+    #[error("the values of secrets have to be fetched")]
+    MissingSecrets(Vec<cluster::api::SecretFetch>),
 }
 
 /// Where a check finds the files that are about to be installed.
@@ -108,6 +112,8 @@ pub(crate) struct Preview {
 /// The tree that is to be installed.
 pub(crate) struct Request<'a> {
     pub(crate) files: &'a dyn Files,
+    /// It is only checked, so it needs no value that the node lacks.
+    pub(crate) is_trial: bool,
     pub(crate) revisions: Revisions,
     pub(crate) node: &'a str,
     /// That of the certificate.
@@ -152,6 +158,7 @@ impl Installer {
             data: data.to_owned(),
             own: others.iter().chain([&data]).flat_map(|path| [path.display().to_string(), real_path(path)]).collect(),
             inventory: Inventory::load(data),
+            secrets: secrets::Store::open(data),
             is_stored: true,
             begun: Journal::load(&data.join(BEGUN))?,
             next: None,
@@ -173,7 +180,7 @@ impl Installer {
         let (wanted, undone) = match self.desire(request) {
             Ok(desired) => desired,
             // The target is not at fault, so it is not rejected.
-            Err(WantedError::Unfinished(error)) => return Err(InstallError::Template(error)),
+            Err(WantedError::Later(error)) => return Err(*error),
             Err(error) => return Ok(Err(error.into())),
         };
         self.replaceable = std::mem::take(&mut self.discarded);
@@ -193,7 +200,9 @@ impl Installer {
         let changed =
             request.changed.filter(|changed| self.discarded.is_empty() && !planner.has_other_layers(before, changed));
         let scope = changed.map(touched).filter(|scope| wanted::stand_alone(scope, &self.inventory));
-        Ok((wanted::files_at(&mut planner, targets, scope.as_ref())?, undone))
+        let mut wanted = wanted::files_at(&mut planner, targets, scope.as_ref())?;
+        self.secrets.reveal(&mut planner, &mut wanted, request.is_trial)?;
+        Ok((wanted, undone))
     }
 
     fn plan_wanted(
@@ -355,6 +364,7 @@ impl Installer {
         let is_other = self.inventory.replace(&plan.earlier, &plan.inventory);
         self.is_stored &= !is_other && plan.changes.is_empty();
         self.inventory.adopted.retain(|path, _| !plan.services.values().any(|paths| paths.contains(path)));
+        self.inventory.note_abandoned(plan);
         remove_unused_directories(plan, &mut self.inventory);
         if let Some(journal) = &self.begun {
             fault::point("agent.installing");

@@ -39,11 +39,16 @@ impl Saved {
     /// The content of a saved file; `None` if its copy was removed or changed. A link needs none.
     pub(super) fn find(&self, path: &str, state: &FileState) -> Option<Vec<u8>> {
         let Kind::File { sha256, .. } = &state.kind else { return Some(Vec::new()) };
+        self.copies(path).iter().filter_map(|copy| std::fs::read(copy).ok()).find(|data| access::hash(data) == *sha256)
+    }
+
+    /// The regular files that may be copies of a path.
+    pub(super) fn copies(&self, path: &str) -> Vec<PathBuf> {
         let (above, name) = access::split(path);
         let numbered = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with(name);
-        let copies = std::fs::read_dir(self.directory(above)).ok()?.filter_map(Result::ok).filter(numbered);
-        let files = copies.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
-        files.filter_map(|entry| std::fs::read(entry.path()).ok()).find(|data| access::hash(data) == *sha256)
+        let entries = std::fs::read_dir(self.directory(above)).into_iter().flatten().filter_map(Result::ok);
+        let files = entries.filter(numbered).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+        files.map(|entry| entry.path()).collect()
     }
 
     /// The directory for copies from this one. Where a copy of a file has its name, it gets another.

@@ -88,6 +88,7 @@ impl Machine {
         let request = Request {
             files,
             revisions: [("default".to_owned(), self.revision)].into(),
+            is_trial: false,
             node: "n1",
             subcluster: "default",
             targets: &self.targets,
@@ -362,6 +363,7 @@ fn link_to_the_same_file_is_no_difference() {
         to: machine.path(""),
         layer: "default/app/a".into(),
         state: wanted,
+        secrets: Default::default(),
     };
     assert!(!decide::is_edited(&machine.path("a"), &installed));
 }

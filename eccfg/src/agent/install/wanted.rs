@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster::documents::schema::agent::Install;
 use cluster::documents::{ConfError, FileKind, Files};
 use cluster::plan::node::Planner;
-use cluster::plan::templates::{EXTENSION, LayerFile};
+use cluster::plan::templates::{EXTENSION, LayerFile, PlannedContent};
 use nix::unistd::{getegid, geteuid};
 
+use super::InstallError;
 use super::access::{FileState, Kind, hash};
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
+use super::secrets::{self, Placeholders};
 use crate::ownership::{self, OwnershipError};
 
 /// A directory of `agent.toml` that files are installed into, with what the machine says about its owner.
@@ -61,12 +63,22 @@ pub(crate) struct WantedFile {
     pub(crate) data: Vec<u8>,
     /// Its source is no copy of it alone: it is a template, or one file for several.
     pub(crate) is_template: bool,
+    /// The secrets in it, as `NAME@VERSION`.
+    pub(crate) secrets: BTreeSet<String>,
+    /// `None` once `data` has their values.
+    pub(crate) placeholders: Option<Placeholders>,
 }
 
 impl WantedFile {
     /// Its entry in the inventory, once it is installed with this state.
     pub(super) fn installed(&self, state: FileState) -> InstalledFile {
-        InstalledFile { from: self.from.clone(), to: self.to.clone(), layer: self.layer.clone(), state }
+        InstalledFile {
+            from: self.from.clone(),
+            to: self.to.clone(),
+            layer: self.layer.clone(),
+            secrets: self.secrets.clone(),
+            state,
+        }
     }
 }
 
@@ -74,9 +86,9 @@ impl WantedFile {
 pub(crate) enum WantedError {
     #[error(transparent)]
     Conf(#[from] ConfError),
-    /// A template that may succeed later.
+    /// No fault of the tree, so it may succeed later.
     #[error(transparent)]
-    Unfinished(ConfError),
+    Later(Box<InstallError>),
     #[error("{service}: the owner of {to}")]
     Owner { service: String, to: String, source: OwnershipError },
     #[error("{layer}: the link to {target} leads out of {to}")]
@@ -207,8 +219,8 @@ pub(super) fn files_at(
     Ok(Wanted { files: wanted, absent, scope: scope.cloned() })
 }
 
-fn failure(planner: &Planner<'_>, error: ConfError) -> WantedError {
-    if planner.is_worth_retrying() { WantedError::Unfinished(error) } else { error.into() }
+pub(super) fn failure(planner: &Planner<'_>, error: ConfError) -> WantedError {
+    if planner.is_worth_retrying() { WantedError::Later(Box::new(InstallError::Template(error))) } else { error.into() }
 }
 
 fn read(
@@ -219,30 +231,33 @@ fn read(
     file: LayerFile,
 ) -> Result<WantedFile, WantedError> {
     let is_template = file.is_template() || file.item.is_some();
-    let (kind, data) = match &file.kind {
+    let (kind, content) = match &file.kind {
         FileKind::Link(link) => {
             let link = String::from_utf8_lossy(link).into_owned();
             if !stays_inside(&link, name, &target.install.to) {
                 return Err(WantedError::Link { layer: file.path, target: link, to: target.install.to.clone() });
             }
-            (Kind::Link { target: link }, Vec::new())
+            (Kind::Link { target: link }, PlannedContent::default())
         }
         FileKind::File { executable } => {
-            let data = planner.content(&file).map_err(|error| failure(planner, error))?;
-            (
-                Kind::File { sha256: hash(&data), mode: permissions.file_mode(*executable) & file.mode.unwrap_or(!0) },
-                data,
-            )
+            let content = planner.planned(&file).map_err(|error| failure(planner, error))?;
+            // Neither a recipe nor a default knows that a file has a secret.
+            let widest = if content.secrets.is_empty() || target.own.mode { !0 } else { 0o700 };
+            let mode = permissions.file_mode(*executable) & file.mode.unwrap_or(!0) & widest;
+            (Kind::File { sha256: hash(&content.data), mode }, content)
         }
     };
     Ok(WantedFile {
         service: target.service.clone(),
         from: target.install.from.clone(),
         to: target.install.to.clone(),
-        layer: file.path,
+        layer: file.path.clone(),
         state: FileState { uid: permissions.uid, gid: permissions.gid, kind },
-        data,
+        data: content.data,
         is_template,
+        secrets: content.secrets.iter().map(|secret| secrets::key(&secret.name, &secret.version)).collect(),
+        placeholders: (!content.secrets.is_empty())
+            .then_some(Placeholders { template: file, secrets: content.secrets }),
     })
 }
 

@@ -280,7 +280,8 @@ impl Tail {
     }
 
     fn into_text(mut self) -> String {
-        let text = String::from_utf8_lossy(self.bytes.make_contiguous()).trim_end().to_owned();
+        let masked = crate::agent::mask::apply(self.bytes.make_contiguous(), self.cut);
+        let text = String::from_utf8_lossy(&masked).trim_end().to_owned();
         if self.cut { format!("[…]\n{text}") } else { text }
     }
 }

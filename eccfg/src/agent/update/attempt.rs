@@ -147,7 +147,7 @@ impl Updater {
         let applied = &self.record.get().applied;
         let way_back =
             newest.and_then(|newest| self.way_back.offer(applied, &target.repos, &newest.timers, newest.received));
-        let update = Update { target, changed, reverted, way_back };
+        let update = Update { target, changed, reverted, way_back, is_trial: false };
         let mut outcome = self.update_to(&update, debounce).await?;
         if outcome == Outcome::Rejected && self.is_revert && self.discard_affected_edits().await? {
             self.forget_rejected();

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cluster::api::{FailureCause, NodeFailure};
+use cluster::api::{ClientError, FailureCause, NodeFailure, SecretFetch};
 use cluster::error::Chain;
 use repos::worktree::WorktreeError;
 
@@ -23,6 +23,8 @@ pub(crate) enum UpdaterError {
     Record(#[from] RecordError),
     #[error(transparent)]
     Update(#[from] update::UpdateError),
+    #[error("cannot fetch the secret {name}", name = .0.name)]
+    Secret(Box<SecretFetch>, #[source] Box<ClientError>),
     #[error("the installed files")]
     Install(#[from] InstallError),
 }
@@ -31,12 +33,16 @@ impl UpdaterError {
     /// True if no server answers. The report of that could not be delivered either.
     pub(crate) fn is_outage(&self) -> bool {
         matches!(self, UpdaterError::Update(update::UpdateError::Server(error)) if error.is_temporary())
+            || matches!(self, UpdaterError::Secret(_, error) if error.is_temporary() && error.status() != Some(500))
     }
 
     pub(crate) fn failure(&self) -> NodeFailure {
         let path = match self {
             UpdaterError::Record(RecordError::Write(path, _)) | UpdaterError::Worktree(path, _) => Some(path.as_path()),
             UpdaterError::Install(error) => error.directory(),
+            UpdaterError::Secret(request, _) => {
+                return NodeFailure { service: Some(request.service.clone()), ..FailureCause::Other.into() };
+            }
             _ => None,
         };
         cause::of_disk(self, path).unwrap_or_else(|| FailureCause::Other.into())

@@ -68,6 +68,7 @@ impl Updater {
         let changed = (self.planned_at.as_ref() == Some(applied)).then(|| update.changed.clone());
         let (revisions, reverted, keep_as) =
             (revisions_of(&update.target.repos), update.reverted.clone(), update.way_back);
+        let is_trial = update.is_trial;
         let plan = move |installer: &mut Installer| -> Result<_, UpdaterError> {
             let files = &CommittedFiles::at(&wc, &commits)?;
             // The objects of the accepted revisions may be missing, as after the store was made anew.
@@ -78,6 +79,7 @@ impl Updater {
             let (node, subcluster, targets, before, reverted) = (&*node, &*subcluster, &*targets, &before, &reverted);
             Ok(installer.plan(&Request {
                 files,
+                is_trial,
                 revisions,
                 node,
                 subcluster,

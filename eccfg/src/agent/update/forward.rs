@@ -41,12 +41,14 @@ pub(crate) struct Update<'a> {
     pub(crate) reverted: Reverted,
     /// The number of the [way back](super::way_back), if the target may still be taken back.
     pub(crate) way_back: Option<u64>,
+    /// It is only checked, and never applied.
+    pub(crate) is_trial: bool,
 }
 
 impl<'a> Update<'a> {
     /// One that reverts nothing, and is final.
     pub(crate) fn plain(target: &'a Target, changed: BTreeSet<String>) -> Self {
-        Update { target, changed, reverted: Reverted::default(), way_back: None }
+        Update { target, changed, reverted: Reverted::default(), way_back: None, is_trial: false }
     }
 }
 

@@ -1,5 +1,6 @@
 //! `eccfg node …`: the machines of the cluster.
 
+pub mod approve;
 pub mod demote;
 pub mod discard;
 pub mod enroll;
@@ -73,6 +74,7 @@ pub struct Args {
 enum NodeCommand {
     Token(token::Args),
     Enroll(enroll::Args),
+    Approve(approve::Args),
     List(list::Args),
     Promote(promote::Args),
     Demote(demote::Args),
@@ -87,6 +89,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     match &args.command {
         NodeCommand::Token(args) => token::run(args, cx).await,
         NodeCommand::Enroll(args) => enroll::run(args, cx).await,
+        NodeCommand::Approve(args) => approve::run(args, cx).await,
         NodeCommand::List(args) => list::run(args, cx).await,
         NodeCommand::Promote(args) => promote::run(args, cx).await,
         NodeCommand::Demote(args) => demote::run(args, cx).await,

@@ -31,17 +31,23 @@ pub struct Args {
     /// Allow it to read only these files, and those of --path. Alone, it implies --role reader
     #[arg(long, value_name = "REPO:GLOB")]
     read: Vec<String>,
+    /// Allow it only to set new values of this secret; repeat it for more
+    #[arg(long = "secret", value_name = "[REPO:]NAME", conflicts_with_all = ["role", "paths", "read"])]
+    secrets: Vec<String>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let repo = cx.repo_or_outer(None, wc.as_ref());
+    let in_full = |name: &String| if name.contains(':') { name.clone() } else { format!("{repo}:{name}") };
     let request = TokenRequest {
         name: args.name.clone(),
         ttl: args.ttl.map(|ttl| ttl.to_string()),
         role: args.role.map(Into::into),
         paths: args.paths.clone(),
         read: args.read.clone(),
+        secrets: args.secrets.iter().map(in_full).collect(),
     };
     let created = client.create_token(&request).await?;
     if cx.ui.json() {
@@ -49,7 +55,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     } else {
         cx.ui.line(&created.token)?;
     }
-    if args.role.is_none() && args.paths.is_empty() && args.read.is_empty() {
+    if args.role.is_none() && args.paths.is_empty() && args.read.is_empty() && args.secrets.is_empty() {
         cx.ui.note(
             "this token has no limits: it can do all that your account can. --role, --path and --read set limits",
         );

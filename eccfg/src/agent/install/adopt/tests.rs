@@ -152,6 +152,6 @@ fn only_public_differences_are_found() {
 /// The agent has installed all wanted files, and some were edited since.
 fn after_edits(wanted: &BTreeMap<String, WantedFile>, edited: &[&str]) -> Selection {
     let edited = edited.iter().map(|path| ((*path).to_owned(), wanted[*path].state.clone())).collect();
-    let known = Known { installed: wanted.keys().cloned().collect(), edited };
+    let known = Known { installed: wanted.keys().cloned().collect(), edited, ..Known::default() };
     Selection { known: Some(known), named: Vec::new(), layer: "default".into() }
 }

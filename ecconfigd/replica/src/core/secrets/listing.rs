@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster::api::{SecretInfo, SecretUse};
 use cluster::documents::secrets::Reference;
 use cluster::plan::node::Planner;
-use cluster::plan::rights::Declared;
-use cluster::plan::secrets::{Search, services_in};
+use cluster::plan::secrets::Search;
+use cluster::plan::services::Catalog;
 
 use super::Secrets;
 use crate::entry::{NodeRecord, RepoName, SecretId};
@@ -77,11 +77,12 @@ impl Secrets<'_> {
         let search = Search::new(&files).map_err(Error::internal)?;
         let mut found = Vec::new();
         let Some(shared) = Planner::new(&files, "", None).ok().filter(|_| !search.is_empty()) else { return Ok(found) };
+        let catalog = Catalog::new(&files);
         for record in nodes {
             let (node, approved) = (record.name.as_str(), self.is_approved(record)?);
             let services = view.judged.get(&record.name).map(Vec::as_slice).unwrap_or_default();
             let mut planner = shared.for_node(node, subcluster.as_str());
-            for service in services_in(&files, Declared { node, services }, subcluster.as_str()) {
+            for service in catalog.declarations(node, services) {
                 for file in search.files(&mut planner, &service).map_err(Error::internal)?.into_values() {
                     found.extend(file.content.secrets.iter().map(|secret| {
                         let used = SecretUse {

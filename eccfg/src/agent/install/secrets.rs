@@ -1,0 +1,202 @@
+//! The values that this node has fetched, in `secrets/` of the agent's data directory: one JSON file for each version.
+//!
+//! Invariants: a value and its filtered forms are [masked](mask) before any command can see them. A value stays for as
+//! long as an installed file or a way back has it, so a node needs no server to install the same files again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use cluster::api::{SecretFetch, SecretValue};
+use cluster::documents::secrets::Reference;
+use cluster::os::files::{self, FileError};
+use cluster::plan::node::Planner;
+use cluster::plan::templates::{LayerFile, SecretValues};
+use serde::{Deserialize, Serialize};
+
+use super::access::{self, Kind, hash};
+use super::inventory::Inventory;
+use super::plan::Plan;
+use super::saved::Saved;
+use super::wanted::{Wanted, WantedError, WantedFile, failure};
+use super::{InstallError, Installer};
+use crate::agent::mask;
+
+const DIRECTORY: &str = "secrets";
+
+/// A wanted file that still has placeholders.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Placeholders {
+    pub(super) template: LayerFile,
+    pub(super) secrets: Vec<Reference>,
+}
+
+/// A file of the store. It has either a value, or the forms and paths of a set of values.
+#[derive(Default, Serialize, Deserialize)]
+struct Held {
+    value: String,
+    /// What filters have made of it.
+    forms: BTreeSet<String>,
+    /// The files of the machine that have had it.
+    paths: BTreeSet<String>,
+}
+
+impl Held {
+    fn texts(&self) -> impl Iterator<Item = &str> {
+        self.forms.iter().chain([&self.value]).map(String::as_str)
+    }
+
+    fn is_in(&self, data: &[u8]) -> bool {
+        let content = String::from_utf8_lossy(data);
+        self.texts().flat_map(mask::telling_lines).any(|line| content.contains(line))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Store {
+    directory: PathBuf,
+}
+
+/// The name of a version in the store and in the inventory.
+pub(super) fn key(name: &str, version: &str) -> String {
+    format!("{name}@{version}")
+}
+
+impl Store {
+    pub(super) fn open(data: &Path) -> Self {
+        let store = Self { directory: data.join(DIRECTORY) };
+        for held in store.keys().iter().filter_map(|key| store.read(key)) {
+            held.texts().for_each(mask::add);
+        }
+        store
+    }
+
+    fn keys(&self) -> Vec<String> {
+        let entries = self.directory.read_dir().into_iter().flatten().filter_map(Result::ok);
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    }
+
+    /// One that cannot be read is fetched again.
+    fn read(&self, key: &str) -> Option<Held> {
+        serde_json::from_slice(&std::fs::read(self.directory.join(key)).ok()?).ok()
+    }
+
+    fn write(&self, key: &str, held: &Held) -> Result<(), FileError> {
+        held.texts().for_each(mask::add);
+        files::create_dirs(&self.directory, 0o700)?;
+        files::write_atomic(&self.directory.join(key), &serde_json::to_vec(held).expect("texts are JSON"), 0o600)
+    }
+
+    /// Replaces the placeholders of a plan. A trial run keeps those of a file with a value that the node lacks.
+    pub(super) fn reveal(
+        &self,
+        planner: &mut Planner<'_>,
+        wanted: &mut Wanted,
+        is_trial: bool,
+    ) -> Result<(), WantedError> {
+        let mut missing = BTreeMap::new();
+        for (path, file) in &mut wanted.files {
+            let Some(Placeholders { template, secrets }) = file.placeholders.take() else { continue };
+            let mut values = SecretValues::new();
+            for secret in &secrets {
+                if let Some(finding) = planner.secret_refusal(secret, &file.service, &file.layer) {
+                    return Err(WantedError::Conf(cluster::documents::ConfError::Refused(finding.into())));
+                }
+                let (name, version) = (secret.name.clone(), secret.version.clone());
+                if let Some(held) = self.read(&key(&name, &version)) {
+                    values.insert(name, SecretValue { value: held.value });
+                } else {
+                    let fetch = SecretFetch { name, version, service: file.service.clone(), from: file.from.clone() };
+                    missing.insert(secret.name.clone(), fetch);
+                }
+            }
+            if values.len() == secrets.len() {
+                let revealed = planner.reveal(&template, values).map_err(|error| failure(planner, error))?;
+                self.remember(path, file, &revealed.forms)
+                    .map_err(|error| WantedError::Later(Box::new(error.into())))?;
+                file.data = revealed.text.into_bytes();
+                if let Kind::File { sha256, .. } = &mut file.state.kind {
+                    *sha256 = hash(&file.data);
+                }
+            }
+        }
+        if missing.is_empty() || is_trial {
+            return Ok(());
+        }
+        Err(WantedError::Later(Box::new(InstallError::MissingSecrets(missing.into_values().collect()))))
+    }
+
+    /// Records where the secrets of a file go, and in which forms.
+    fn remember(&self, path: &str, file: &WantedFile, forms: &[String]) -> Result<(), FileError> {
+        let key = forms_key(&file.secrets);
+        let mut held = self.read(&key).unwrap_or_default();
+        let known = held.forms.len();
+        held.forms.extend(forms.iter().cloned());
+        if held.paths.insert(path.to_owned()) || held.forms.len() > known { self.write(&key, &held) } else { Ok(()) }
+    }
+}
+
+/// Forms have to leave the node with the first of their secrets, so each set of versions has a file for them.
+fn forms_key(secrets: &BTreeSet<String>) -> String {
+    format!("forms-{}", hash(Vec::from_iter(secrets.iter().cloned()).join(" ").as_bytes()))
+}
+
+impl Inventory {
+    /// Notes the files with secrets that an update forgets, because no service has them any more. A file that the
+    /// machine had before with the same content is the machine's.
+    pub(super) fn note_abandoned(&mut self, plan: &Plan) {
+        for (path, file) in plan.earlier.files.iter().filter(|(_, file)| !file.secrets.is_empty()) {
+            let is_handled = self.files.contains_key(path) || plan.services.values().any(|paths| paths.contains(path));
+            let former = plan.earlier.former.get(path).and_then(|former| content_of(&former.state.kind));
+            if !is_handled && former != content_of(&file.state.kind) {
+                self.abandoned.insert(path.clone());
+            }
+        }
+    }
+}
+
+fn content_of(kind: &Kind) -> Option<&str> {
+    if let Kind::File { sha256, .. } = kind { Some(sha256) } else { None }
+}
+
+impl Installer {
+    pub(crate) fn add_secret(&self, fetch: &SecretFetch, value: SecretValue) -> Result<(), InstallError> {
+        Ok(self.secrets.write(&key(&fetch.name, &fetch.version), &Held { value: value.value, ..Held::default() })?)
+    }
+
+    /// Removes every copy of the values that no installed file has. The caller knows that no way back needs them.
+    pub(crate) fn remove_unused_secrets(&mut self) -> Result<(), InstallError> {
+        let keys = self.secrets.keys();
+        if keys.is_empty() || self.current().is_some() {
+            return Ok(());
+        }
+        for path in self.inventory.abandoned.iter().filter(|path| !self.inventory.files.contains_key(*path)) {
+            match access::state(path) {
+                Ok(Some(_)) => access::remove(path)?,
+                Err(error) if !error.is_obstacle() => return Err(error.into()),
+                _ => continue,
+            }
+            tracing::info!(path, "removed a file with a secret, which no service installs any more");
+        }
+        self.is_stored &= std::mem::take(&mut self.inventory.abandoned).is_empty();
+        self.store()?;
+        let sets = self.inventory.files.values().map(|file| &file.secrets).filter(|secrets| !secrets.is_empty());
+        let used: BTreeSet<String> = sets.flat_map(|set| set.iter().cloned().chain([forms_key(set)])).collect();
+        for key in keys.iter().filter(|key| !used.contains(*key)) {
+            self.remove_saved_copies(&self.secrets.read(key).unwrap_or_default())?;
+            files::remove(&self.secrets.directory.join(key))?;
+        }
+        Ok(())
+    }
+
+    /// Edits by hand were saved with the value in them. What the machine had before the agent came stays.
+    fn remove_saved_copies(&self, held: &Held) -> Result<(), FileError> {
+        let originals: BTreeSet<&str> =
+            self.inventory.former.values().filter_map(|former| content_of(&former.state.kind)).collect();
+        for copy in held.paths.iter().flat_map(|path| Saved::new(&self.data).copies(path)) {
+            if std::fs::read(&copy).is_ok_and(|data| held.is_in(&data) && !originals.contains(hash(&data).as_str())) {
+                files::remove(&copy)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,54 @@
+//! Hides secrets in the output of commands.
+//!
+//! Programs rarely quote a value whole: they cut, wrap or escape it. So every run of [`WINDOW`] bytes of a value or of a
+//! filtered form is hidden, wherever it stands. The patterns belong to the process and only grow: no command can be run
+//! without them, and a service may still print the value from before a rotation.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use cluster::sync::locked;
+
+const WINDOW: usize = 8;
+/// Shorter lines of a longer text, such as a brace, say nothing.
+const SHORTEST_LINE: usize = 4;
+const REPLACEMENT: &[u8] = b"[secret]";
+
+static PATTERNS: Mutex<BTreeSet<Vec<u8>>> = Mutex::new(BTreeSet::new());
+
+/// Hides this text from now on.
+pub(crate) fn add(text: &str) {
+    let mut patterns = locked(&PATTERNS);
+    for line in telling_lines(text) {
+        patterns.extend(line.as_bytes().windows(WINDOW.min(line.len())).map(<[u8]>::to_vec));
+    }
+}
+
+/// The lines by which a text is recognised. All keys have the same armour.
+pub(crate) fn telling_lines(text: &str) -> impl Iterator<Item = &str> {
+    let shortest = if text.trim().contains('\n') { SHORTEST_LINE } else { 1 };
+    let is_armour = |line: &str| line.starts_with("-----") && line.matches("-----").count() == 2 && line.ends_with('-');
+    text.lines().map(str::trim).filter(move |line| line.len() >= shortest && !is_armour(line))
+}
+
+/// The output without secrets. If it `is_cut`, its beginning is dropped too: the end of a value may stand there, too
+/// short to be recognised.
+pub(crate) fn apply(output: &[u8], is_cut: bool) -> Vec<u8> {
+    let patterns = locked(&PATTERNS);
+    if patterns.is_empty() {
+        return output.to_vec();
+    }
+    let first = if is_cut { WINDOW - 1 } else { 0 };
+    let (mut shown, mut hidden_until) = (Vec::new(), 0);
+    for (at, byte) in output.iter().enumerate() {
+        let end = (at + 1..=output.len().min(at + WINDOW)).rfind(|end| patterns.contains(&output[at..*end]));
+        if end.is_some() && at >= hidden_until {
+            shown.extend_from_slice(REPLACEMENT);
+        }
+        hidden_until = hidden_until.max(end.unwrap_or(0));
+        if at >= hidden_until.max(first) {
+            shown.push(*byte);
+        }
+    }
+    shown
+}

@@ -1,0 +1,32 @@
+//! `eccfg node approve`.
+
+use cluster::client::{Call, escape};
+
+use crate::client::random_key;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Let a node fetch the secrets that are granted to it
+///
+/// A machine that has enrolled with a token for any name has chosen its name itself, so it gets no secrets. Make sure
+/// that it is your machine, and approve it. The approval ends when the name is enrolled again. Nodes that have used a
+/// token of `eccfg node token --node NAME` need no approval, and neither do voters.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// The nodes
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<String>,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    crate::commands::secret::require_secrets(&client).await?;
+    for node in &args.nodes {
+        let call = Call::post(&format!("/api/v1/nodes/{}/approve", escape(node)));
+        client.api().send(call.idempotency_key(&random_key())).await?;
+        cx.ui.progress(format!("{node} may fetch the secrets that are granted to it"))?;
+    }
+    Ok(0)
+}

@@ -1,0 +1,70 @@
+//! `eccfg secret …`: values that templates use and git never sees.
+
+mod delete;
+mod destroy;
+mod grant;
+mod list;
+mod repository;
+mod set;
+
+use cluster::documents::secrets::name_error;
+use cluster::version::Feature;
+
+use crate::client::ConfigClient;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Keep passwords and keys out of the repository, for templates to use
+///
+/// The servers store the values, encrypted. A commit has only the name of a secret, its version, and its grant: which
+/// service may use it on which nodes. A template prints the value with {{ secret("NAME") }}. No command shows a value.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    #[command(subcommand)]
+    command: SecretCommand,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum SecretCommand {
+    Set(set::Args),
+    Grant(grant::Args),
+    List(list::Args),
+    Delete(delete::Args),
+    Destroy(destroy::Args),
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    match &args.command {
+        SecretCommand::Set(args) => set::run(args, cx).await,
+        SecretCommand::Grant(args) => grant::run(args, cx).await,
+        SecretCommand::List(args) => list::run(args, cx).await,
+        SecretCommand::Delete(args) => delete::run(args, cx).await,
+        SecretCommand::Destroy(args) => destroy::run(args, cx).await,
+    }
+}
+
+pub(super) async fn require_secrets(client: &ConfigClient) -> Result<(), CommandError> {
+    if client.supports(Feature::Secrets).await? {
+        return Ok(());
+    }
+    let error = CommandError::failed(format!("secrets need cluster version {}", Feature::Secrets.version()));
+    Err(error.or_hint("`eccfg cluster version` shows what keeps it back"))
+}
+
+fn check_names<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<(), CommandError> {
+    let mut seen = std::collections::BTreeSet::new();
+    for name in names {
+        if let Some(why) = name_error(name) {
+            return Err(CommandError::usage(why, "such as tls-key or db.password"));
+        }
+        if !seen.insert(name) {
+            return Err(CommandError::usage(format!("{name} is named twice"), "name each secret once"));
+        }
+    }
+    Ok(())
+}
+
+fn unknown(name: &str) -> CommandError {
+    CommandError::failed(format!("there is no secret {name}"))
+        .or_hint("`eccfg secret list` shows the secrets, and --repo chooses another repository")
+}
