@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use cluster::api::ServerUrl;
-use cluster::documents::schema::agent::Agent;
+use cluster::documents::recipes::system;
+use cluster::documents::schema::agent::{Agent, Service};
 use cluster::documents::schema::boot::Boot;
-use cluster::documents::{Document, KeyPath, LocalError, load_local};
+use cluster::documents::{Document, Files, KeyPath, LocalError, load_local};
+use cluster::plan::services::Catalog;
 use cluster::plan::templates;
 use repos::worktree::Ownership;
 
@@ -85,4 +87,18 @@ impl Config {
         }
         named.iter().map(|server| server.parse().map_err(|_| ConfigError::BadServer(server.clone()))).collect()
     }
+}
+
+/// What `services.toml` of a tree declares for the machine with the node-local files in `dir`. Empty if the machine is
+/// not managed, or the document has mistakes, which the agent reports.
+pub(crate) fn managed_services(dir: &Path, files: &dyn Files, node: &str) -> Vec<Service> {
+    if !is_managed(dir) {
+        return Vec::new();
+    }
+    let declared = Catalog::new(files).services(node, &system::names()).unwrap_or_default();
+    declared.entries.values().map(|entry| entry.service.clone()).collect()
+}
+
+pub(super) fn is_managed(dir: &Path) -> bool {
+    load_local::<Boot>(&dir.join(BOOT)).ok().flatten().is_some_and(|boot| boot.managed)
 }

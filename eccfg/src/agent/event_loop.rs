@@ -28,6 +28,7 @@ use super::services::health::Watcher;
 use super::stop::Stop;
 use super::update::attempt::Situation;
 use super::update::error::UpdaterError;
+use super::update::managed::{Machine, hold_new_machine};
 use super::update::persistent_error::PersistentError;
 use super::update::updater::{Stored, Updater};
 
@@ -55,6 +56,7 @@ pub(super) struct Agent {
     pub(super) poll: watch::Sender<Duration>,
     pub(super) reporter: Reporter,
     pub(super) watcher: Watcher,
+    pub(super) facts: Arc<super::facts::Gatherer>,
     /// Changes with every SIGHUP.
     pub(super) reloads: watch::Receiver<u64>,
     /// Notified by the control command `update`.
@@ -101,10 +103,15 @@ enum Wake {
 
 impl Agent {
     pub(super) async fn run(mut self, stored: Stored, stop: Stop) -> Result<(), AgentError> {
-        let Some(wc) = self.open_or_create().await? else { return Ok(()) };
+        let Some(wc) = self.open_or_create(&stored.data).await? else { return Ok(()) };
         let subcluster = self.identity.current().peer().subcluster.clone();
         let mut updater = Updater::new(wc, &self.node, &subcluster, stored, self.reporter.clone(), stop);
         updater.turns = self.watcher.turns();
+        updater.managed.machine = Some(Machine {
+            config: self.options.config.clone(),
+            client: self.cluster.client.api().clone(),
+            facts: Arc::clone(&self.facts),
+        });
         updater.watch();
         self.configure(&mut updater);
         // The last run may have had invalid files.
@@ -246,6 +253,10 @@ impl Agent {
             cut_off: self.cluster.cut_off.borrow_and_update().then(Instant::now),
         };
         let attempted = super::secrets::attempt(updater, &situation, &self.cluster, debounce).await;
+        updater.settle_services().await;
+        if updater.managed.is_on {
+            self.watcher.watch(&updater.services);
+        }
         self.publish_deadline(updater);
         attempted
     }
@@ -304,7 +315,6 @@ impl Agent {
         match self.load_config(event) {
             Ok(config) => {
                 config.template_limits().apply();
-                self.watcher.watch(&config.services);
                 locked(&self.status).settings_error = None;
                 self.config = config;
                 self.poll.send_replace(self.config.boot.poll.get());
@@ -333,11 +343,12 @@ impl Agent {
         Ok(config)
     }
 
-    fn configure(&self, updater: &mut Updater) {
+    fn configure(&mut self, updater: &mut Updater) {
         updater.reload = self.config.boot.reload_config_on_update;
         updater.only_unchanged = self.config.boot.autoupdate == Autoupdate::IfUnchanged;
         updater.is_manual = self.config.boot.autoupdate == Autoupdate::Never;
-        updater.set_services(self.config.services.clone());
+        updater.configure_services(&self.config);
+        self.watcher.watch(&updater.services);
     }
 
     fn set_status(&self, updater: &Updater, last_error: Option<String>) {
@@ -357,7 +368,7 @@ impl Agent {
 
     /// Opens the working copy. At a node's first start it is created, as soon as a server has sent the target
     /// that names its repositories. `None` if the agent is stopped before that.
-    async fn open_or_create(&mut self) -> Result<Option<WorkingCopy>, AgentError> {
+    async fn open_or_create(&mut self, data: &std::path::Path) -> Result<Option<WorkingCopy>, AgentError> {
         if let Some(above) = self.options.wc.parent() {
             cluster::os::files::create_dirs(above, 0o755).map_err(|error| AgentError::Start(Box::new(error)))?;
         }
@@ -375,12 +386,15 @@ impl Agent {
         }
         loop {
             self.targets.mark_unchanged();
-            if let Some(target) = self.target() {
+            let (client, is_managed) = (self.cluster.client.api(), self.config.boot.managed);
+            if let Some(target) = self.target()
+                && hold_new_machine(client, &self.node, is_managed, &self.options.config, data).await.is_ok()
+            {
                 // The main loop has yet to act on this target.
                 self.targets.mark_changed();
                 return Ok(Some(self.create(&target)?));
             }
-            match self.wake(Duration::MAX).await {
+            match self.wake(Duration::from_secs(1)).await {
                 Wake::Target | Wake::Timer | Wake::Retry | Wake::CutOff | Wake::Verify => {}
                 // Nothing is installed yet.
                 Wake::Revert(request) => drop(request),
@@ -445,7 +459,7 @@ async fn discard(Discard { service, answer }: Discard, updater: &mut Updater) {
         service.as_ref().map(|name| updater.services.named(std::slice::from_ref(name)).pop().cloned().ok_or(name));
     let result = match found.transpose() {
         Ok(service) => updater.discard_edits(service.as_ref()).await.map_err(|error| Failure::new(error.explain())),
-        Err(name) => Err(Failure::new(format!("agent.toml has no service {name}"))),
+        Err(name) => Err(Failure::new(format!("this node has no service {name}"))),
     };
     // The operator may have left.
     let _ = answer.send(result);

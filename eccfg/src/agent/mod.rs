@@ -2,8 +2,8 @@
 //! step with it.
 //!
 //! The agent watches the target and falls back to polling. It survives the loss of every server, because all
-//! that it needs is on disk. Node-local files alone (`boot.toml`, `agent.toml`) decide what it runs, never
-//! the repository.
+//! that it needs is on disk. Node-local files (`boot.toml`, `agent.toml`) decide what it runs, and whether the
+//! repository may declare services too.
 //!
 //! One loop ([`event_loop`]) handles every event: a new target, a signal, a changed file, a timer. One update runs at a time,
 //! and [`update`] brings it to an end. It runs the commands of [`services`], and has [`install`] put their files in
@@ -39,7 +39,7 @@ use cluster::client::ApiClient;
 use cluster::continuity::TargetGuard;
 use cluster::delegation::{ApiUplink, Delegate};
 use cluster::error::Chain;
-use cluster::http_server::{MetricsError, MetricsOptions};
+use cluster::http_server::{MetricsError, MetricsOptions, serve_metrics};
 use cluster::identity::{IdentityError, ReloadingIdentity};
 use cluster::lock::{DirLock, LockError, Owner};
 use cluster::os::service_manager;
@@ -71,6 +71,7 @@ use update::updater::Stored;
 use update::uplink::Uplink;
 use update::way_back::WayBack;
 
+pub(crate) use config::managed_services;
 pub use services::isolate;
 
 /// What the agent is started with. `boot.toml` or a default stands in for what is absent here.
@@ -157,7 +158,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let gatekeeper = held::Gatekeeper::new(TargetGuard::open(client.clone(), &node, PROGRAM, &data), reporter.clone());
     let (targets, outage, following) =
         follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
-    reporter.declare(&config.services.declarations());
+    reporter.declare(&update::managed::declarations(&config.services, config.boot.managed));
     let environment = health::Environment {
         node: node.clone(),
         wc: options.wc.clone(),
@@ -167,7 +168,10 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         stop: Stop::new(&shutdown),
     };
     let mut watcher = Watcher::new(environment);
-    watcher.watch(&config.services);
+    // A managed node knows its services once it has opened the working copy.
+    if !config.boot.managed {
+        watcher.watch(&config.services);
+    }
     shutdown.spawn(following);
     shutdown.spawn(reporting);
     shutdown.spawn(Arc::clone(&identity).watch(stop.clone()));
@@ -186,10 +190,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let updates = Arc::new(Notify::new());
     let socket = cluster::control::Server::bind(&cluster::control::ServerOptions::new(PROGRAM, &node))
         .map_err(|error| AgentError::Start(Box::new(error)))?;
-    if let Some(server) = options.metrics.bind().await? {
-        let metrics = metrics::Metrics::new(&node, Arc::clone(&status), outage.clone());
-        shutdown.spawn(server.serve(move || metrics.render(), stop.clone()));
-    }
+    let metrics = metrics::Metrics::new(&node, Arc::clone(&status), outage.clone());
+    let order = cluster::os::node_orders::Order::metrics(&options.config, &node, PROGRAM);
+    shutdown.spawn(serve_metrics(options.metrics.bind().await?, order, move || metrics.render(), stop.clone()));
     let facts = Arc::new(facts::Gatherer {
         node: node.clone(),
         wc: options.wc.clone(),
@@ -198,7 +201,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     });
     tokio::spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&facts).watch()));
     let commands = Commands {
-        facts,
+        facts: Arc::clone(&facts),
         status: Arc::clone(&status),
         outage,
         outbox: reporter.subscribe(),
@@ -237,6 +240,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         poll,
         reporter,
         watcher,
+        facts,
         reloads: shutdown.reloads(),
         updates,
         reverts,

@@ -52,8 +52,7 @@ impl Stop {
         self.expired.cancel();
     }
 
-    /// For tests, in which no signal arrives.
-    #[cfg(test)]
+    /// One that no signal reaches.
     pub(crate) fn never() -> Stop {
         Stop { requested: CancellationToken::new(), expired: CancellationToken::new(), signal_delay: Duration::ZERO }
     }

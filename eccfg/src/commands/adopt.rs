@@ -57,7 +57,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let node = cx.node(Some(&wc))?;
     let subcluster = Some(CopyMetadata::load(&wc)?.subcluster).filter(|name| !name.is_empty());
     let file = cx.environment.machine_config().join(DocumentKind::Agent.file_name());
-    let services = load_local::<Agent>(&file).map_err(SettingsError::File)?.unwrap_or_default().services;
+    let mut services = load_local::<Agent>(&file).map_err(SettingsError::File)?.unwrap_or_default().services;
+    let mut managed =
+        crate::agent::managed_services(cx.environment.machine_config(), &CommittedFiles::open(&wc)?, &node);
+    managed.retain(|service| services.iter().all(|own| own.name != service.name));
+    services.extend(managed);
     let from = args.from.as_ref().map(|dir| cx.environment.absolute(dir));
     let targets = targets(args, &services, from.as_deref(), &file)?;
     let directories: Vec<&str> = targets.iter().map(|target| target.install.to.as_str()).collect();

@@ -37,6 +37,7 @@ mod rollback;
 mod rollout;
 mod running;
 mod secret;
+mod service;
 mod show;
 mod silence;
 mod status;
@@ -89,6 +90,7 @@ pub enum Command {
     Show(show::Args),
     Effective(effective::Args),
     Render(render::Args),
+    Service(service::Args),
     Recipes(recipes::Args),
     Import(import::Args),
     Validate(validate::Args),
@@ -164,6 +166,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Validate(args) => validate::run(&args, cx).await,
         Command::Watch(args) => watch::run(&args, cx).await,
         Command::Doctor(args) => doctor::run(&args, cx).await,
+        Command::Service(args) => service::run(args, cx).await,
         Command::Silence(args) => silence::run(args, cx).await,
         Command::Backup(args) => backup::run(&args, cx).await,
         Command::Cluster(args) => cluster_commands::run(&args, cx).await,

@@ -8,7 +8,7 @@
 
 use std::pin::pin;
 
-use cluster::api::Target;
+use cluster::api::{StepReport, Target};
 use cluster::control::{Parts, Router, programs};
 use cluster::delegation::trial::{Accepted, BadRevisions, REFUSED, Revisions};
 use cluster::error::{Chain, Failure};
@@ -125,6 +125,17 @@ impl Updater {
         if self.only_unchanged && !self.is_clean().await? {
             return refused("there are local edits, and autoupdate is \"ifunchanged\"".into());
         }
+        let unchecked = match self.try_services(&target.repos).await? {
+            Ok(unchecked) => unchecked,
+            Err(why) => return refused(why),
+        };
+        for (service, packages) in unchecked {
+            let output = format!("not checked: a trial run does not install {packages}");
+            // Without a receiver the answer has none, either.
+            let _ = parts
+                .send(StepReport { service, step: "check".into(), ok: true, exit: None, duration_ms: 0, output })
+                .await;
+        }
         let staged = match self.stage(&target.repos, "trial run").await {
             Ok(staged) => staged,
             Err(UpdaterError::Worktree(_, error)) if error.is_conflict() => return refused(with_hint(&error)),
@@ -148,7 +159,7 @@ impl Updater {
             Ok(planned) => planned,
             Err(refusal) => return Ok(Err(Failure::new(Chain(&refusal).to_string()).code(REFUSED))),
         };
-        let affected = self.services.affected(changed, &planned.services);
+        let affected = self.services.affected(changed, &(&planned.services | &self.managed.changed));
         self.list_changes(&affected, changed).await?;
         let scratch = self.with_installer(|installer| installer.scratch()).await?;
         let scratch = scratch.map_err(crate::agent::install::InstallError::from)?;

@@ -1,6 +1,6 @@
 //! Gathers the facts of this machine, and notices when the committed ones are out of date.
 //!
-//! Invariants: the agent commits nothing, and templates read only committed facts. What changes in normal operation is
+//! Invariants: templates read only committed facts. What changes in normal operation is
 //! no fact: virtual addresses, temporary addresses, and the interfaces of containers.
 
 mod local;
@@ -20,7 +20,7 @@ use cluster::plan::templates::facts::{self, FILE};
 use cluster::sync::{blocking, locked};
 use serde_json::{Map, Value};
 
-use super::config::Config;
+use super::config::{Config, is_managed, managed_services};
 
 type Facts = Map<String, Value>;
 
@@ -58,6 +58,9 @@ impl Gatherer {
     /// Returns the committed facts, and when they were last compared.
     fn compare(&self, last: Option<(Facts, Instant)>) -> Option<(Facts, Instant)> {
         let data = Checkout::new(&self.wc).read(&format!("{}/{FILE}", self.node)).ok().flatten();
+        // A managed node without the file may have been refused its commit.
+        let is_managed = is_managed(&self.config);
+        let data = data.or(is_managed.then(Vec::new));
         let Some(Value::Object(committed)) = data.and_then(|data| facts::parse(FILE, &data).ok()) else {
             *locked(&self.outdated) = None;
             return None;
@@ -67,14 +70,21 @@ impl Gatherer {
         }
         let names = differing(&committed, &self.gather()).join(", ");
         let message = format!("the machine differs from {}/{FILE} in: {names}", self.node);
-        *locked(&self.outdated) = (!names.is_empty()).then(|| Symptom::new("facts-outdated", "", message));
+        let matters = !names.is_empty() && (!is_managed || self.are_mentioned());
+        *locked(&self.outdated) = matters.then(|| Symptom::new("facts-outdated", "", message));
         Some((committed, Instant::now()))
     }
 
-    fn gather(&self) -> Facts {
+    pub(crate) fn gather(&self) -> Facts {
         let targets = Config::load(&self.config).map(|config| config.services.declarations()).unwrap_or_default();
         let services = targets.into_iter().flat_map(|service| service.installs.into_iter().chain([service.name]));
-        let mut facts = system::gather(services);
+        let mut services: Vec<String> = services.collect();
+        for service in managed_services(&self.config, &Checkout::new(&self.wc), &self.node) {
+            services.extend(
+                service.install.into_iter().map(|entry| entry.from).chain([service.name]).chain(service.packages),
+            );
+        }
+        let mut facts = system::gather(services.into_iter());
         facts.extend(network::gather(&self.virtual_addresses().unwrap_or_default()));
         facts.insert(
             "local".into(),
@@ -83,6 +93,18 @@ impl Gatherer {
         facts.values_mut().for_each(remove_nulls);
         facts.retain(|_, fact| !fact.is_null());
         facts
+    }
+
+    /// Whether a template may use facts. A managed node has them without being asked, and each upgrade of a package
+    /// outdates them.
+    fn are_mentioned(&self) -> bool {
+        let files = Checkout::new(&self.wc);
+        let mut paths = files.list("").unwrap_or_default();
+        paths.retain(|path| [".j2", "/vars.yml", "/.files.toml"].iter().any(|ending| path.ends_with(ending)));
+        paths.iter().filter_map(|path| files.read(path).ok().flatten()).any(|data| {
+            let text = String::from_utf8_lossy(&data);
+            text.contains("facts") || text.contains("ansible_")
+        })
     }
 
     fn virtual_addresses(&self) -> Option<BTreeSet<std::net::IpAddr>> {

@@ -79,6 +79,8 @@ pub(crate) struct Installer {
     next: Option<Journal>,
     /// A planned update that changes no file, and so needs no journal.
     unrecorded: Option<Plan>,
+    /// Entries whose declaration the next plan reverts. Their files leave, where those of other former entries stay.
+    pub(crate) withdrawn: Vec<Target>,
     /// Paths whose edits the next plan may replace.
     discarded: BTreeSet<String>,
     /// Those that the last plan could replace.
@@ -163,6 +165,7 @@ impl Installer {
             begun: Journal::load(&data.join(BEGUN))?,
             next: None,
             unrecorded: None,
+            withdrawn: Vec::new(),
             discarded: BTreeSet::new(),
             replaceable: BTreeSet::new(),
             seen: BTreeMap::new(),
@@ -177,12 +180,17 @@ impl Installer {
     /// Plans the installation of what a tree has for the node. Nothing changes yet.
     pub(crate) fn plan(&mut self, request: &Request<'_>) -> Result<Result<Planned, Refusal>, InstallError> {
         self.abandon();
-        let (wanted, undone) = match self.desire(request) {
+        let (wanted, mut undone) = match self.desire(request) {
             Ok(desired) => desired,
             // The target is not at fault, so it is not rejected.
             Err(WantedError::Later(error)) => return Err(*error),
             Err(error) => return Ok(Err(error.into())),
         };
+        for target in &self.withdrawn {
+            let files = self.inventory.files.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
+            let absent = self.inventory.absent.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
+            undone.paths.extend(files.chain(absent).cloned());
+        }
         self.replaceable = std::mem::take(&mut self.discarded);
         self.plan_wanted(wanted, &undone, request.targets, &request.revisions, request.keep_as)
     }
@@ -213,6 +221,7 @@ impl Installer {
         revisions: &Revisions,
         kept_as: Option<u64>,
     ) -> Result<Result<Planned, Refusal>, InstallError> {
+        let targets = &[targets, self.withdrawn.as_slice()].concat();
         let (inventory, own, discarded, saved) =
             (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
         let facts = Facts { wanted: &wanted, inventory, targets, own, discarded, undone, revisions, saved };

@@ -66,7 +66,7 @@ impl Watcher {
 
     /// Watches these services from now on, and forgets all others.
     pub(crate) fn watch(&mut self, services: &Services) {
-        let probe = |service: &Service| Some((service.name.clone(), Probe::of(service)?));
+        let probe = |service: &Service| Some((service.name.clone(), Probe::of(service).filter(|_| !service.is_idle)?));
         let probes: BTreeMap<String, Probe> = services.0.iter().filter_map(probe).collect();
         let has_changed = probes != self.probes;
         if has_changed {
@@ -74,10 +74,11 @@ impl Watcher {
         }
         self.environment.reporter.change_states(|states| {
             let mut former = std::mem::take(&mut states.services);
-            for Service { name, watch, .. } in &services.0 {
+            for Service { name, watch, is_idle, .. } in &services.0 {
                 let known = former.remove(name).unwrap_or_else(|| unknown("it was not probed yet"));
                 let state = match watch {
                     _ if probes.contains_key(name) => known,
+                    _ if *is_idle => unknown("the layers have no file for it"),
                     Some(_) => unknown("it has neither `health` nor a unit"),
                     None if known.state == ServiceHealth::Unknown && !known.skipped.is_empty() => known,
                     None => unknown("it has `watch = false`"),
@@ -106,7 +107,10 @@ struct Probe {
 impl Probe {
     /// `None` if there is nothing to measure.
     fn of(service: &Service) -> Option<Probe> {
-        let (watch, units) = (service.watch.clone()?, UnitCommand::for_watching(&service.reload));
+        let (watch, units) = (
+            service.watch.clone()?,
+            UnitCommand::for_watching(&service.reload).or_else(|| UnitCommand::of_units(&service.units)),
+        );
         (watch.health.is_some() || units.is_some()).then_some(Probe { watch, units })
     }
 

@@ -50,6 +50,13 @@ pub(crate) struct Service {
     /// The minimum time between two updates that affect the service. The first change of a burst is applied
     /// at once, the others together.
     pub(crate) debounce: Duration,
+    /// The services that reload before it.
+    pub(crate) after: Vec<String>,
+    /// Only a service of `services.toml` has these.
+    pub(crate) packages: Vec<String>,
+    pub(crate) units: Vec<String>,
+    /// It is one of `services.toml` that has no file, and so must not be started.
+    pub(crate) is_idle: bool,
 }
 
 /// The services of a node, in declared order.
@@ -62,6 +69,13 @@ impl Services {
         let is_affected =
             |service: &&Service| installed.contains(&service.name) || changed.iter().any(|path| service.owns(path));
         self.0.iter().filter(is_affected).cloned().collect()
+    }
+
+    /// In the order that `after` asks for. A cycle across `agent.toml` and `services.toml` keeps the declared order.
+    pub(crate) fn ordered(&self) -> Services {
+        let keys: Vec<_> = self.0.iter().map(|service| (service.name.as_str(), service.after.as_slice())).collect();
+        let (ordered, stuck) = cluster::documents::schema::service_order::order(&keys);
+        Services(ordered.into_iter().chain(stuck).map(|at| self.0[at].clone()).collect())
     }
 
     /// All directories that files are installed into.
@@ -90,7 +104,7 @@ impl Service {
     /// True if the service has steps after the exchange. They must run even if the agent is restarted in
     /// between.
     pub(crate) fn is_active(&self) -> bool {
-        !self.reload.is_empty() || !self.verify.is_empty()
+        !self.reload.is_empty() || !self.verify.is_empty() || !self.units.is_empty()
     }
 }
 
@@ -107,7 +121,10 @@ impl Services {
 }
 
 impl Service {
-    fn from_document(document: &agent::Service, own: impl Fn(usize) -> OwnKeys) -> Result<Service, globset::Error> {
+    pub(crate) fn from_document(
+        document: &agent::Service,
+        own: impl Fn(usize) -> OwnKeys,
+    ) -> Result<Service, globset::Error> {
         let mut paths = GlobSetBuilder::new();
         for pattern in &document.paths {
             paths.add(pattern.glob().clone());
@@ -131,6 +148,8 @@ impl Service {
             settle: document.settle.get(),
             timeout: document.timeout.get(),
             debounce: document.debounce.get(),
+            after: document.after.clone(),
+            ..Service::default()
         })
     }
 }

@@ -129,6 +129,11 @@ impl UnitCommand {
         Some(command)
     }
 
+    /// `None` without any.
+    pub(crate) fn of_units(units: &[String]) -> Option<UnitCommand> {
+        Self::parse(&[["systemctl", "reload"].map(str::to_owned).as_slice(), units].concat())
+    }
+
     /// The state of the unit that is doing worst. `None` if systemd does not answer, or no unit has to run.
     pub(crate) async fn condition(&self) -> Option<ServiceState> {
         let mut units = self.show().await?;

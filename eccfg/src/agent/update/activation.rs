@@ -43,7 +43,7 @@ impl Updater {
         stop: &Stop,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
-        for service in services.iter().filter(|service| !service.check.is_empty()) {
+        for service in services.iter().filter(|service| !service.check.is_empty() && !service.is_idle) {
             let mut step = self.step(service, StepKind::Check, &service.check, target);
             step.argv = isolated(view, &service.check);
             step.arg0 = Some("eccfg".into());
@@ -80,7 +80,8 @@ impl Updater {
             }
             None => None,
         };
-        let emptied = locked(&self.installer).emptied();
+        let mut emptied = locked(&self.installer).emptied();
+        emptied.extend(services.iter().filter(|service| service.is_idle).map(|service| service.name.clone()));
         for service in services.iter().filter(|_| self.reload) {
             let failure = self.activate_service(service, target, reached.as_ref(), steps).await?;
             if let Some(why) =
@@ -149,6 +150,9 @@ impl Updater {
         reached: Option<&Reached>,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
+        if self.is_dormant(service).await {
+            return Ok(None);
+        }
         let turn = self.turns.of(&service.name);
         let _guard = turn.for_update().await;
         turn.reloaded.notify_one();
@@ -156,9 +160,18 @@ impl Updater {
         if self.services.0.iter().any(|declared| declared.name == service.name && declared.reload == service.reload) {
             locked(&self.reloaded).insert(service.name.clone(), since_boot());
         }
+        // The first installation starts a service's units. Its `reload` does that for those that it names.
+        let named = UnitCommand::for_watching(&service.reload).map(|command| command.units).unwrap_or_default();
+        let (by_reload, others): (Vec<_>, Vec<_>) =
+            self.claim_units(service).await.into_iter().partition(|unit| named.contains(unit));
+        if named.is_empty()
+            && let Some(why) = self.start(service, &others, target, steps).await?
+        {
+            return Ok(Some(why));
+        }
         let mut units = Units::default();
         if !service.reload.is_empty() {
-            let is_loaded = self.reload(service, target, steps).await?;
+            let is_loaded = self.reload(service, !by_reload.is_empty(), target, steps).await?;
             fault::point("agent.reloaded");
             match is_loaded {
                 Reloaded::Done(acted_on) => units = acted_on,
@@ -166,6 +179,11 @@ impl Updater {
                 Reloaded::LeftAlone => return Ok(None),
                 Reloaded::Failed(why) => return Ok(Some(why)),
             }
+        }
+        if !named.is_empty()
+            && let Some(why) = self.start(service, &others, target, steps).await?
+        {
+            return Ok(Some(why));
         }
         let mut failure = None;
         if !service.verify.is_empty() {
@@ -184,9 +202,26 @@ impl Updater {
         Ok(failure)
     }
 
+    async fn start(
+        &self,
+        service: &Service,
+        units: &[String],
+        target: &Target,
+        steps: &mut Vec<StepReport>,
+    ) -> Result<Option<String>, Interrupted> {
+        if units.is_empty() {
+            return Ok(None);
+        }
+        let command = [["systemctl", "start"].map(str::to_owned).as_slice(), units].concat();
+        let report = self.step(service, StepKind::Reload, &command, target).run(&self.stop).await;
+        self.record_step(report, steps).await
+    }
+
+    /// With `starts`, it also starts units that are disabled.
     async fn reload(
         &self,
         service: &Service,
+        starts: bool,
         target: &Target,
         steps: &mut Vec<StepReport>,
     ) -> Result<Reloaded, Interrupted> {
@@ -194,7 +229,7 @@ impl Updater {
         let mut earlier =
             steps.iter().filter(|earlier| earlier.service == service.name && is_reload(earlier)).peekable();
         let was_reloaded = earlier.peek().is_some() && earlier.all(|earlier| remark(earlier).is_none());
-        let past = Past { is_new: !self.activated.contains(&service.name), was_reloaded };
+        let past = Past { is_new: !self.activated.contains(&service.name), was_reloaded: was_reloaded || starts };
         let plan = systemd::plan(&service.reload, past).await;
         if !plan.left_alone.is_empty() {
             // A shutdown stops services before the agent, which no operator has chosen.
@@ -239,7 +274,7 @@ impl Updater {
         });
     }
 
-    fn step(&self, service: &Service, kind: StepKind, command: &[String], target: &Target) -> Step {
+    pub(super) fn step(&self, service: &Service, kind: StepKind, command: &[String], target: &Target) -> Step {
         let mut env = kind.variables(&self.node, &service.name, self.wc.root());
         env.push(("EC_SERIAL".into(), target.serial.to_string().into()));
         env.push(("EC_CHANGED".into(), self.changes_file(&service.name).into()));

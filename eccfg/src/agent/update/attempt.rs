@@ -60,6 +60,7 @@ impl Updater {
         if self.finish_return().await?.is_err() || self.resume().await?.is_err() {
             return Ok(None);
         }
+        self.use_accepted_services();
         self.settle_way_back(None).await?;
         let newest = situation.newest.as_ref();
         if let Some(newest) = newest {
@@ -92,6 +93,7 @@ impl Updater {
             Outcome::Interrupted => {}
             Outcome::Healthy | Outcome::Rejected => {
                 self.settle_way_back(newest).await?;
+                self.use_accepted_services();
                 // After an interruption it is still due at the next start.
                 let _ = self.recover().await;
             }
@@ -148,10 +150,11 @@ impl Updater {
         let way_back =
             newest.and_then(|newest| self.way_back.offer(applied, &target.repos, &newest.timers, newest.received));
         let update = Update { target, changed, reverted, way_back, is_trial: false };
-        let mut outcome = self.update_to(&update, debounce).await?;
+        let in_rings = newest.is_some_and(|newest| newest.timers.in_rings);
+        let mut outcome = self.update_with_services(&update, in_rings, debounce).await?;
         if outcome == Outcome::Rejected && self.is_revert && self.discard_affected_edits().await? {
             self.forget_rejected();
-            outcome = self.update_to(&update, debounce).await?;
+            outcome = self.update_with_services(&update, in_rings, debounce).await?;
         }
         match (outcome, newest) {
             (Outcome::Early(_), _) => return Ok(outcome),
@@ -166,6 +169,19 @@ impl Updater {
         }
         debounce.start(&self.affected);
         Ok(outcome)
+    }
+
+    async fn update_with_services(
+        &mut self,
+        update: &Update<'_>,
+        in_rings: bool,
+        debounce: &Debounce,
+    ) -> Result<Outcome, UpdaterError> {
+        (self.affected, self.is_revert) = (Vec::new(), !update.reverted.paths.is_empty());
+        match self.prepare_services(update, in_rings).await? {
+            Some(outcome) => Ok(outcome),
+            None => self.update_to(update, debounce).await,
+        }
     }
 
     /// Drops the way back of an update that has failed, and of those that are final with a target which was tried.

@@ -26,7 +26,7 @@ const CHANGED: &str = "changed";
 impl Updater {
     /// Lets the next attempt compare the installed files with what the working copy gives.
     pub(crate) fn expect_installation(&mut self) {
-        let installs = self.services.0.iter().any(|service| !service.install.is_empty());
+        let installs = self.managed.is_on || self.services.0.iter().any(|service| !service.install.is_empty());
         self.is_install_due = installs || !locked(&self.installer).is_empty() || !self.way_back.went_back().is_empty();
         self.planned_at = None;
     }
@@ -65,7 +65,8 @@ impl Updater {
         let (wc, node, subcluster) = (self.wc.clone(), self.node.clone(), self.subcluster.clone());
         let (applied, targets) = (&self.record.get().applied, self.services.install_targets());
         let (commits, accepted) = (commits_of(&update.target.repos)?, commits_of(applied)?);
-        let changed = (self.planned_at.as_ref() == Some(applied)).then(|| update.changed.clone());
+        let changed =
+            (self.planned_at.as_ref() == Some(applied) && !self.managed.is_redeclared).then(|| update.changed.clone());
         let (revisions, reverted, keep_as) =
             (revisions_of(&update.target.repos), update.reverted.clone(), update.way_back);
         let is_trial = update.is_trial;
@@ -139,7 +140,7 @@ impl Updater {
     }
 }
 
-fn commits_of(heads: &Heads) -> Result<BTreeMap<String, Oid>, UpdaterError> {
+pub(super) fn commits_of(heads: &Heads) -> Result<BTreeMap<String, Oid>, UpdaterError> {
     heads.iter().map(|(repo, head)| Ok((repo.clone(), commit_of(head)?))).collect()
 }
 

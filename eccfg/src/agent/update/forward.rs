@@ -53,7 +53,7 @@ impl<'a> Update<'a> {
 }
 
 /// What the steps before the exchange have decided.
-enum Verdict {
+pub(super) enum Verdict {
     /// The checks have passed, with these reports.
     Apply(Planned, Vec<StepReport>),
     /// The node has all of it already.
@@ -143,7 +143,7 @@ impl Updater {
                 return Ok(if refusal.is_edit() { Verdict::Blocked(failure) } else { Verdict::Refused(failure) });
             }
         };
-        self.affected = self.services.affected(&update.changed, &planned.services);
+        self.affected = self.services.affected(&update.changed, &(&planned.services | &self.managed.changed));
         if let Some(remaining) = debounce.remaining(&self.affected) {
             return Ok(Verdict::Postponed(Outcome::Early(remaining)));
         }
@@ -169,13 +169,22 @@ impl Updater {
     }
 
     /// Ends an update whose staged tree was discarded.
-    async fn end_unapplied(&mut self, target: &Target, verdict: Verdict, base: Heads) -> Result<Outcome, UpdaterError> {
+    pub(super) async fn end_unapplied(
+        &mut self,
+        target: &Target,
+        verdict: Verdict,
+        base: Heads,
+    ) -> Result<Outcome, UpdaterError> {
         match verdict {
             Verdict::Apply(..) => unreachable!("its tree is exchanged"),
             Verdict::Done => {
                 self.with_installer(Installer::finish).await??;
                 self.way_back.end_going_back();
+                self.accept_services().await;
                 self.acknowledge(target);
+                if self.managed.is_on && self.record.get().rejected.is_none() {
+                    self.report_healthy(target);
+                }
                 Ok(Outcome::Healthy)
             }
             Verdict::Postponed(outcome) => {
@@ -198,6 +207,15 @@ impl Updater {
         }
     }
 
+    /// Replaces what the preparation of services has reported, although it has changed no file.
+    fn report_healthy(&mut self, target: &Target) {
+        if self.record.get().report.as_ref().is_none_or(|report| report.state != ReportState::Healthy) {
+            let report = self.new_report(target, ReportState::Healthy, String::new(), Vec::new());
+            self.record.note(|record| record.report = Some(report));
+        }
+        self.report_last();
+    }
+
     /// Exchanges the tree and the installed files, and has the services load them.
     async fn apply(
         &mut self,
@@ -214,6 +232,7 @@ impl Updater {
             update::discard(staged).await.map_err(|error| self.failed(error))?;
             return Err(error);
         }
+        self.withdraw_units().await;
         let exchanged = match update::exchange(staged).await {
             Ok(exchanged) => exchanged,
             Err(error) => {

@@ -37,7 +37,7 @@ impl Updater {
             let is_document = path.split_once('/').is_some_and(|(_, name)| DocumentKind::of_file_name(name).is_some());
             is_document || self.affected.iter().any(|service| service.owns(path))
         };
-        let needs_tree = update.changed.iter().any(is_read);
+        let needs_tree = self.managed.is_redeclared || update.changed.iter().any(is_read);
         Ok(self.way_back.remember(self.affected.iter().map(|service| service.name.clone()).collect(), needs_tree)?)
     }
 
@@ -118,6 +118,8 @@ impl Updater {
             true => (entry.from.clone(), self.changed_paths(&left, &entry.from)?),
             false => (left.clone(), BTreeSet::new()),
         };
+        self.return_services(if moves_tree || entry.from.is_empty() { &entry.from } else { &left }, &entry.services);
+        self.withdraw_units().await;
         let services = self.services.affected(&changed, &entry.services.iter().cloned().collect());
         let (number, from, targets) = (entry.number, revisions_of(&entry.from), self.services.install_targets());
         self.with_installer(Installer::complete).await??;

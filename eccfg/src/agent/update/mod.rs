@@ -13,6 +13,7 @@ pub(super) mod error;
 mod files;
 pub(super) mod forward;
 mod going_back;
+pub(super) mod managed;
 pub(super) mod persistent_error;
 pub(super) mod record;
 mod recovery;

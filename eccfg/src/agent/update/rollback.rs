@@ -42,6 +42,7 @@ impl Updater {
             return Ok(Ok(()));
         };
         let ended = |outcome| if outcome == Outcome::Interrupted { Err(Interrupted) } else { Ok(()) };
+        self.resume_services(&pending.to);
         self.list_pending_changes(&pending).await?;
         if pending.failure.is_some() {
             return self.roll_back().await.map(ended);
@@ -125,6 +126,8 @@ impl Updater {
         let target = Target { serial, repos: to, frozen: Vec::new() };
         // "Refused": no service has loaded the new tree. "Failed": one may have.
         let state = if services.is_empty() { ReportState::Refused } else { ReportState::Failed };
+        self.roll_services_back(&target.repos);
+        self.withdraw_units().await;
         let is_restored = self.with_installer(|installer| installer.restore()).await?.map_err(InstallError::from)?;
         let has_earlier = !from.is_empty() && from != target.repos;
         if !has_earlier && !is_restored {

@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use super::activation;
 use super::edits::{self, Writes};
 use super::error::UpdaterError;
+use super::managed::{self, Managed};
 use super::record::{Failure, Heads, PendingUpdate, RecordFile, RejectedTarget};
 use super::uplink::Uplink;
 use super::way_back::WayBack;
@@ -64,6 +65,7 @@ pub(crate) struct Updater {
     /// That of the certificate.
     pub(crate) subcluster: String,
     pub(crate) services: Services,
+    pub(crate) managed: Managed,
     /// Shared with the probes of the services.
     pub(crate) turns: Turns,
     pub(crate) record: RecordFile,
@@ -113,6 +115,7 @@ impl Updater {
         let Stored { data, record, activated, installer, way_back, uplink } = stored;
         let mut updater = Updater {
             wc,
+            managed: Managed::open(&data),
             data,
             node: node.to_owned(),
             subcluster: subcluster.to_owned(),
@@ -144,7 +147,7 @@ impl Updater {
     /// Uses these services from now on.
     pub(crate) fn set_services(&mut self, services: Services) {
         self.services = services;
-        self.reporter.declare(&self.services.declarations());
+        self.reporter.declare(&managed::declarations(&self.services, self.managed.is_on));
         self.expect_installation();
         self.report_installs();
     }
@@ -346,6 +349,7 @@ impl Updater {
         });
         fault::point("agent.recorded");
         self.activated.add(activated);
+        self.accept_services().await;
         // After the record is durable: a client that waits for "healthy" finds an agent that has finished.
         self.reporter.send(report);
         Ok(Outcome::Healthy)

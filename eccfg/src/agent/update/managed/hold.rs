@@ -1,0 +1,101 @@
+//! When a node must own no virtual address: while it is new and its services are not ready, while it lacks services of
+//! the machine that it replaces, and around a revert that stops a service.
+//!
+//! The agent only writes the [order](Order::hold). DuraVIP follows it, and removes it for `undrain`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use cluster::api::ClientError;
+use cluster::client::{ApiClient, escape};
+use cluster::control;
+use cluster::error::Chain;
+use cluster::os::node_orders::Order;
+
+use super::state::{Hold, StateFile};
+use crate::agent::update::updater::Updater;
+
+const NOT_READY: &str = "its services have not been installed and checked yet";
+/// The way back must end even if no leader takes the addresses. Without a leader their lease ends anyway.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Has to succeed before a machine gets its first tree, from which DuraVIP would take addresses, and before its first
+/// report, which replaces that of the machine before it. An error is a temporary one.
+pub(crate) async fn hold_new_machine(
+    client: &ApiClient,
+    node: &str,
+    is_managed: bool,
+    config: &Path,
+    data: &Path,
+) -> Result<(), ClientError> {
+    let former: Vec<String> = match client.get_json(&format!("/api/v1/nodes/{}/services", escape(node))).await {
+        Err(error) if error.is_temporary() => return Err(error),
+        // Below cluster version 3 the servers do not say.
+        answer => answer.unwrap_or_default(),
+    };
+    if is_managed || !former.is_empty() {
+        StateFile::open(data)
+            .change(|state| state.hold = if former.is_empty() { Hold::New } else { Hold::Replaced(former) });
+        write(&Order::hold(config, node), Some(NOT_READY));
+    }
+    Ok(())
+}
+
+impl Updater {
+    /// Ends the hold once it has no reason.
+    pub(super) fn review_hold(&self) {
+        if let Some(order) = self.hold_order().filter(|order| order.get().is_some()) {
+            write(&order, self.reason_to_hold().as_deref());
+        }
+    }
+
+    /// Returns when DuraVIP has no address here.
+    pub(super) async fn give_up_addresses(&self, service: &str) {
+        let Some(order) = self.hold_order() else { return };
+        if order.get().is_none() {
+            self.managed.state.change(|state| state.hold = Hold::Withdrawn(service.to_owned()));
+            write(&order, Some(&format!("a revert stops {service}")));
+        }
+        let handed_over = async {
+            while control::call("duravip", "owned", ()).await.is_ok_and(|count| count.as_u64() != Some(0)) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(HANDOVER_TIMEOUT, handed_over).await.is_err() {
+            tracing::warn!(service, "it is stopped although this node still has virtual addresses");
+        }
+    }
+
+    fn reason_to_hold(&self) -> Option<String> {
+        let (state, services) = (self.managed.state.get(), &self.services.0);
+        let mut missing = match state.hold {
+            // The revert of one further service must not drain a whole fleet for good.
+            Hold::Withdrawn(name) => {
+                let is_empty = services.iter().all(|service| service.is_idle);
+                return is_empty.then(|| format!("a revert has stopped {name}, and the node has no other service"));
+            }
+            Hold::Replaced(former) => former,
+            Hold::New => Vec::new(),
+        };
+        if self.is_install_due || self.record.get().applied.is_empty() || (self.managed.is_on && !state.is_active) {
+            return Some(NOT_READY.to_owned());
+        }
+        missing.retain(|name| services.iter().all(|service| service.name != *name));
+        if !missing.is_empty() {
+            return Some(format!("it lacks services that {} had before: {}", self.node, missing.join(", ")));
+        }
+        let idle = services.iter().find(|service| service.is_idle)?;
+        Some(format!("the layers have no file for its service {}", idle.name))
+    }
+
+    fn hold_order(&self) -> Option<Order> {
+        self.managed.machine.as_ref().map(|machine| Order::hold(&machine.config, &self.node))
+    }
+}
+
+fn write(order: &Order, reason: Option<&str>) {
+    if let Err(error) = order.set(reason) {
+        tracing::warn!(error = %Chain(&error), "duravip does not know whether this node's services are ready");
+    }
+}

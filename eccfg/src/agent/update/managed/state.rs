@@ -1,0 +1,101 @@
+//! `managed.json` in the agent's data directory. It is a file beside the agent's record, because released agents refuse
+//! a record with unknown fields.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use cluster::error::Chain;
+use cluster::sync::locked;
+use serde::{Deserialize, Serialize};
+
+use crate::agent::update::record::Heads;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    /// The accepted revisions were accepted with their `services.toml`.
+    pub(super) is_active: bool,
+    /// The revisions that the servers have cleared last.
+    pub(super) cleared: Heads,
+    /// The servers judge all later commits with this node's services.
+    pub(super) is_final: bool,
+    /// The services of `agent.toml`.
+    local: BTreeSet<String>,
+    /// The last update that has begun reverts declarations.
+    pub(super) withdraws: bool,
+    pub(super) has_sent_facts: bool,
+    pub(super) units: BTreeMap<String, Unit>,
+    /// The daemons that were enabled once.
+    pub(super) daemons: BTreeSet<String>,
+    /// Why addresses were last held back.
+    pub(super) hold: Hold,
+}
+
+/// What the agent has done to a unit, from its service's first installation on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Unit {
+    pub(super) service: String,
+    pub(super) was_running: bool,
+    /// The agent enables it, or has done so.
+    pub(super) enables: bool,
+    /// The first installation was accepted. From then on the unit is the operator's.
+    pub(super) is_settled: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Hold {
+    #[default]
+    New,
+    /// The machine before it had these services.
+    Replaced(Vec<String>),
+    /// A revert has stopped this service.
+    Withdrawn(String),
+}
+
+pub(super) struct StateFile {
+    path: PathBuf,
+    state: Mutex<State>,
+}
+
+impl StateFile {
+    /// Without the file, the services are installed as if for the first time.
+    pub(super) fn open(data: &Path) -> StateFile {
+        let path = data.join("managed.json");
+        let stored = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        StateFile { path, state: Mutex::new(stored.unwrap_or_default()) }
+    }
+
+    pub(super) fn get(&self) -> State {
+        locked(&self.state).clone()
+    }
+
+    /// Changes the state at once, and on disk if that is possible.
+    pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = locked(&self.state);
+        let old = state.clone();
+        change(&mut state);
+        if *state == old {
+            return;
+        }
+        let text = serde_json::to_vec_pretty(&*state).expect("its maps have strings as keys");
+        if let Err(error) = cluster::os::files::write_atomic(&self.path, &text, 0o600) {
+            tracing::warn!(error = %Chain(&error), "after a restart, units may be enabled again");
+        }
+    }
+
+    /// No commit was judged for a service while the machine was not managed, or had its own of that name.
+    pub(super) fn configure(&self, is_managed: bool, local: BTreeSet<String>) {
+        self.change(|state| {
+            if !is_managed || !state.local.is_subset(&local) {
+                (state.cleared, state.is_final) = (Heads::new(), false);
+            }
+            state.is_active &= is_managed;
+            state.local = if is_managed { local } else { BTreeSet::new() };
+        });
+    }
+
+    pub(super) fn accept(&self, applied: &Heads) {
+        self.change(|state| state.is_active |= !applied.is_empty() && state.cleared == *applied);
+    }
+}

@@ -1,0 +1,91 @@
+//! `eccfg service accept`.
+
+use std::collections::BTreeMap;
+
+use cluster::api::RevisionSpec;
+use cluster::api::managed::{Clearance, ClearanceRequest};
+use cluster::client::escape;
+use cluster::plan::services::accepted;
+use repos::{Mode, RepoPath};
+
+use crate::client::{ConfigClient, random_key};
+use crate::commands::commit::{self, Delivery, RepoPart, Request};
+use crate::commands::stored;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Accept the files that managed nodes wait for
+///
+/// A managed node waits if a new service would use files that were last changed without the permission control. Read
+/// those files first: they can decide what runs as root. This command commits their names and checksums as
+/// NODE/.accepted, which needs control.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// The nodes
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<String>,
+    /// Only name the files
+    #[arg(long)]
+    list: bool,
+    #[command(flatten)]
+    delivery: Delivery,
+}
+
+/// Digests by path.
+type Waiting = BTreeMap<String, String>;
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let known = client.nodes().await?;
+    let mut by_repo: BTreeMap<String, BTreeMap<String, Waiting>> = BTreeMap::new();
+    for name in &args.nodes {
+        let node = known.iter().find(|node| node.name == *name).ok_or_else(|| super::no_node(name))?;
+        // Behind a running rollout, `main` may have other contents than those that the node waits for.
+        let repos = node.target.as_ref().map(|target| target.repos.clone()).unwrap_or_default();
+        let request = ClearanceRequest { repos, systems: Vec::new() };
+        let path = format!("/api/v1/nodes/{}/clearance", escape(name));
+        let clearance: Clearance = client.api().post_json_idempotent(&path, &request, &random_key()).await?;
+        let files: Waiting = clearance.unreviewed.into_iter().map(|file| (file.path, file.sha256)).collect();
+        if !cx.ui.json() {
+            files.keys().try_for_each(|path| cx.ui.line(format!("{name}: {}", path.escape_debug())))?;
+        }
+        if !files.is_empty() {
+            by_repo.entry(node.subcluster.clone()).or_default().insert(name.clone(), files);
+        }
+    }
+    if args.list {
+        if cx.ui.json() {
+            cx.ui.json_document(&by_repo.values().flatten().collect::<BTreeMap<_, _>>())?;
+        }
+        return Ok(0);
+    }
+    let mut request = Request::default();
+    for (repo, nodes) in &by_repo {
+        request.repos.extend(stored::request_of(repo, lists(&client, repo, nodes).await?).repos);
+    }
+    if request.repos.is_empty() {
+        return commit::nothing_to_commit(cx);
+    }
+    let message = format!("Accept files for {}", args.nodes.join(", "));
+    commit::deliver(&args.delivery, request, message, &client, wc.as_ref(), cx).await
+}
+
+/// The nodes' lists, with these files added.
+async fn lists(client: &ConfigClient, repo: &str, nodes: &BTreeMap<String, Waiting>) -> Result<RepoPart, CommandError> {
+    let revision = client.head(repo).await?.revision;
+    let mut part = RepoPart { base: RevisionSpec::Number(revision), changes: Vec::new(), lines: Vec::new() };
+    for (node, files) in nodes {
+        let name = format!("{node}/{}", accepted::FILE);
+        let old = client.file(repo, &name, revision).await?.unwrap_or_default();
+        let mut lines: Vec<String> = String::from_utf8_lossy(&old).lines().map(str::to_owned).collect();
+        lines.extend(files.iter().map(|(path, digest)| accepted::line(path, digest)));
+        let content = format!("{}\n", lines.join("\n")).into_bytes();
+        let path = RepoPath::new(name.as_bytes())
+            .map_err(|error| CommandError::caused_by("a node has an invalid name", error))?;
+        part.changes.push(stored::file(path, Mode::File.to_string(), content.into()));
+        part.lines.push((if old.is_empty() { "Adding" } else { "Sending" }, name));
+    }
+    Ok(part)
+}
