@@ -1,6 +1,14 @@
 //! The repositories: files, history, and the editor.
 
 mod blame;
+mod change;
+mod conflict;
+mod draft;
+mod effect;
+mod line_ends;
+mod review;
+mod search;
+mod trial;
 mod commit;
 mod edit;
 mod editors;
@@ -13,9 +21,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::response::Response;
-use axum::routing::{get, post};
-use cluster::api::{LogEntry, RepoInfo};
+use axum::routing::get;
+use cluster::api::{Head, LogEntry, RepoInfo};
 use cluster::client::escape;
+use ecconfigd_api::accounts::Action;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
 use futures::future::join_all;
@@ -24,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Console;
 use super::frame::{Page, Section};
-use super::parts::{Tone, ago, authorship, badge, commit_link, subject};
+use super::parts::{Tone, ago, authorship, badge, commit_link, file_address, subject};
 use super::visit::Visit;
 pub(super) use editors::Editors;
 
@@ -40,7 +49,10 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/configuration/{repo}/history", get(history::page))
         .route("/configuration/{repo}/compare", get(history::compare))
         .route("/configuration/{repo}/commit/{revision}", get(commit::page))
-        .route("/configuration/{repo}/rollback", post(rollback::submit))
+        .route("/configuration/{repo}/rollback", get(rollback::page).post(rollback::submit))
+        .route("/configuration/{repo}/change", get(change::page))
+        .route("/configuration/{repo}/delete/{*path}", get(change::delete))
+        .route("/configuration/{repo}/rename/{*path}", get(change::rename))
 }
 
 /// Which revision to look at.
@@ -51,6 +63,15 @@ pub(super) struct At {
 }
 
 impl At {
+    fn number(revision: u64) -> Self {
+        Self { revision: revision.to_string() }
+    }
+
+    /// The query with further parameters.
+    fn with(&self, parameters: &str) -> String {
+        if self.revision.is_empty() { format!("?{parameters}") } else { format!("{}&{parameters}", self.query()) }
+    }
+
     /// For the API and for links that stay at the revision.
     fn query(&self) -> String {
         if self.revision.is_empty() { String::new() } else { format!("?revision={}", escape(&self.revision)) }
@@ -60,6 +81,11 @@ impl At {
 /// The address of a repository in the API.
 fn api_address(repo: &RepoName, rest: &str) -> String {
     format!("/api/v1/repos/{repo}/{rest}")
+}
+
+/// The newest revision.
+async fn head_of(visit: &Visit, repo: &RepoName) -> Result<u64, ApiError> {
+    Ok(visit.get::<Head>(&api_address(repo, "head")).await?.revision)
 }
 
 #[derive(Serialize)]
@@ -124,14 +150,30 @@ impl Page for Repositories {
 }
 
 /// The pages about one repository.
-fn tabs(repo: &str, current: &str) -> Markup {
-    let repo = escape(repo);
-    let all = [("Files", String::new()), ("History", "/history".to_owned()), ("Compare", "/compare".to_owned())];
+fn tabs(visit: &Visit, repo: &RepoName, current: &str) -> Markup {
+    let mut all = vec![("Files", ""), ("History", "/history"), ("Compare", "/compare")];
+    if visit.may(Action::Commit(repo)) {
+        all.push(("Your change", "/change"));
+    }
     html! {
         nav.tabs aria-label="Repository" {
-            @for (name, address) in &all {
-                a href={ "/configuration/" (repo) (address) } aria-current=[(*name == current).then_some("page")] { (name) }
+            @for (name, address) in all {
+                a href={ "/configuration/" (repo.as_str()) (address) } aria-current=[(name == current).then_some("page")] { (name) }
             }
         }
+        (drafts_notice(visit, repo))
+    }
+}
+
+/// Names the account and the repository whose drafts the script may use. The script says here how many there are.
+fn drafts_notice(visit: &Visit, repo: &RepoName) -> Markup {
+    html! { p #drafts data-account=(visit.caller.name()) data-repo=(repo.as_str()) hidden {} }
+}
+
+/// Links to the previews of renaming and deleting a file or directory.
+fn rename_and_delete(repo: &str, path: &str) -> Markup {
+    html! {
+        a.button href=(file_address(repo, "rename", path)) { "Rename…" }
+        a.button href=(file_address(repo, "delete", path)) { "Delete…" }
     }
 }

@@ -130,7 +130,9 @@ pub(super) fn document(console: &Console, user: Option<(&Visit, Section)>, title
                 title { (title) " · " (console.app.cluster()) }
                 link rel="icon" href=(assets::address("icon.svg"));
                 link rel="stylesheet" href=(assets::address("console.css"));
+                link rel="stylesheet" href=(assets::address("files.css"));
                 script src=(assets::address("console.js")) defer {}
+                script src=(assets::address("files.js")) defer {}
             }
             body data-node=(node) data-csrf=[csrf] data-servers=(console.app.browser_urls().join(" ")) {
                 a.skip href="#main" { "Skip to the page" }

@@ -104,8 +104,8 @@ pub(super) async fn log_out(Submission { visit, .. }: Submission) -> Response {
     if let Err(error) = app.accounts.log_out(&visit.caller).await {
         return error.into_response();
     }
-    // Pages that a browser keeps for a step back are gone, too.
-    let clear = (HeaderName::from_static("clear-site-data"), HeaderValue::from_static("\"cache\""));
+    // Pages that a browser keeps for a step back are gone, too, and so are the drafts.
+    let clear = (HeaderName::from_static("clear-site-data"), HeaderValue::from_static("\"cache\", \"storage\""));
     ([(header::SET_COOKIE, app.set_session(None)), clear], Redirect::to("/login")).into_response()
 }
 

@@ -3,9 +3,11 @@
 mod axes;
 mod concern;
 mod fields;
+mod invisible;
 mod patch;
 mod picture;
 mod source;
+mod syntax;
 
 use std::time::Duration;
 
@@ -21,9 +23,11 @@ pub(super) use axes::{DAY, HOUR, utc};
 pub(super) use cluster::text::names;
 pub(super) use concern::Concern;
 pub(super) use fields::{choice, search_field};
-pub(super) use patch::patch;
+pub(super) use invisible::revealed;
+pub(super) use patch::{differing_words, marked, patch, patch_among};
 pub(super) use picture::{TimeSeries, bars, courses, owners};
-pub(super) use source::{highlighted, lines, source};
+pub(super) use source::{Excerpt, colored, highlighted, lines, source};
+pub(super) use syntax::Syntax;
 
 /// How much a state matters. The style has a color and a symbol for each, and the text says the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
@@ -239,10 +243,10 @@ pub(super) fn breadcrumbs(repo: &str, path: &str, query: &str) -> Markup {
                 a href={ "/configuration/" (escape(repo)) (query) } { (repo) }
                 @for parent in parents {
                     " / " a href={ (file_address(repo, "tree", parent)) (query) } {
-                        (parent.rsplit('/').next().unwrap_or_default())
+                        (revealed(parent.rsplit('/').next().unwrap_or_default()))
                     }
                 }
-                " / " b { (name) }
+                " / " b { (revealed(name)) }
             }
         }
     }

@@ -1,4 +1,4 @@
-// Refreshes open pages, checks what is typed, and finds another server when this one ends. All pages work without it.
+// Refreshes open pages, and finds another server when this one ends. All pages work without it.
 'use strict';
 
 const one = (selector, root = document) => root.querySelector(selector);
@@ -170,83 +170,6 @@ document.addEventListener('visibilitychange', () => {
   if (!document.hidden) refresh();
 });
 addEventListener('pageshow', listen);
-
-// The editor: keeps a draft, checks while its user types, and says when others commit to the file.
-function edit(form) {
-  const text = one('#text', form);
-  const draft = `draft ${form.dataset.draft}`;
-  const kept = localStorage.getItem(draft);
-  const said = one('#said');
-  let number = 0;
-
-  async function check() {
-    const own = ++number;
-    const fields = new URLSearchParams(new FormData(form));
-    fields.set('step', 'check');
-    let fresh;
-    try { fresh = await fetchPage(form.getAttribute('action'), { method: 'POST', body: fields }); } catch { return; }
-    const results = one('#check', fresh);
-    // A later check has overtaken this one, or the session has ended: then the next step says so.
-    if (own !== number || !results) return;
-    one('#check', form).replaceWith(results);
-    said.textContent = one('.problem, .good', results)?.textContent || '';
-  }
-
-  let timer;
-  form.addEventListener('input', event => {
-    if (event.target === text) localStorage.setItem(draft, text.value);
-    clearTimeout(timer);
-    if (event.target.name !== 'message') timer = setTimeout(check, 400);
-  });
-  form.addEventListener('submit', event => {
-    if (event.submitter?.value === 'commit') sessionStorage.setItem('committed', draft);
-  });
-  form.addEventListener('click', event => {
-    const line = event.target.closest('[data-line]')?.dataset.line;
-    if (!line) return;
-    event.preventDefault();
-    const before = text.value.split('\n').slice(0, line - 1).join('\n').length + (line > 1 ? 1 : 0);
-    text.focus();
-    text.setSelectionRange(before, before + text.value.slice(before).split('\n', 1)[0].length);
-  });
-  form.addEventListener('keydown', event => {
-    if ((event.ctrlKey || event.metaKey) && event.key === 's') {
-      event.preventDefault();
-      check();
-    }
-  });
-
-  if (kept !== null && kept !== text.value && one('#check > .empty', form)) {
-    const offer = document.createElement('p');
-    const take = Object.assign(document.createElement('button'), { type: 'button', textContent: 'Take it' });
-    const drop = Object.assign(document.createElement('button'), { type: 'button', textContent: 'Discard it' });
-    take.addEventListener('click', () => { text.value = kept; offer.remove(); check(); text.focus(); });
-    drop.addEventListener('click', () => { localStorage.removeItem(draft); offer.remove(); text.focus(); });
-    offer.className = 'note';
-    offer.append('There is a text of yours that was not committed. ', take, ' ', drop);
-    form.before(offer);
-  } else if (kept === text.value) {
-    localStorage.removeItem(draft);
-  }
-
-  // A new file has no commits to follow.
-  if (!form.dataset.watch) return;
-  const others = new EventSource(form.dataset.watch);
-  others.addEventListener('revision', event => {
-    const { author, revision } = JSON.parse(event.data);
-    said.textContent = `${author.split(' <')[0]} has committed r${revision}, which changes this file.`;
-    said.className = 'note';
-    check();
-  });
-}
-
-const committed = sessionStorage.getItem('committed');
-if (committed && location.pathname.includes('/commit/')) {
-  localStorage.removeItem(committed);
-  sessionStorage.removeItem('committed');
-}
-const editor = one('form.editor');
-if (editor) edit(editor);
 
 // Charts show the values under the pointer at once, and on touch. Without scripts, browsers show the same text later.
 const readout = Object.assign(document.createElement('div'), { className: 'readout', hidden: true });

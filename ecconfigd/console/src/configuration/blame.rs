@@ -9,10 +9,10 @@ use ecconfigd_api::terms::RepoName;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::file::{Content, SHOWN, Start};
+use super::file::{Content, Start, more_lines};
 use super::{At, api_address};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, authorship, breadcrumbs, commit_link, highlighted, subject};
+use crate::parts::{Excerpt, Syntax, ago, colored, authorship, breadcrumbs, commit_link, lines, subject};
 use crate::visit::Visit;
 
 #[derive(Serialize)]
@@ -37,10 +37,10 @@ pub(crate) async fn page(
     Query(Start { from }): Query<Start>,
 ) -> Result<Response, ApiError> {
     let content = Content::read(&visit, &repo, &path, &at).await?;
-    let text = content.text.ok_or_else(|| ApiError::new(Code::NotPossible, format!("{path} is no text")))?;
+    let text = content.text.ok_or_else(|| ApiError::new(Code::NotPossible, format!("{path} is not a text in UTF-8")))?;
     // The same revision, also if there is a newer one by now.
     let at = match content.revision {
-        Some(revision) if at.revision.is_empty() => At { revision: revision.to_string() },
+        Some(revision) if at.revision.is_empty() => At::number(revision),
         _ => at,
     };
     let address = format!("blame/{}{}", escape_path(path.as_bytes()), at.query());
@@ -58,8 +58,8 @@ impl Page for Blamed {
     }
 
     fn main(&self, _: &Visit) -> Markup {
-        let first = self.from.saturating_sub(1);
-        let lines: Vec<&str> = self.text.lines().collect();
+        let excerpt = Excerpt::new(lines(&self.text).skip(self.from.saturating_sub(1)));
+        let syntax = Syntax::of(&self.path, &self.text);
         html! {
             (breadcrumbs(self.repo.as_str(), &self.path, &self.at.query()))
             h1 { (self.title()) }
@@ -67,25 +67,25 @@ impl Page for Blamed {
                 table.blame {
                     thead { tr { th { "Commit" } th { "Line" } th { "Text" } } }
                     tbody {
-                        @for (index, text) in lines.iter().enumerate().skip(first).take(SHOWN) {
+                        @for line in &excerpt.lines {
                             tr {
-                                td { @if let Some(origin) = self.origin(index) { (self.commit(origin)) } }
-                                td { (index + 1) }
-                                td { code { (highlighted(text)) } }
+                                td { @if let Some(origin) = self.origin(line.number) { (self.commit(origin)) } }
+                                td { (line.number) }
+                                td { code { (colored(line.text, syntax)) } }
                             }
                         }
                     }
                 }
             }
-            @if first + SHOWN < lines.len() { p { a href={ "?from=" (first + SHOWN + 1) } { "More lines" } } }
+            (more_lines(&excerpt, &self.at))
         }
     }
 }
 
 impl Blamed {
     /// The lines that begin here and come from one commit.
-    fn origin(&self, index: usize) -> Option<&BlamedLines> {
-        let number = u32::try_from(index + 1).ok()?;
+    fn origin(&self, number: usize) -> Option<&BlamedLines> {
+        let number = u32::try_from(number).ok()?;
         let found = self.blame.lines.binary_search_by_key(&number, |lines| lines.first).ok()?;
         self.blame.lines.get(found)
     }

@@ -4,15 +4,17 @@ use axum::response::Response;
 use cluster::api::{CommitDetail, NodeHealth, NodeInfo, Rollout};
 use cluster::client::escape;
 use ecconfigd_api::accounts::Action;
-use ecconfigd_api::extract::Path;
+use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::{ApiError, Code};
+use ecconfigd_api::routes::ChangeEffect;
 use ecconfigd_api::terms::{AGENT, RepoName};
 use maud::{Markup, html};
 use serde::Serialize;
 
+use super::effect::{Tab, tabbed};
 use super::{api_address, rollback};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, authorship, bars, breadcrumbs, commit_name, heard, patch, state_badge, state_in, subject};
+use crate::parts::{ago, authorship, bars, breadcrumbs, commit_name, heard, revealed, state_badge, state_in, subject};
 use crate::rollouts::confirmation;
 use crate::visit::Visit;
 
@@ -23,6 +25,8 @@ const SHOWN: usize = 100;
 struct Commit {
     #[serde(flatten)]
     detail: CommitDetail,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effect: Option<ChangeEffect>,
     /// Absent for a commit that was never the newest, so that no node has it as its target.
     #[serde(skip_serializing_if = "Option::is_none")]
     rollout: Option<Rollout>,
@@ -41,8 +45,13 @@ struct Commit {
     is_hidden: bool,
 }
 
-pub(crate) async fn page(visit: Visit, Path((repo, revision)): Path<(RepoName, String)>) -> Result<Response, ApiError> {
-    let detail: CommitDetail = visit.get(&api_address(&repo, &format!("commits/{}", escape(&revision)))).await?;
+pub(crate) async fn page(visit: Visit, Path((repo, revision)): Path<(RepoName, String)>, Query(tab): Query<Tab>) -> Result<Response, ApiError> {
+    let mut detail: CommitDetail = visit.get(&api_address(&repo, &format!("commits/{}", escape(&revision)))).await?;
+    // A deleted file may have been renamed.
+    if !visit.wants_json() && detail.diff.changes.iter().any(|change| change.new.is_none()) {
+        detail.diff = visit.get(&api_address(&repo, &format!("diff?renames=true&to={}", detail.commit.commit))).await?;
+    }
+    let effect = tab.read(&visit, &repo, &detail.diff).await?;
     let (rollout, is_hidden) = match detail.commit.revision {
         Some(revision) => match visit.get(&api_address(&repo, &format!("rollouts/{revision}"))).await {
             Ok(rollout) => (Some(rollout), false),
@@ -57,7 +66,7 @@ pub(crate) async fn page(visit: Visit, Path((repo, revision)): Path<(RepoName, S
     let head: cluster::api::Head = visit.get(&api_address(&repo, "head")).await?;
     let is_newest = detail.commit.commit == head.commit;
     let may_commit = visit.may(Action::Commit(&repo));
-    Ok(visit.show(&Commit { detail, rollout, durations_ms, repo, may_commit, is_newest, is_hidden }))
+    Ok(visit.show(&Commit { detail, effect, rollout, durations_ms, repo, may_commit, is_newest, is_hidden }))
 }
 
 /// The slowest nodes first.
@@ -86,20 +95,23 @@ impl Page for Commit {
     fn main(&self, visit: &Visit) -> Markup {
         let commit = &self.detail.commit;
         let body = commit.message.trim().strip_prefix(subject(&commit.message)).unwrap_or_default().trim();
+        let mut changes = self.detail.diff.changes.iter();
+        let may_revert = changes.all(|change| visit.may(Action::WritePath(&self.repo, change.path.as_bytes())));
         html! {
             (breadcrumbs(self.repo.as_str(), "", ""))
-            h1 { span.quiet { (commit_name(commit)) } " " (subject(&commit.message)) }
+            h1 { span.quiet { (commit_name(commit)) } " " (revealed(subject(&commit.message))) }
             p.quiet {
                 (authorship(commit)) ", " (ago(&commit.time))
                 ", " code { (commit.commit.chars().take(10).collect::<String>()) }
             }
             @if !body.is_empty() { pre.message tabindex="0" { (body) } }
-            @if let (true, Some(revision)) = (self.may_commit, commit.revision) {
-                p.actions {
-                    @if !self.is_newest { (rollback::button(visit, &self.repo, revision, "", "Roll back to this")) }
-                    @else if revision > 1 {
-                        (rollback::button(visit, &self.repo, revision - 1, "", &format!("Undo: roll back to r{}", revision - 1)))
-                    }
+            p.actions {
+                a.button href={ "/configuration/" (self.repo.as_str()) "?revision=" (commit_name(commit)) } { "Browse files" }
+                @if self.may_commit && may_revert && !commit.parents.is_empty() {
+                    a.button href=(rollback::revert_address(&self.repo, &commit.commit)) { "Revert this commit…" }
+                }
+                @if let Some(revision) = commit.revision.filter(|_| self.may_commit && !self.is_newest) {
+                    a.button href=(rollback::address(&self.repo, revision, "")) { "Roll back to this…" }
                 }
             }
             div #live data-live {
@@ -111,7 +123,7 @@ impl Page for Commit {
                 @if !self.durations_ms.is_empty() { (bars("Time to check and reload, in milliseconds", &self.durations_ms)) }
             }
             h2 { "Changes" }
-            (patch(&self.detail.diff.patch, self.detail.diff.truncated))
+            (tabbed(&self.repo, &self.detail.diff, self.effect.as_ref(), "?"))
         }
     }
 }

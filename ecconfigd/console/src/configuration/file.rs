@@ -2,20 +2,21 @@
 
 use axum::response::Response;
 use cluster::client::escape_path;
+use cluster::units::HumanSize;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
-use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
-use super::{At, api_address};
+use super::{At, api_address, drafts_notice, rename_and_delete};
 use crate::frame::{Page, Section};
-use crate::parts::{breadcrumbs, file_address, lines, repo_address, source};
+use crate::parts::{Excerpt, Syntax, breadcrumbs, counted, file_address, lines, repo_address, revealed};
 use crate::visit::Visit;
 
-/// Lines on a page.
-pub(super) const SHOWN: usize = 1_500;
+/// The editor sends its whole text with each check, and a browser's text area is slow with more.
+const EDITED_BYTES: usize = 1 << 20;
 
 /// The first line of the page.
 #[derive(Debug, Default, Deserialize)]
@@ -33,6 +34,8 @@ pub(super) struct Content {
     /// `None` if it is no text.
     pub(super) text: Option<String>,
     bytes: usize,
+    #[serde(skip)]
+    is_binary: bool,
 }
 
 impl Content {
@@ -45,7 +48,29 @@ impl Content {
         let (mode, revision) = (header("x-mode").to_owned(), header("x-revision").parse().ok());
         let is_text = !answer.body.contains(&0);
         let text = if is_text { String::from_utf8(answer.body.to_vec()).ok() } else { None };
-        Ok(Self { path: path.to_owned(), mode, revision, text, bytes: answer.body.len() })
+        Ok(Self { path: path.to_owned(), mode, revision, text, bytes: answer.body.len(), is_binary: !is_text })
+    }
+
+    /// The text for the editor.
+    pub(super) fn into_editable(self) -> Result<String, ApiError> {
+        match self.obstacle() {
+            None => Ok(self.text.unwrap_or_default()),
+            Some(reason) => Err(ApiError::new(Code::NotPossible, format!("{} {reason}.", self.path))
+                .hint("Change it in a working copy, and commit it with `eccfg commit` or git.")),
+        }
+    }
+
+    /// Why the editor cannot open the file, as the rest of a sentence about it.
+    fn obstacle(&self) -> Option<String> {
+        match &self.text {
+            None if self.is_binary => Some("is binary".into()),
+            None => Some("is not encoded in UTF-8, so the console cannot show or edit it".into()),
+            Some(_) if self.mode == Self::LINK => Some("is a symbolic link".into()),
+            Some(_) if self.bytes > EDITED_BYTES => {
+                Some(format!("is too large to edit here: the editor takes up to {}", size_words(EDITED_BYTES as u64)))
+            }
+            Some(_) => None,
+        }
     }
 }
 
@@ -70,7 +95,7 @@ pub(crate) async fn page(
     Query(Start { from }): Query<Start>,
 ) -> Result<Response, ApiError> {
     let content = Content::read(&visit, &repo, &path, &at).await?;
-    let may_commit = at.revision.is_empty() && content.text.is_some() && visit.may(Action::Commit(&repo));
+    let may_commit = at.revision.is_empty() && visit.may(Action::WritePath(&repo, path.as_bytes()));
     Ok(visit.show(&File { content, repo, at, from, may_commit }))
 }
 
@@ -83,23 +108,32 @@ impl Page for File {
         Section::Configuration
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Markup {
         let (repo, path) = (self.repo.as_str(), self.content.path.as_str());
         let raw = api_address(&self.repo, &format!("files/{}{}", escape_path(path.as_bytes()), self.at.query()));
+        let obstacle = self.content.obstacle();
         html! {
             (breadcrumbs(repo, path, &self.at.query()))
-            h1 { (path.rsplit('/').next().unwrap_or(path)) }
+            h1 { (revealed(path.rsplit('/').next().unwrap_or(path))) }
+            (drafts_notice(visit, &self.repo))
             p.actions {
-                @if self.may_commit { a.button.primary href=(file_address(repo, "edit", path)) { "Edit" } " " }
+                @if self.may_commit && obstacle.is_none() { a.button.primary href=(file_address(repo, "edit", path)) { "Edit" } " " }
                 a.button href={ (repo_address(repo, "history")) "?path=" (escape_path(path.as_bytes())) } { "History" } " "
                 @if self.content.text.is_some() {
                     a.button href={ (file_address(repo, "blame", path)) (self.at.query()) } { "Blame" } " "
                 }
                 a.button href=(raw) { "Raw" }
+                @if self.may_commit { (rename_and_delete(repo, path)) }
+                span.quiet {
+                    @if let Some(text) = &self.content.text { (counted(text.lines().count(), "line")) ", " }
+                    (size_words(self.content.bytes as u64))
+                    @if !self.at.revision.is_empty() { ", at revision " (self.at.revision) }
+                }
             }
+            @if let Some(reason) = &obstacle { p.hint { "This file " (reason) "." } }
             @match &self.content.text {
-                None => { p.empty { "This file has " (self.content.bytes) " bytes that are no text." } }
-                Some(target) if self.content.mode == Content::LINK => { p { "A link to " code { (target) } } }
+                None => {}
+                Some(target) if self.content.mode == Content::LINK => { p { "It leads to " code { (revealed(target)) } } }
                 Some(text) if text.is_empty() => { p.empty { "This file is empty." } }
                 Some(text) => { (self.text(text)) }
             }
@@ -109,13 +143,35 @@ impl Page for File {
 
 impl File {
     fn text(&self, text: &str) -> Markup {
-        let count = text.lines().count();
-        let first = self.from.saturating_sub(1);
+        let path = &self.content.path;
+        let excerpt = Excerpt::new(lines(text).skip(self.from.saturating_sub(1)));
         html! {
-            (source(&self.content.path, lines(text).skip(first).take(SHOWN)))
-            @if first + SHOWN < count {
-                p { a href={ "?from=" (first + SHOWN + 1) } { "Lines from " (first + SHOWN + 1) " to " (count) } }
-            }
+            @if self.from > 1 { p { a href=(self.at.with("from=1")) { "Show the file from line 1" } } }
+            (excerpt.show(path, Syntax::of(path, text)))
+            (more_lines(&excerpt, &self.at))
+        }
+    }
+}
+
+/// The link to the next page of a long file.
+pub(super) fn more_lines(excerpt: &Excerpt<'_>, at: &At) -> Markup {
+    html! { @if let Some(next) = excerpt.next { p { a href=(at.with(&format!("from={next}"))) { "Continue at line " (next) } } } }
+}
+
+/// A size in the unit that people would use.
+pub(super) fn size_words(bytes: u64) -> String {
+    let unit = 1u64 << (10 * (bytes.max(1).ilog2() / 10));
+    HumanSize::from_bytes(bytes / unit * unit).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_rounded() {
+        for (bytes, words) in [(0, "0B"), (1023, "1023B"), (1024, "1KiB"), (5_000_000, "4MiB")] {
+            assert_eq!(size_words(bytes), words);
         }
     }
 }

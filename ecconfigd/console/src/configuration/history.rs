@@ -8,13 +8,15 @@ use cluster::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::routes::ChangeEffect;
 use ecconfigd_api::terms::RepoName;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
+use super::effect::{Tab, tabbed};
 use super::{api_address, rollback, tabs};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, authorship, bars, breadcrumbs, commit_link, patch, repo_address, subject};
+use crate::parts::{ago, authorship, bars, breadcrumbs, commit_link, repo_address, revealed, subject};
 use crate::visit::Visit;
 
 /// Commits on a page.
@@ -47,7 +49,8 @@ pub(crate) async fn page(
 ) -> Result<Response, ApiError> {
     let query = format!("log?limit={SHOWN}&skip={}&path={}", which.skip, escape(&which.path));
     let commits = visit.get(&api_address(&repo, &query)).await?;
-    let may_commit = visit.may(Action::Commit(&repo));
+    let action = if which.path.is_empty() { Action::Commit(&repo) } else { Action::WritePath(&repo, which.path.as_bytes()) };
+    let may_commit = visit.may(action);
     Ok(visit.show(&History { commits, repo, which, may_commit }))
 }
 
@@ -69,9 +72,9 @@ impl Page for History {
         html! {
             (breadcrumbs(repo, &self.which.path, ""))
             h1 { (self.title()) }
-            (tabs(repo, "History"))
+            (tabs(visit, &self.repo, "History"))
             @if self.commits.is_empty() { p.empty { "No commits." } } @else { (bars("Commits on this page by day", &self.by_day())) }
-            ul.commits { @for (index, commit) in self.commits.iter().enumerate() { (self.commit(visit, index, commit)) } }
+            ul.commits { @for (index, commit) in self.commits.iter().enumerate() { (self.commit(index, commit)) } }
             @if self.commits.len() == SHOWN {
                 p { a href={ "?path=" (escape(&self.which.path)) "&skip=" (self.which.skip + SHOWN) } { "Older commits" } }
             }
@@ -89,18 +92,18 @@ impl History {
         days.into_iter().map(|(day, commits)| (day.to_owned(), commits)).collect()
     }
 
-    fn commit(&self, visit: &Visit, index: usize, commit: &LogEntry) -> Markup {
+    fn commit(&self, index: usize, commit: &LogEntry) -> Markup {
         let repo = self.repo.as_str();
-        let is_newest = index == 0 && self.which.skip == 0 && self.which.path.is_empty();
+        let is_newest = index == 0 && self.which.skip == 0;
         html! {
             li {
                 span { (commit_link(repo, commit)) }
-                span.subject { (subject(&commit.message)) }
+                span.subject { (revealed(subject(&commit.message))) }
                 span.quiet { (authorship(commit)) ", " (ago(&commit.time)) }
                 span.actions {
                     @if let (Some(revision), false) = (commit.revision, is_newest) {
-                        a href={ (repo_address(repo, "compare")) "?from=" (revision) } { "Compare" }
-                        @if self.may_commit { " " (rollback::button(visit, &self.repo, revision, &self.which.path, "Roll back to this")) }
+                        a href={ (repo_address(repo, "compare")) "?from=" (revision) "&path=" (escape(&self.which.path)) } { "Compare" }
+                        @if self.may_commit { " " a href=(rollback::address(&self.repo, revision, &self.which.path)) { "Roll back to this…" } }
                     }
                 }
             }
@@ -115,12 +118,17 @@ pub(crate) struct Between {
     from: String,
     #[serde(default)]
     to: String,
+    /// Only this file or directory.
+    #[serde(default)]
+    path: String,
 }
 
 #[derive(Serialize)]
 struct Comparison {
     #[serde(flatten)]
     diff: Diff,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effect: Option<ChangeEffect>,
     #[serde(skip)]
     repo: RepoName,
     #[serde(skip)]
@@ -131,12 +139,25 @@ pub(crate) async fn compare(
     visit: Visit,
     Path(repo): Path<RepoName>,
     Query(between): Query<Between>,
+    Query(tab): Query<Tab>,
 ) -> Result<Response, ApiError> {
-    let given = [("from", between.from.trim()), ("to", between.to.trim())];
-    let given = given.iter().filter(|(_, revision)| !revision.is_empty());
-    let query: Vec<String> = given.map(|(name, revision)| format!("{name}={}", escape(revision))).collect();
-    let diff = visit.get(&api_address(&repo, &format!("diff?{}", query.join("&")))).await?;
-    Ok(visit.show(&Comparison { diff, repo, between }))
+    let query = format!("diff{}renames={}", between.query(), !visit.wants_json());
+    let diff: Diff = visit.get(&api_address(&repo, &query)).await?;
+    let effect = tab.read(&visit, &repo, &diff).await?;
+    Ok(visit.show(&Comparison { diff, effect, repo, between }))
+}
+
+impl Between {
+    /// The beginning of a query, for a further parameter to follow.
+    fn query(&self) -> String {
+        let mut query = "?".to_owned();
+        for (name, value) in [("from", self.from.trim()), ("to", self.to.trim()), ("path", self.path.as_str())] {
+            if !value.is_empty() {
+                query.push_str(&format!("{name}={}&", escape(value)));
+            }
+        }
+        query
+    }
 }
 
 impl Page for Comparison {
@@ -148,11 +169,11 @@ impl Page for Comparison {
         Section::Configuration
     }
 
-    fn main(&self, _: &Visit) -> Markup {
+    fn main(&self, visit: &Visit) -> Markup {
         html! {
             (breadcrumbs(self.repo.as_str(), "", ""))
             h1 { (self.title()) }
-            (tabs(self.repo.as_str(), "Compare"))
+            (tabs(visit, &self.repo, "Compare"))
             form.filter {
                 span.field {
                     label for="from" { "From revision" }
@@ -162,9 +183,13 @@ impl Page for Comparison {
                     label for="to" { "to" }
                     input #to name="to" value=(self.between.to) placeholder="the newest" size="12";
                 }
+                span.field {
+                    label for="path" { "Path" }
+                    input #path name="path" value=(self.between.path) placeholder="all files";
+                }
                 button { "Compare" }
             }
-            (patch(&self.diff.patch, self.diff.truncated))
+            (tabbed(&self.repo, &self.diff, self.effect.as_ref(), &self.between.query()))
         }
     }
 }

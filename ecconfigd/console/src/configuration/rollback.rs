@@ -1,67 +1,130 @@
-//! Rolling back: a new commit with the files of an earlier revision. Nothing is removed from the history, so
-//! a rollback can be rolled back.
+//! Going back by a new commit. A rollback restores the files of an earlier revision. A revert undoes one commit, and
+//! keeps the later ones. Nothing is removed from the history.
+//!
+//! Invariant: what is committed is what the user has seen. The form names the head of its preview, and gets a new
+//! preview if the head has moved.
 
-use axum::response::{IntoResponse as _, Redirect, Response};
-use cluster::api::{ChangeRequest, CommitRequest, CommitResponse, Diff, DiffEntry, Head, RevisionSpec};
+use axum::extract::RawQuery;
+use axum::response::Response;
+use cluster::api::{ChangeRequest, ChangeStatus, CommitDetail, CommitRequest, Diff, DiffEntry, RevisionSpec};
 use cluster::client::{escape, escape_path};
 use cluster::documents::schema::version_plan;
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
 use maud::{Markup, html};
+use serde::Serialize;
 
-use super::api_address;
-use crate::parts::repo_address;
-use crate::submission::Submission;
+use super::draft::in_order;
+use super::review::{Review, Step, form_start};
+use super::{api_address, drafts_notice, head_of};
+use crate::frame::{Page, Section};
+use crate::parts::{breadcrumbs, commit_name, counted, names, repo_address, revealed, subject};
+use crate::submission::{Fields, Submission};
 use crate::visit::Visit;
 
-/// A form that rolls back at once. An empty path means all files.
-pub(super) fn button(visit: &Visit, repo: &RepoName, revision: u64, path: &str, words: &str) -> Markup {
-    html! {
-        form.inline method="post" action=(repo_address(repo.as_str(), "rollback")) {
-            input type="hidden" name="csrf" value=(visit.csrf());
-            input type="hidden" name="to" value=(revision);
-            input type="hidden" name="path" value=(path);
-            button { (words) }
-        }
-    }
+#[derive(Serialize)]
+struct Rollback {
+    #[serde(flatten)]
+    review: Review,
+    changes: Vec<DiffEntry>,
+    head: u64,
+    #[serde(skip)]
+    goal: Goal,
+    #[serde(skip)]
+    fields: Fields,
+    /// The user has confirmed the preview of another head.
+    #[serde(skip)]
+    is_renewed: bool,
+}
+
+/// The commit makes the difference from one revision to an earlier one.
+struct Goal {
+    from: RevisionSpec,
+    to: RevisionSpec,
+    message: String,
+    is_revert: bool,
+}
+
+/// The address of the preview of a rollback. An empty path means all files.
+pub(super) fn address(repo: &RepoName, revision: u64, path: &str) -> String {
+    repo_address(repo.as_str(), &format!("rollback?to={revision}&path={}", escape(path)))
+}
+
+pub(super) fn revert_address(repo: &RepoName, commit: &str) -> String {
+    repo_address(repo.as_str(), &format!("rollback?revert={commit}"))
+}
+
+pub(crate) async fn page(visit: Visit, Path(repo): Path<RepoName>, RawQuery(query): RawQuery) -> Result<Response, ApiError> {
+    take_step(&visit, repo, Fields::parse(query.unwrap_or_default().as_bytes()), Step::Check).await
 }
 
 pub(crate) async fn submit(
     Path(repo): Path<RepoName>,
     Submission { visit, fields }: Submission,
 ) -> Result<Response, ApiError> {
+    let step = Step::of(&fields);
+    take_step(&visit, repo, fields, step).await
+}
+
+async fn take_step(visit: &Visit, repo: RepoName, fields: Fields, step: Step) -> Result<Response, ApiError> {
+    authorize(&visit.caller, Action::Commit(&repo))?;
+    let head = head_of(visit, &repo).await?;
     let path = fields.get("path");
-    let to: RevisionSpec = fields
-        .get("to")
-        .parse()
-        .map_err(|error: cluster::api::BadRevision| ApiError::bad_request(error.to_string()))?;
-    let head: Head = visit.get(&api_address(&repo, "head")).await?;
-    let query = format!("diff?from={}&to={to}&path={}", head.revision, escape(path));
-    let mut diff: Diff = visit.get(&api_address(&repo, &query)).await?;
-    if repo.is_global() && path.is_empty() {
-        // A hold of the cluster version must not end in passing: the version cannot be lowered again.
-        diff.changes.retain(|change| change.path != version_plan::FILE);
-    }
-    if diff.changes.is_empty() {
-        let what = if path.is_empty() { repo.as_str() } else { path };
-        return Err(ApiError::new(
-            Code::NotPossible,
-            format!("{what} is the same at revision {to}: there is nothing to roll back"),
-        ));
-    }
-    let mut changes = Vec::new();
-    for change in &diff.changes {
-        changes.push(former(&visit, &repo, &to, change).await?);
-    }
-    let name = match &to {
-        RevisionSpec::Number(number) => format!("r{number}"),
-        RevisionSpec::Commit(commit) => commit.clone(),
+    let goal = match fields.get("revert") {
+        "" => Goal::rollback(head, fields.get("to"), path)?,
+        commit => Goal::revert(visit, &repo, commit).await?,
     };
-    let message = if path.is_empty() { format!("Roll back to {name}") } else { format!("Roll back {path} to {name}") };
-    let request = CommitRequest { base: head.revision.into(), message, changes };
-    let done: CommitResponse = visit.post(&api_address(&repo, "commits"), &request).await?;
-    Ok(Redirect::to(&repo_address(repo.as_str(), &format!("commit/{}", done.revision))).into_response())
+    let changes = goal.changes(visit, &repo, path).await?;
+    let mut restored = Vec::new();
+    for change in &changes {
+        restored.push(former(visit, &repo, &goal.to, change).await?);
+    }
+    // The server merges a commit on an older base with the later ones, which is what a revert needs.
+    let request = CommitRequest { base: goal.from.clone(), message: goal.message.clone(), changes: in_order(restored) };
+    let is_renewed = step == Step::Commit && fields.get("head").parse::<u64>().ok() != Some(head);
+    let mut review = Review::new(visit, repo, &fields).await;
+    review.of_request(visit, request, if is_renewed { Step::Check } else { step }).await;
+    let page = Rollback { review, changes, head, goal, fields, is_renewed };
+    Ok(page.review.respond(visit, &page))
+}
+
+impl Goal {
+    fn rollback(head: u64, to: &str, path: &str) -> Result<Self, ApiError> {
+        let to = to.parse::<RevisionSpec>().map_err(|error| ApiError::bad_request(error.to_string()))?;
+        let name = match &to {
+            RevisionSpec::Number(number) => format!("r{number}"),
+            RevisionSpec::Commit(commit) => commit.clone(),
+        };
+        let message = if path.is_empty() { format!("Roll back to {name}") } else { format!("Roll back {path} to {name}") };
+        Ok(Self { from: head.into(), to, message, is_revert: false })
+    }
+
+    async fn revert(visit: &Visit, repo: &RepoName, name: &str) -> Result<Self, ApiError> {
+        let detail: CommitDetail = visit.get(&api_address(repo, &format!("commits/{}", escape(name)))).await?;
+        let commit = detail.commit;
+        let Some(parent) = commit.parents.first().cloned() else {
+            return Err(ApiError::new(Code::NotPossible, "the first commit of a repository cannot be reverted"));
+        };
+        let message = format!("Revert {} \"{}\"", commit_name(&commit), subject(&commit.message));
+        Ok(Self { from: RevisionSpec::Commit(commit.commit), to: RevisionSpec::Commit(parent), message, is_revert: true })
+    }
+
+    async fn changes(&self, visit: &Visit, repo: &RepoName, path: &str) -> Result<Vec<DiffEntry>, ApiError> {
+        let query = format!("diff?from={}&to={}&path={}", self.from, self.to, escape(path));
+        let mut diff: Diff = visit.get(&api_address(repo, &query)).await?;
+        if repo.is_global() && path.is_empty() {
+            // A hold of the cluster version must not end in passing: the version cannot be lowered again.
+            diff.changes.retain(|change| change.path != version_plan::FILE);
+        }
+        if diff.changes.is_empty() {
+            let what = if path.is_empty() { repo.as_str() } else { path };
+            let detail = format!("{what} is the same at revision {}: there is nothing to roll back", self.to);
+            return Err(ApiError::new(Code::NotPossible, detail));
+        }
+        Ok(diff.changes)
+    }
 }
 
 /// The change that gives a path what it had.
@@ -75,4 +138,64 @@ async fn former(
     let address = format!("files/{}?revision={to}", escape_path(change.path.as_bytes()));
     let answer = visit.get_raw(&api_address(repo, &address), "*/*").await?;
     Ok(ChangeRequest::put(&change.path, answer.body.to_vec()).with_mode(&side.mode))
+}
+
+impl Rollback {
+    /// Such as `deletes 3 files and changes 1 file`.
+    fn extent(&self) -> String {
+        let verbs = [(ChangeStatus::Deleted, "deletes"), (ChangeStatus::Modified, "changes"), (ChangeStatus::Added, "restores")];
+        let mut parts = Vec::new();
+        for (status, verb) in verbs {
+            let count = self.changes.iter().filter(|change| change.status == status).count();
+            if count > 0 {
+                parts.push(format!("{verb} {}", counted(count, "file")));
+            }
+        }
+        names(&parts.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    fn steps(&self, visit: &Visit) -> Markup {
+        html! {
+            input type="hidden" name="head" value=(self.head);
+            @if self.review.is_acceptable() {
+                button.danger name="step" value="commit" { @if self.goal.is_revert { "Revert" } @else { "Roll back" } " and commit" }
+                (self.review.try_button(visit))
+            }
+            a.button href=(repo_address(self.review.repo.as_str(), "history")) { "Cancel" }
+        }
+    }
+}
+
+impl Page for Rollback {
+    fn title(&self) -> String {
+        format!("{}?", self.goal.message)
+    }
+
+    fn section(&self) -> Section {
+        Section::Configuration
+    }
+
+    fn main(&self, visit: &Visit) -> Markup {
+        let repo = &self.review.repo;
+        html! {
+            (breadcrumbs(repo.as_str(), self.fields.get("path"), ""))
+            h1 { (revealed(&self.title())) }
+            (drafts_notice(visit, repo))
+            @if self.is_renewed {
+                p.note role="alert" { "Nothing was committed, because r" (self.head) " arrived after your preview. Check the new preview." }
+            }
+            p #extent {
+                @if self.goal.is_revert { "A revert undoes this commit and keeps all later commits. " }
+                @else { "A rollback undoes all later changes, up to r" (self.head) ". " }
+                b { "It " (self.extent()) "." }
+                @if authorize(&visit.caller, Action::Read(repo)).is_err() { " Files that your account may not read stay as they are." }
+            }
+            form.review method="post" action=(repo_address(repo.as_str(), "rollback")) autocomplete="off" {
+                (form_start(visit, &[]))
+                @for name in ["to", "path", "revert"] { input type="hidden" name=(name) value=(self.fields.get(name)); }
+                (self.review.results(None))
+                (self.review.controls(&self.goal.message, self.steps(visit)))
+            }
+        }
+    }
 }

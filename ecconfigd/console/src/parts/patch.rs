@@ -1,122 +1,114 @@
-//! Differences in git's format, one section for each file.
+//! Differences in git's format: a list of the files, and a section for each.
+//!
+//! Invariant: a page is bounded, and says where it leaves something out.
 
+mod files;
+mod rows;
+
+use cluster::client::escape;
 use maud::{Markup, html};
 
-/// A page has at most so many bytes of a patch; the rest is too much to read, and slow on a phone.
-const SHOWN_BYTES: usize = 60 << 10;
+use super::counted;
+use super::invisible::{is_invisible, revealed};
+use files::{File, files};
+use rows::rows;
+pub(crate) use rows::{differing_words, marked};
 
-/// A file of a patch.
-#[derive(Debug, PartialEq, Eq)]
-struct File<'a> {
-    path: String,
-    /// `new`, `deleted` or nothing.
-    note: &'static str,
-    /// The hunks, or what git says about a file that it does not compare.
-    lines: Vec<&'a str>,
-}
+/// The lines of a page, in bytes. More is too much to read, and slow on a phone.
+const PAGE_BYTES: usize = 400 << 10;
+/// What a line costs besides its text.
+const ROW_BYTES: usize = 80;
+/// The share of one file among several, so that a large file does not displace the others.
+const FILE_BYTES: usize = PAGE_BYTES / 4;
+const FILES: usize = 300;
+/// A longer list of files is closed at first.
+const OPEN_LIST: usize = 12;
 
-impl File<'_> {
-    fn count(&self, sign: char) -> usize {
-        self.lines.iter().filter(|line| line.starts_with(sign)).count()
+/// A patch with the list of its files. `single` is an address that shows one file if `&path=` is appended.
+pub(crate) fn patch(text: &str, truncated: bool, single: Option<&str>) -> Markup {
+    let files = files(text);
+    html! {
+        @if text.is_empty() && !truncated { p.empty { "No difference." } }
+        @if files.len() > 1 { (list(&files)) }
+        @for (index, shown) in sections(&files, PAGE_BYTES, single).into_iter().enumerate() {
+            div id={ "file-" (index) } { (shown) }
+        }
+        @if truncated || files.len() > FILES { (incomplete()) }
     }
 }
 
-/// A patch with its files open.
-pub(crate) fn patch(text: &str, truncated: bool) -> Markup {
-    let shown = shown(text);
+/// One of `count` patches that share a page.
+pub(crate) fn patch_among(text: &str, truncated: bool, count: usize) -> Markup {
+    let files = files(text);
     html! {
-        @if text.is_empty() { p.empty { "No difference." } }
-        @for file in files(shown) {
-            details.diff open {
-                summary {
-                    code { (file.path) }
-                    @if !file.note.is_empty() { " " span.badge.plain { (file.note) } }
-                    " " span.added { "+" (file.count('+')) } " " span.removed { "−" (file.count('-')) }
-                }
-                pre tabindex="0" role="region" aria-label={ "Changes of " (file.path) } {
-                    @for line in &file.lines {
-                        @match line.as_bytes().first() {
-                            Some(b'+') => { ins { (line) "\n" } }
-                            Some(b'-') => { del { (line) "\n" } }
-                            Some(b'@') => { b { (line) "\n" } }
-                            _ => { (line) "\n" }
-                        }
-                    }
+        @for shown in sections(&files, PAGE_BYTES / count.max(1), None) { (shown) }
+        @if truncated || files.len() > FILES { (incomplete()) }
+    }
+}
+
+fn incomplete() -> Markup {
+    html! { p.note { "The difference is too large for a page, so files are missing here. " code { "git diff" } " shows all of it." } }
+}
+
+fn list(files: &[File<'_>]) -> Markup {
+    let total = |sign: char| files.iter().map(|file| file.count(sign)).sum::<usize>();
+    html! {
+        details.changed-files open[files.len() <= OPEN_LIST] {
+            summary { b { (counted(files.len(), "changed file")) } (counts(total('+'), total('-'))) }
+            ul {
+                @for (index, file) in files.iter().take(FILES).enumerate() {
+                    li { a href={ "#file-" (index) } { (revealed(&file.path)) } (facts(file)) }
                 }
             }
         }
-        @if truncated || shown.len() < text.len() {
-            p.hint { "The difference is longer than a page. " code { "eccfg diff" } " and git show all of it." }
+    }
+}
+
+fn sections(files: &[File<'_>], mut free_bytes: usize, single: Option<&str>) -> Vec<Markup> {
+    let is_alone = files.len() == 1;
+    let mut sections = Vec::new();
+    for file in files.iter().take(FILES) {
+        let reserved_bytes = if is_alone { 0 } else { free_bytes.saturating_sub(FILE_BYTES) };
+        let mut shown = 0_usize;
+        while let Some(line) = file.lines.get(shown)
+            && reserved_bytes + line.len() + ROW_BYTES <= free_bytes
+        {
+            free_bytes -= line.len() + ROW_BYTES;
+            shown += 1;
+        }
+        sections.push(section(file, shown, single.filter(|_| !is_alone)));
+    }
+    sections
+}
+
+fn section(file: &File<'_>, shown: usize, single: Option<&str>) -> Markup {
+    html! {
+        details.diff open {
+            summary { code { (revealed(&file.path)) } (facts(file)) }
+            @for remark in &file.remarks { p { (revealed(remark)) } }
+            (rows(&file.lines[..shown]))
+            @if shown < file.lines.len() {
+                p {
+                    "This difference is too large for the page: it has " (counted(file.lines.len() - shown, "more line")) ". "
+                    @if let Some(address) = single { a href={ (address) "&path=" (escape(&file.path)) } { "Show only this file" } }
+                }
+            }
         }
     }
 }
 
-/// The whole lines within the limit.
-fn shown(text: &str) -> &str {
-    if text.len() <= SHOWN_BYTES {
-        return text;
+fn facts(file: &File<'_>) -> Markup {
+    let adds_invisible = |line: &&str| line.starts_with('+') && line.trim_end_matches('\r').contains(is_invisible);
+    html! {
+        @if !file.status.is_empty() { " " span.badge.plain { (file.status) } }
+        (counts(file.count('+'), file.count('-')))
+        @if file.lines.iter().any(adds_invisible) { " " span.badge.warn { "invisible characters" } }
     }
-    let end = text.as_bytes()[..SHOWN_BYTES].iter().rposition(|byte| *byte == b'\n').unwrap_or(0);
-    &text[..end]
 }
 
-fn files(text: &str) -> Vec<File<'_>> {
-    let mut files: Vec<File<'_>> = Vec::new();
-    let mut in_hunk = false;
-    for line in text.lines() {
-        if let Some(names) = line.strip_prefix("diff --git ") {
-            in_hunk = false;
-            files.push(File { path: path_of(names), note: "", lines: Vec::new() });
-            continue;
-        }
-        let Some(file) = files.last_mut() else { continue };
-        in_hunk |= line.starts_with("@@");
-        match line {
-            line if in_hunk => file.lines.push(line),
-            line if line.starts_with("new file") => file.note = "new",
-            line if line.starts_with("deleted file") => file.note = "deleted",
-            line if line.starts_with("Binary files") || line.contains(" mode ") => file.lines.push(line),
-            _ => {}
-        }
-    }
-    files
-}
-
-/// The path in `a/PATH b/PATH`. Both are the same, because renames are not detected.
-fn path_of(names: &str) -> String {
-    let half = names.get(..names.len() / 2).unwrap_or(names);
-    half.strip_prefix("a/").unwrap_or(half).to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const PATCH: &str = "diff --git a/a b.txt b/a b.txt\nindex 1..2 100644\n--- a/a b.txt\n+++ b/a b.txt\n@@ -1,2 +1,2 @@\n \
-                         x\n-<b>\n+diff --git\ndiff --git a/new b/new\nnew file mode 100644\nindex 0..1\n--- /dev/null\n\
-                         +++ b/new\n@@ -0,0 +1 @@\n+y\n";
-
-    #[test]
-    fn files_have_their_own_lines() {
-        let files = files(PATCH);
-        let paths: Vec<_> = files.iter().map(|file| (file.path.as_str(), file.note)).collect();
-        assert_eq!(paths, [("a b.txt", ""), ("new", "new")]);
-        assert_eq!(files[0].lines, ["@@ -1,2 +1,2 @@", " x", "-<b>", "+diff --git"]);
-        assert_eq!((files[0].count('+'), files[0].count('-')), (1, 1));
-    }
-
-    #[test]
-    fn text_of_a_patch_stays_text() {
-        let page = patch(PATCH, false).into_string();
-        assert!(page.contains("<del>-&lt;b&gt;\n</del>") && !page.contains("<b>\n"), "{page}");
-        assert!(patch("", false).into_string().contains("No difference"));
-    }
-
-    #[test]
-    fn long_patch_ends_with_a_whole_line() {
-        let long =
-            format!("diff --git a/x b/x\n@@ -0,0 +1 @@\n{}", format!("+{}\n", "é".repeat(50)).repeat(SHOWN_BYTES / 80));
-        let page = patch(&long, false).into_string();
-        assert!(page.len() < 2 * SHOWN_BYTES && page.contains("longer than a page"));
+fn counts(added: usize, removed: usize) -> Markup {
+    html! {
+        @if added > 0 { " " span.added { "+" (added) } }
+        @if removed > 0 { " " span.removed { "−" (removed) } }
     }
 }

@@ -1,0 +1,55 @@
+//! A trial run from the console: nodes check a change that is not committed, as with `eccfg try`.
+
+use std::collections::BTreeMap;
+
+use cluster::api::{CommandInfo, CommitRequest, RepoChanges, TrialRequest};
+use cluster::client::escape;
+use cluster::delegation::trial;
+use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::terms::RepoName;
+use maud::{Markup, html};
+
+use super::effect::listed;
+use crate::parts::{Tone, badge, counted, end_of};
+use crate::visit::Visit;
+
+/// A little longer than the nodes may take.
+const WAIT_S: u64 = 65;
+/// Bounds of the page. The page of the command has all answers.
+const ANSWERS: usize = 20;
+const OUTPUT_CHARS: usize = 4_000;
+
+/// Tries a change on one node, or on all if `node` is empty.
+pub(super) async fn run(visit: &Visit, repo: &RepoName, commit: CommitRequest, node: &str) -> Result<CommandInfo, ApiError> {
+    let repos = [(repo.to_string(), RepoChanges { base: commit.base, changes: commit.changes })].into();
+    let nodes = if node.is_empty() { Vec::new() } else { vec![node.to_owned()] };
+    let request = TrialRequest { repos, nodes, label: None, timeout: None };
+    let sent: CommandInfo = visit.post("/api/v1/trials", &request).await?;
+    visit.get_and_wait(&format!("/api/v1/commands/{}", escape(&sent.id)), WAIT_S).await
+}
+
+pub(super) fn verdict(info: &CommandInfo) -> (Tone, String) {
+    let passed = info.nodes.len().saturating_sub(info.failed.len() + info.waiting.len());
+    let tone = if passed == info.nodes.len() { Tone::Good } else { Tone::Bad };
+    (tone, format!("The trial passed on {passed} of {}. Nothing was committed.", counted(info.nodes.len(), "node")))
+}
+
+/// Nodes with the same answer are shown together, the failures first.
+pub(super) fn answers(info: &CommandInfo) -> Markup {
+    let mut alike: BTreeMap<(bool, String), Vec<String>> = BTreeMap::new();
+    for (node, answer) in info.answers.iter().filter(|(node, _)| !info.waiting.contains(node)) {
+        let lines: Vec<String> = answer.events(node).iter().flat_map(trial::lines).collect();
+        let prefix = format!("{node}: ");
+        let lines: Vec<&str> = lines.iter().map(|line| line.strip_prefix(prefix.as_str()).unwrap_or(line)).collect();
+        alike.entry((answer.error.is_none(), lines.join("\n"))).or_default().push(node.clone());
+    }
+    html! {
+        h2 { "Trial run" }
+        @for ((has_passed, output), nodes) in alike.iter().take(ANSWERS) {
+            p { @if *has_passed { (badge(Tone::Good, "passed")) } @else { (badge(Tone::Bad, "failed")) } " " (listed(nodes)) }
+            pre.message { (end_of(output, OUTPUT_CHARS)) }
+        }
+        @if !info.waiting.is_empty() { p { (badge(Tone::Warn, "no answer")) " " (listed(&info.waiting)) } }
+        p { a href={ "/commands/" (escape(&info.id)) } target="_blank" { "All answers of this trial" } }
+    }
+}
