@@ -63,11 +63,19 @@ impl Visit {
     }
 
     /// Reads a document when it is complete, or after `wait_s` seconds.
-    pub(super) async fn get_and_wait<T: DeserializeOwned + Send + 'static>(&self, path: &str, wait_s: u64) -> Result<T, ApiError> {
+    pub(super) async fn get_and_wait<T: DeserializeOwned + Send + 'static>(
+        &self,
+        path: &str,
+        wait_s: u64,
+    ) -> Result<T, ApiError> {
         self.wait_for(self.request(Method::GET, path, JSON, Body::empty())?, wait_s).await
     }
 
-    async fn wait_for<T: DeserializeOwned + Send + 'static>(&self, mut request: Request<Body>, wait_s: u64) -> Result<T, ApiError> {
+    async fn wait_for<T: DeserializeOwned + Send + 'static>(
+        &self,
+        mut request: Request<Body>,
+        wait_s: u64,
+    ) -> Result<T, ApiError> {
         if wait_s > 0 {
             let wait = HeaderValue::try_from(format!("wait={wait_s}")).map_err(|error| ApiError::internal(&error))?;
             request.headers_mut().insert("prefer", wait);

@@ -18,7 +18,15 @@ const ASSETS: [Asset; 6] = [
     Asset { name: "console.css", media_type: "text/css", content: include_str!("assets/console.css") },
     Asset { name: "console.js", media_type: "text/javascript", content: include_str!("assets/console.js") },
     Asset { name: "files.css", media_type: "text/css", content: include_str!("assets/files.css") },
-    Asset { name: "files.js", media_type: "text/javascript", content: concat!(include_str!("assets/drafts.js"), include_str!("assets/code.js"), include_str!("assets/review.js")) },
+    Asset {
+        name: "files.js",
+        media_type: "text/javascript",
+        content: concat!(
+            include_str!("assets/drafts.js"),
+            include_str!("assets/code.js"),
+            include_str!("assets/review.js")
+        ),
+    },
     Asset { name: "follow.js", media_type: "text/javascript", content: include_str!("assets/follow.js") },
     Asset { name: "icon.svg", media_type: "image/svg+xml", content: include_str!("assets/icon.svg") },
 ];

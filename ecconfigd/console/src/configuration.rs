@@ -2,20 +2,20 @@
 
 mod blame;
 mod change;
+mod commit;
 mod conflict;
 mod draft;
-mod effect;
-mod line_ends;
-mod review;
-mod search;
-mod trial;
-mod commit;
 mod edit;
 mod editors;
+mod effect;
 mod file;
 mod history;
+mod line_ends;
+mod review;
 mod rollback;
+mod search;
 mod tree;
+mod trial;
 
 use std::sync::Arc;
 

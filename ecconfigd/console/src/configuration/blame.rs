@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::file::{Content, Start, more_lines};
 use super::{At, api_address};
 use crate::frame::{Page, Section};
-use crate::parts::{Excerpt, Syntax, ago, colored, authorship, breadcrumbs, commit_link, lines, subject};
+use crate::parts::{Excerpt, Syntax, ago, authorship, breadcrumbs, colored, commit_link, lines, subject};
 use crate::visit::Visit;
 
 #[derive(Serialize)]
@@ -37,7 +37,8 @@ pub(crate) async fn page(
     Query(Start { from }): Query<Start>,
 ) -> Result<Response, ApiError> {
     let content = Content::read(&visit, &repo, &path, &at).await?;
-    let text = content.text.ok_or_else(|| ApiError::new(Code::NotPossible, format!("{path} is not a text in UTF-8")))?;
+    let text =
+        content.text.ok_or_else(|| ApiError::new(Code::NotPossible, format!("{path} is not a text in UTF-8")))?;
     // The same revision, also if there is a newer one by now.
     let at = match content.revision {
         Some(revision) if at.revision.is_empty() => At::number(revision),

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::effect::{Tab, tabbed};
 use super::{api_address, rollback};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, authorship, bars, breadcrumbs, commit_name, heard, revealed, state_badge, state_in, subject};
+use crate::parts::{ago, authorship, breadcrumbs, commit_name, heard, revealed, state_badge, state_in, subject};
 use crate::rollouts::confirmation;
 use crate::visit::Visit;
 
@@ -45,7 +45,11 @@ struct Commit {
     is_hidden: bool,
 }
 
-pub(crate) async fn page(visit: Visit, Path((repo, revision)): Path<(RepoName, String)>, Query(tab): Query<Tab>) -> Result<Response, ApiError> {
+pub(crate) async fn page(
+    visit: Visit,
+    Path((repo, revision)): Path<(RepoName, String)>,
+    Query(tab): Query<Tab>,
+) -> Result<Response, ApiError> {
     let mut detail: CommitDetail = visit.get(&api_address(&repo, &format!("commits/{}", escape(&revision)))).await?;
     // A deleted file may have been renamed.
     if !visit.wants_json() && detail.diff.changes.iter().any(|change| change.new.is_none()) {
@@ -120,10 +124,19 @@ impl Page for Commit {
                     (nodes(rollout))
                 }
                 @if self.is_hidden { p.empty { "What became of it on the nodes is hidden from your account." } }
-                @if !self.durations_ms.is_empty() { (bars("Time to check and reload, in milliseconds", &self.durations_ms)) }
+                @if !self.durations_ms.is_empty() { (show_durations(&self.durations_ms)) }
             }
             h2 { "Changes" }
             (tabbed(&self.repo, &self.detail.diff, self.effect.as_ref(), "?"))
+        }
+    }
+}
+
+fn show_durations(durations_ms: &[(String, i64)]) -> Markup {
+    html! {
+        details {
+            summary { "Time to check and reload" }
+            dl.facts { @for (node, ms) in durations_ms { dt { (node) } dd { (ms) " ms" } } }
         }
     }
 }

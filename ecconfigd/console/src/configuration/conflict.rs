@@ -79,7 +79,12 @@ impl Conflict {
 }
 
 /// Moves a draft to the revision whose conflict the user has seen. All other changes up to there are merged in.
-pub(super) async fn resolve(visit: &Visit, repo: &RepoName, draft: &mut Draft, fields: &Fields) -> Result<(), ApiError> {
+pub(super) async fn resolve(
+    visit: &Visit,
+    repo: &RepoName,
+    draft: &mut Draft,
+    fields: &Fields,
+) -> Result<(), ApiError> {
     let onto = fields.get("onto").parse().map_err(|_| ApiError::bad_request("the form has no revision to merge"))?;
     match draft.rebase(visit, repo, onto).await? {
         Rebased::Conflict(Overlap::Lines(chunks)) => draft.text = line_ends::plain(&chosen(&chunks, fields)),

@@ -56,7 +56,9 @@ pub(crate) async fn page(
     let base = head_of(&visit, &repo).await?;
     let text = match Content::read(&visit, &repo, &path, &At::number(base)).await.and_then(Content::into_editable) {
         // A draft stays within reach, whatever has become of its file.
-        Err(error) if !query.draft.is_empty() && matches!(error.code(), Code::NotFound | Code::NotPossible) => String::new(),
+        Err(error) if !query.draft.is_empty() && matches!(error.code(), Code::NotFound | Code::NotPossible) => {
+            String::new()
+        }
         other => other?,
     };
     let draft = Draft { text: line_ends::plain(&text), ..Draft::new(Kind::Edit, &path, base) };

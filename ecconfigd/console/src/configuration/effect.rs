@@ -28,7 +28,12 @@ pub(crate) struct Tab {
 
 impl Tab {
     /// The effect of a difference, if its tab is open.
-    pub(super) async fn read(&self, visit: &Visit, repo: &RepoName, diff: &Diff) -> Result<Option<ChangeEffect>, ApiError> {
+    pub(super) async fn read(
+        &self,
+        visit: &Visit,
+        repo: &RepoName,
+        diff: &Diff,
+    ) -> Result<Option<ChangeEffect>, ApiError> {
         if self.view != "rendered" {
             return Ok(None);
         }

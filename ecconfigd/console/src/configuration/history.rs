@@ -1,7 +1,5 @@
 //! The history of a repository or file, and the difference between two revisions.
 
-use std::collections::BTreeMap;
-
 use axum::response::Response;
 use cluster::api::{Diff, LogEntry};
 use cluster::client::escape;
@@ -16,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::effect::{Tab, tabbed};
 use super::{api_address, rollback, tabs};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, authorship, bars, breadcrumbs, commit_link, repo_address, revealed, subject};
+use crate::parts::{ago, authorship, breadcrumbs, commit_link, repo_address, revealed, subject};
 use crate::visit::Visit;
 
 /// Commits on a page.
@@ -49,7 +47,8 @@ pub(crate) async fn page(
 ) -> Result<Response, ApiError> {
     let query = format!("log?limit={SHOWN}&skip={}&path={}", which.skip, escape(&which.path));
     let commits = visit.get(&api_address(&repo, &query)).await?;
-    let action = if which.path.is_empty() { Action::Commit(&repo) } else { Action::WritePath(&repo, which.path.as_bytes()) };
+    let action =
+        if which.path.is_empty() { Action::Commit(&repo) } else { Action::WritePath(&repo, which.path.as_bytes()) };
     let may_commit = visit.may(action);
     Ok(visit.show(&History { commits, repo, which, may_commit }))
 }
@@ -73,8 +72,11 @@ impl Page for History {
             (breadcrumbs(repo, &self.which.path, ""))
             h1 { (self.title()) }
             (tabs(visit, &self.repo, "History"))
-            @if self.commits.is_empty() { p.empty { "No commits." } } @else { (bars("Commits on this page by day", &self.by_day())) }
-            ul.commits { @for (index, commit) in self.commits.iter().enumerate() { (self.commit(index, commit)) } }
+            @if self.commits.is_empty() { p.empty { "No commits." } }
+            @for commits in self.commits.chunk_by(|one, next| day_of(one) == day_of(next)) {
+                h2 { "Commits on " (day_of(&commits[0])) " (UTC)" }
+                ul.commits { @for commit in commits { (self.commit(commit)) } }
+            }
             @if self.commits.len() == SHOWN {
                 p { a href={ "?path=" (escape(&self.which.path)) "&skip=" (self.which.skip + SHOWN) } { "Older commits" } }
             }
@@ -82,19 +84,14 @@ impl Page for History {
     }
 }
 
-impl History {
-    /// Each day with its commits, the oldest first.
-    fn by_day(&self) -> Vec<(String, i64)> {
-        let mut days: BTreeMap<&str, i64> = BTreeMap::new();
-        for commit in &self.commits {
-            *days.entry(commit.time.split('T').next().unwrap_or_default()).or_default() += 1;
-        }
-        days.into_iter().map(|(day, commits)| (day.to_owned(), commits)).collect()
-    }
+fn day_of(commit: &LogEntry) -> &str {
+    commit.time.split('T').next().unwrap_or_default()
+}
 
-    fn commit(&self, index: usize, commit: &LogEntry) -> Markup {
+impl History {
+    fn commit(&self, commit: &LogEntry) -> Markup {
         let repo = self.repo.as_str();
-        let is_newest = index == 0 && self.which.skip == 0;
+        let is_newest = self.commits.first() == Some(commit) && self.which.skip == 0;
         html! {
             li {
                 span { (commit_link(repo, commit)) }

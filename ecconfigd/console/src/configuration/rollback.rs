@@ -56,7 +56,11 @@ pub(super) fn revert_address(repo: &RepoName, commit: &str) -> String {
     repo_address(repo.as_str(), &format!("rollback?revert={commit}"))
 }
 
-pub(crate) async fn page(visit: Visit, Path(repo): Path<RepoName>, RawQuery(query): RawQuery) -> Result<Response, ApiError> {
+pub(crate) async fn page(
+    visit: Visit,
+    Path(repo): Path<RepoName>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, ApiError> {
     take_step(&visit, repo, Fields::parse(query.unwrap_or_default().as_bytes()), Step::Check).await
 }
 
@@ -97,7 +101,8 @@ impl Goal {
             RevisionSpec::Number(number) => format!("r{number}"),
             RevisionSpec::Commit(commit) => commit.clone(),
         };
-        let message = if path.is_empty() { format!("Roll back to {name}") } else { format!("Roll back {path} to {name}") };
+        let message =
+            if path.is_empty() { format!("Roll back to {name}") } else { format!("Roll back {path} to {name}") };
         Ok(Self { from: head.into(), to, message, is_revert: false })
     }
 
@@ -108,7 +113,12 @@ impl Goal {
             return Err(ApiError::new(Code::NotPossible, "the first commit of a repository cannot be reverted"));
         };
         let message = format!("Revert {} \"{}\"", commit_name(&commit), subject(&commit.message));
-        Ok(Self { from: RevisionSpec::Commit(commit.commit), to: RevisionSpec::Commit(parent), message, is_revert: true })
+        Ok(Self {
+            from: RevisionSpec::Commit(commit.commit),
+            to: RevisionSpec::Commit(parent),
+            message,
+            is_revert: true,
+        })
     }
 
     async fn changes(&self, visit: &Visit, repo: &RepoName, path: &str) -> Result<Vec<DiffEntry>, ApiError> {
@@ -143,7 +153,11 @@ async fn former(
 impl Rollback {
     /// Such as `deletes 3 files and changes 1 file`.
     fn extent(&self) -> String {
-        let verbs = [(ChangeStatus::Deleted, "deletes"), (ChangeStatus::Modified, "changes"), (ChangeStatus::Added, "restores")];
+        let verbs = [
+            (ChangeStatus::Deleted, "deletes"),
+            (ChangeStatus::Modified, "changes"),
+            (ChangeStatus::Added, "restores"),
+        ];
         let mut parts = Vec::new();
         for (status, verb) in verbs {
             let count = self.changes.iter().filter(|change| change.status == status).count();

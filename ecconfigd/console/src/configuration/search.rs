@@ -49,7 +49,8 @@ impl Search<'_> {
     fn line(&self, address: &str, line: &FoundLine) -> Markup {
         let folded = line.text.to_ascii_lowercase();
         let needle = self.text.to_ascii_lowercase();
-        let marks: Vec<Range<usize>> = folded.match_indices(needle.as_str()).map(|(at, found)| at..at + found.len()).collect();
+        let marks: Vec<Range<usize>> =
+            folded.match_indices(needle.as_str()).map(|(at, found)| at..at + found.len()).collect();
         let query = self.at.with(&format!("from={}", line.number.saturating_sub(LINES_BEFORE).max(1)));
         html! {
             a.row href={ (address) (query) "#L" (line.number) } { i { (line.number) } span { (marked(&line.text, &marks)) } }

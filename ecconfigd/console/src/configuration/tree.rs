@@ -3,10 +3,10 @@
 use axum::response::Response;
 use cluster::api::{EntryKind, TreeEntry};
 use cluster::client::{escape, escape_path};
-use ecconfigd_api::routes::{LastCommits, SearchResult};
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
 use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::routes::{LastCommits, SearchResult};
 use ecconfigd_api::terms::RepoName;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
@@ -160,7 +160,8 @@ impl Tree {
     }
 
     async fn search(&mut self, visit: &Visit, after: &str) -> Result<(), ApiError> {
-        let query = self.at.with(&format!("text={}&path={}&after={}", escape(&self.find), escape(&self.path), escape(after)));
+        let query =
+            self.at.with(&format!("text={}&path={}&after={}", escape(&self.find), escape(&self.path), escape(after)));
         self.found = Some(visit.get(&api_address(&self.repo, &format!("search{query}"))).await?);
         if !after.is_empty() {
             // The first page had the names.

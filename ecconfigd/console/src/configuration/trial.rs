@@ -20,7 +20,12 @@ const ANSWERS: usize = 20;
 const OUTPUT_CHARS: usize = 4_000;
 
 /// Tries a change on one node, or on all if `node` is empty.
-pub(super) async fn run(visit: &Visit, repo: &RepoName, commit: CommitRequest, node: &str) -> Result<CommandInfo, ApiError> {
+pub(super) async fn run(
+    visit: &Visit,
+    repo: &RepoName,
+    commit: CommitRequest,
+    node: &str,
+) -> Result<CommandInfo, ApiError> {
     let repos = [(repo.to_string(), RepoChanges { base: commit.base, changes: commit.changes })].into();
     let nodes = if node.is_empty() { Vec::new() } else { vec![node.to_owned()] };
     let request = TrialRequest { repos, nodes, label: None, timeout: None };

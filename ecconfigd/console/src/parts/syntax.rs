@@ -87,7 +87,9 @@ impl Format {
             "conf" | "cfg" if is_in(&["haproxy", "chrony", "ssh", "opendkim"]) => Self::Keywords,
             _ if name == "sshd_config" || name == "ssh_config" => Self::Keywords,
             _ if name.starts_with("named.conf") => Self::Comments(&["#", "//"]),
-            end if end == "zone" || (name.starts_with("db.") && is_in(&["bind", "bind-zones"])) => Self::Comments(&[";"]),
+            end if end == "zone" || (name.starts_with("db.") && is_in(&["bind", "bind-zones"])) => {
+                Self::Comments(&[";"])
+            }
             "" | "conf" | "cf" | "nft"
                 if is_in(&["apache", "exim", "nftables", "nginx", "postfix", "rsyslog", "unbound"]) =>
             {
@@ -117,7 +119,9 @@ impl Format {
             Self::Toml | Self::Unit if is_section => return vec![(SECTION, line)],
             Self::Toml => line.find('=').filter(|end| is_name(line[..*end].trim())),
             Self::Unit | Self::Settings => line.find('=').filter(|end| is_name(line[..*end].trim_end())),
-            Self::Keywords => trimmed.split_whitespace().next().filter(|word| is_name(word)).map(|word| indent + word.len()),
+            Self::Keywords => {
+                trimmed.split_whitespace().next().filter(|word| is_name(word)).map(|word| indent + word.len())
+            }
             Self::Plain | Self::Comments(_) => None,
         };
         let (key, mut rest) = line.split_at(key_end.unwrap_or(0));

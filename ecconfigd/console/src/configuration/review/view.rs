@@ -106,7 +106,9 @@ impl Review {
             (_, Some(check), _) if self.is_refused() => {
                 (Tone::Bad, format!("This would be refused: {}.", counted(check.findings.len(), "error")))
             }
-            (_, Some(_), _) => (Tone::Plain, "Nothing differs from the newest revision, so there is nothing to commit.".into()),
+            (_, Some(_), _) => {
+                (Tone::Plain, "Nothing differs from the newest revision, so there is nothing to commit.".into())
+            }
             _ if self.nodes.is_empty() => (Tone::Plain, "No node follows this repository.".into()),
             _ => (Tone::Plain, format!("A commit goes to {}.", effect::listed(&self.nodes))),
         }
