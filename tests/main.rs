@@ -1,4 +1,5 @@
-//! What no single crate can prove: the real programs together, also under faults. `docs/testing.md` has the tiers.
+//! What no single crate can prove: the real programs together, also under faults.
+//! `docs/internals/testing.md` has the tiers.
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod agent;

@@ -578,7 +578,7 @@ fn known_keys(kind: DocumentKind, table: &str) -> Vec<String> {
 
 #[test]
 fn every_key_is_documented_and_in_sample() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/documents.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/documents.md");
     let page = std::fs::read_to_string(page).unwrap();
     let tables = [
         (DocumentKind::Cluster, vec!["", "[node.a]", "[node.a.ports]"]),

@@ -223,7 +223,7 @@ fn imported_inventory_renders_without_a_server() {
 
 #[test]
 fn examples_of_the_manual_render() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/templates.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/templates.md")).unwrap();
     let first: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("    $ ")).collect();
     let rules = page.lines().skip_while(|line| !line.contains("# default/nginx/.files.toml"));
     let rules: Vec<&str> = rules.take_while(|line| !line.starts_with('|')).collect();

@@ -1,4 +1,4 @@
-//! Servers with default settings at the limits of `docs/sizing.md`.
+//! Servers with default settings at the limits of `docs/reference/sizing.md`.
 
 use std::io::Read as _;
 use std::time::{Duration, Instant};

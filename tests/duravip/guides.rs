@@ -11,12 +11,13 @@ use lab::{DEADLINE, Need, Program, eventually, needs, ok};
 
 use crate::duravip::{PATIENT, SETTINGS, is_pinged, shell, wait_for_state, wait_for_text};
 
-const CLOUD: &str = include_str!("../../docs/guides/cloud-address.md");
-const MAIL: &str = include_str!("../../docs/guides/mail-source-address.md");
-const ROUTED: &str = include_str!("../../docs/guides/routed-addresses.md");
+const CLOUD: &str = "docs/guides/cloud-address.md";
+const MAIL: &str = "docs/guides/mail-source-address.md";
+const ROUTED: &str = "docs/guides/routed-addresses.md";
 
 /// The block of a page that begins with this text.
 fn block(lab: &Lab, page: &str, begin: &str) -> String {
+    let page = fs::read_to_string(tiers::checkout().join(page)).unwrap();
     let lines = page[page.find(&format!("    {begin}")).unwrap()..].lines().map_while(|line| line.strip_prefix("    "));
     let text: String = lines.map(|line| format!("{line}\n")).collect();
     let text = text.replace("192.0.2.1", "10.77.0.1").replace("192.0.2.", "10.77.1.").replace("lb", "n");
@@ -88,7 +89,7 @@ fn only_the_owner_sends_from_the_address() {
 #[ignore = "system tier"]
 fn waiting_clients_are_reset_before_a_move() {
     let mut lab = Lab::new(3, PATIENT);
-    let hook = block(&lab, include_str!("../../docs/duravip.md"), "# default/duravip.toml: resets");
+    let hook = block(&lab, "docs/reference/duravip.md", "# default/duravip.toml: resets");
     lab.configure(&format!(
         "{PATIENT}[vip.'10.77.1.1']\npreference = 'n1'\n[vip.'fd77::1:1']\nfollow = '10.77.1.1'\n{hook}"
     ));

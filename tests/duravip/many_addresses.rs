@@ -10,7 +10,7 @@ use crate::duravip::{HASTY, NONE, PATIENT, owned_by, unnecessary_moves, v4_addre
 /// The maximum number of addresses.
 const MAX_ADDRESSES: usize = 10_240;
 /// The cost of an IPv6 address in the kernel grows with their number. The maximum number takes four times as
-/// long, and was tested manually (docs/performance.md).
+/// long, and was tested manually (docs/internals/performance.md).
 const MAX_IPV6_ADDRESSES: usize = 4096;
 /// Only every n-th address is probed; otherwise the test would mostly measure the probes.
 const PROBE_STEP: usize = 320;
@@ -30,7 +30,7 @@ fn ten_thousand_spread_addresses_fail_over_without_lease_expiry() {
 #[test]
 #[ignore = "system tier"]
 fn thousands_of_ipv6_addresses_fail_over_without_lease_expiry() {
-    // All have the same last 24 bits, as docs/duravip.md recommends: one multicast group to join.
+    // All have the same last 24 bits, as docs/reference/duravip.md recommends: one multicast group to join.
     fails_over(PATIENT, "auto", MAX_IPV6_ADDRESSES, |number| IpAddr::from([0xFD77, 0, 0, 0, 1, number as u16, 1, 1]));
 }
 

@@ -10,7 +10,7 @@ sample() {
     index($0, ENVIRON["BEGINNING"]) == 1 { inside = found = 1 }
     !/^    / { inside = 0 }
     inside { print substr($0, 5) }
-    END { exit !found }' "/usr/share/doc/eccluster/$1"
+    END { exit !found }' /usr/share/doc/eccluster/docs/*/"$1"
 }
 
 # same PAGE BEGINNING: standard input has each line of this sample, where … stands for anything.

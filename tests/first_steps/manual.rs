@@ -8,28 +8,28 @@ use std::path::Path;
 
 /// Played on two web servers.
 pub const WEB: &[&str] = &[
-    "docs/quickstart.md",
+    "docs/learn/quickstart.md",
     "tests/first_steps/situations/web.md",
     "tests/first_steps/situations/moving.md",
     "tests/first_steps/situations/trust.md",
 ];
 
 /// Played on two servers, a node, and a machine that is none.
-pub const CLUSTER: &[&str] = &["docs/operating.md", "docs/eccfg.md"];
+pub const CLUSTER: &[&str] = &["docs/guides/operating.md", "docs/reference/eccfg.md"];
 
 /// Follows [`CLUSTER`], once the daemons run.
 pub const DAEMONS: &[&str] = &[
-    "docs/accounts.md",
-    "docs/alerts.md",
-    "docs/api.md",
-    "docs/logs.md",
-    "docs/cidr.md",
+    "docs/reference/accounts.md",
+    "docs/reference/alerts.md",
+    "docs/reference/api.md",
+    "docs/reference/logs.md",
+    "docs/reference/cidr.md",
     "tests/first_steps/situations/eccfg.md",
     "tests/first_steps/situations/logs.md",
     "tests/first_steps/situations/cidr.md",
     "tests/first_steps/situations/duravip.md",
     "tests/first_steps/situations/trouble.md",
-    "docs/backup.md",
+    "docs/guides/backup.md",
 ];
 
 /// Played on machines from which eccluster was removed.
@@ -165,7 +165,7 @@ fn expected(name: &str, page: &str) -> Vec<String> {
         let begin = paragraph.lines().next().unwrap_or_default();
         match is_command(begin) {
             true => found.extend(paragraph.lines().map(str::to_owned)),
-            false => found.push(format!("sample {} {begin}", name.trim_start_matches("docs/"))),
+            false => found.push(format!("sample {} {begin}", file_name(name))),
         }
     }
     // A command may go on in the next line.
@@ -173,6 +173,10 @@ fn expected(name: &str, page: &str) -> Vec<String> {
     found.extend(spans.split('`').skip(1).step_by(2).filter(|span| is_command(span)).map(str::to_owned));
     found.extend(in_tables(name, &text));
     found
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap()
 }
 
 fn is_command(text: &str) -> bool {
@@ -183,7 +187,7 @@ fn is_command(text: &str) -> bool {
 /// Tables of commands leave out what their rows have in common: the program, and the command of the heading.
 /// Of several commands in a row, the first one may name a group, such as `user add`.
 fn in_tables(name: &str, text: &str) -> Vec<String> {
-    let program = name.trim_start_matches("docs/").trim_end_matches(".md");
+    let program = file_name(name).trim_end_matches(".md");
     let (mut prefix, mut header, mut found) = (String::new(), "", Vec::new());
     for line in text.lines() {
         if let Some((_, title)) = line.split_once("# ") {
@@ -272,12 +276,14 @@ fn every_command_is_played() {
         })
     };
     let (mut missing, mut exceptions) = (Vec::new(), Vec::new());
-    for folder in [".", "docs", "docs/decisions"] {
+    for folder in
+        [".", "docs", "docs/learn", "docs/guides", "docs/reference", "docs/internals", "docs/internals/decisions"]
+    {
         for entry in std::fs::read_dir(root.join(folder)).unwrap() {
             let name = format!("{folder}/{}", entry.unwrap().file_name().into_string().unwrap());
             let name = name.trim_start_matches("./");
             // The remedies are generated from the code, and `tests/diagnosis` applies them.
-            if !name.ends_with(".md") || name == "docs/findings.md" {
+            if !name.ends_with(".md") || name == "docs/reference/findings.md" {
                 continue;
             }
             let text = page(name);

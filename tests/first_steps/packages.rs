@@ -251,7 +251,7 @@ fn upgrade_from_first_release_loses_nothing() {
         machines.copy(name, &files, "/root/files.deb");
         machines.run(name, "dpkg-deb --extract files.deb /");
     }
-    let page = super::manual::page("docs/upgrading.md");
+    let page = super::manual::page("docs/guides/upgrading.md");
     let removals: Vec<&str> = page.lines().filter(|line| line.starts_with("    rm -f ")).collect();
     upgrade_under_load(&machines, &removals.join("\n"));
 }

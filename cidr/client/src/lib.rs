@@ -12,7 +12,7 @@
 //!
 //! Events are sent in batches: every [`BATCH_EVENTS`], on [`Sender::flush`], and at the end. Programs that
 //! must never wait for the daemon use [`Datagrams`], which lose events when the daemon is overloaded. Both
-//! protocols are described in docs/cidr-protocol.md.
+//! protocols are described in docs/reference/cidr-protocol.md.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};

@@ -365,7 +365,8 @@ pub(super) mod tests {
 
     #[test]
     fn the_documented_example_is_valid() {
-        let page = include_str!("../../../docs/duravip.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/duravip.md");
+        let page = std::fs::read_to_string(page).unwrap();
         let document = |path: &str| {
             let (_, rest) = page.split_once(&format!("    # /etc/eccluster/conf/{path}\n")).unwrap();
             rest.lines()

@@ -3,7 +3,7 @@
 //!
 //! There is no dependency on a netlink crate: the available ones build one message at a time with an
 //! allocation per attribute, support either rtnetlink or nftables, and require an executor. Needed here are a
-//! header, attributes, and batches (docs/decisions/duravip.md).
+//! header, attributes, and batches (docs/internals/decisions/duravip.md).
 //!
 //! ```text
 //! u32 length (total) · u16 type · u16 flags · u32 sequence number · u32 port · the family's own header · attributes

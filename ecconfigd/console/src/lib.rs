@@ -13,7 +13,7 @@
 //! * A form that changes something is refused without the session's token ([`submission`]).
 //! * An action that changes nodes first shows its effect and asks ([`question`]).
 //!
-//! docs/decisions/http-api.md has the reasons.
+//! docs/internals/decisions/http-api.md has the reasons.
 
 // The futures of a page nest deeper than the default allows.
 #![recursion_limit = "256"]

@@ -75,7 +75,8 @@ pub(crate) fn write_config(
         several => format!("[{}]", several.iter().map(quoted).collect::<Vec<_>>().join(", ")),
     };
     let mut text = format!(
-        "# Settings of ecconfigd on this machine. Limits and their defaults: docs/documents.md.\n\nlisten = {listen}\n"
+        "# Settings of ecconfigd on this machine. Limits and their defaults: docs/reference/documents.md.\n\n\
+         listen = {listen}\n"
     );
     if let Some(advertise) = advertise {
         text.push_str(&format!("advertise = {}        # where the others reach this server\n", quoted(advertise)));

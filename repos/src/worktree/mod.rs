@@ -53,7 +53,7 @@
 //! a race of microseconds: a write through an old handle between that comparison and the replacement of the
 //! same file.
 //!
-//! `sync` documents the guarantees after power loss, `docs/decisions/nodes.md` the reasons for all of this.
+//! `sync` documents the guarantees after power loss, `docs/internals/decisions/nodes.md` the reasons for all of this.
 //!
 //! # Non-goals
 //! Clean/smudge filters and end-of-line conversion (`.git/info/attributes` disables them: files are byte for

@@ -1,7 +1,7 @@
 //! The tiers of the tests, and what a test needs from its machine.
 //!
 //! A test without `#[ignore]` belongs to the quick tier. Every other test names its place as the reason of its
-//! `#[ignore]`; `runner/catalog.rs` lists the reasons, and `docs/testing.md` explains the tiers.
+//! `#[ignore]`; `runner/catalog.rs` lists the reasons, and `docs/internals/testing.md` explains the tiers.
 //!
 //! Invariant: a test never passes because something is missing. It calls [`needs`], which fails.
 //!

@@ -4,7 +4,7 @@
 //! over HTTP/1.1 they open at most six connections to a server, and an event stream occupies one. Both offer
 //! the same protocols by ALPN, but their TLS libraries order the cipher suites differently. Every route is
 //! served over either protocol, so an unknown client gets HTTP/1.1, and a browser that is not recognized is
-//! merely limited to six streams. docs/decisions/git.md has measurements and alternatives.
+//! merely limited to six streams. docs/internals/decisions/git.md has measurements and alternatives.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The records of the replicated state, as in log entries, redb and snapshots.
 //!
 //! They are encoded with postcard, so the order of fields is the format: a new field needs a new version of
-//! the state's format (docs/formats.md). Wall-clock times (`*_time_ms`) are for people. Expiry is decided by
+//! the state's format (docs/internals/formats.md). Wall-clock times (`*_time_ms`) are for people. Expiry is decided by
 //! the cluster clock (`*_clock_ms`), which the leader advances by its monotonic clock and which log entries
 //! carry.
 

@@ -1,6 +1,7 @@
 //! Every kind of finding, with its code, severity and remedy. A released code is never renamed.
 //!
-//! The tables in `docs/findings.md` are made from these: `UPDATE_FINDINGS=1 tests/run manual_lists_all_codes`.
+//! The tables in `docs/reference/findings.md` are made from these:
+//! `UPDATE_FINDINGS=1 tests/run manual_lists_all_codes`.
 
 mod changes;
 mod daemons;
@@ -191,12 +192,12 @@ mod tests {
                 tables += &format!("| `{}` | {} | {wait}| {}. | {remedy} |\n", kind.code, kind.severity(), kind.title);
             }
         }
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/findings.md");
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/findings.md");
         let page = std::fs::read_to_string(file).unwrap();
         let (introduction, listed) = page.split_at(page.find("\n## ").unwrap());
         if std::env::var_os("UPDATE_FINDINGS").is_some() {
             return std::fs::write(file, format!("{introduction}{tables}")).unwrap();
         }
-        assert!(listed == tables, "docs/findings.md is outdated: run this test with UPDATE_FINDINGS=1");
+        assert!(listed == tables, "docs/reference/findings.md is outdated: run this test with UPDATE_FINDINGS=1");
     }
 }
