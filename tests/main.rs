@@ -15,6 +15,7 @@ mod eccfg;
 mod ecconfigd;
 mod first_steps;
 mod git;
+mod help;
 mod imports;
 mod layout;
 mod logd;

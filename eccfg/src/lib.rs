@@ -33,6 +33,7 @@ mod node_diff;
 mod one_hyphen;
 pub mod options;
 pub mod output;
+mod overview;
 pub mod ownership;
 mod plain_tree;
 pub mod prompt;

@@ -17,6 +17,8 @@ use crate::service::blocks::describe;
 
 /// Block an address or a network by hand, on all nodes.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cidr block 203.0.113.0/24 --for 1d --reason 'password guessing'")]
 pub struct Block {
     /// An address or a block
     #[arg(value_name = "ADDRESS")]
@@ -43,6 +45,8 @@ impl Block {
 
 /// Remove an address or a block from the list of blocked addresses, on all nodes.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cidr unblock 203.0.113.7")]
 pub struct Unblock {
     /// An address or a block
     #[arg(value_name = "ADDRESS")]

@@ -20,6 +20,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 
 /// Run a query, such as 'show count for 10.0.0.0/8 in spam since 2h'.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cidr query 'show count for 10.0.0.0/8 in spam since 2h'")]
 pub struct Query {
     /// The query, as one argument or several
     #[arg(required = true, value_name = "QUERY")]

@@ -18,6 +18,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// Print the lists that contain an address, with the block and its text.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cidr lookup 203.0.113.7")]
 pub struct Lookup {
     /// Addresses; without any, one per line of standard input
     #[arg(value_name = "ADDRESS")]

@@ -32,6 +32,8 @@ const COMPRESSED: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ"];
 
 /// Show what a series would match in a file, and what its alarm would block. Changes nothing.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cidr test sshd /var/log/auth.log")]
 pub struct Test {
     /// A series of cidr.toml, or the name of ready patterns such as sshd
     series: String,

@@ -51,6 +51,8 @@ enum Command {
         what: ClusterWhat,
     },
     /// Moves an address and keeps it there: move ADDRESS to NODE
+    #[command(after_help = "Examples:
+  duravip move 192.0.2.25 to mx2")]
     Move {
         /// The address, or its name
         address: String,
@@ -60,6 +62,8 @@ enum Command {
         node: String,
     },
     /// Removes the pin of an address that was moved
+    #[command(after_help = "Examples:
+  duravip unpin 192.0.2.25")]
     Unpin {
         /// The address, or its name
         address: String,
@@ -70,6 +74,8 @@ enum Command {
         address: String,
     },
     /// Takes all addresses from a node
+    #[command(after_help = "Examples:
+  duravip drain mx1")]
     Drain {
         /// The node
         node: String,
@@ -92,11 +98,15 @@ enum Command {
         what: ArpWhat,
     },
     /// Explains why an address has its owner
+    #[command(after_help = "Examples:
+  duravip explain 192.0.2.25")]
     Explain {
         /// The address, or its name
         address: String,
     },
     /// Shows what would move if a node failed
+    #[command(after_help = "Examples:
+  duravip simulate --without mx1")]
     Simulate {
         /// The node
         #[arg(long, value_name = "NODE")]

@@ -28,6 +28,9 @@ use crate::working_copy::CopyMetadata;
 /// installed from, a new one is added to default/. Private keys are left out. So are the leftovers of editors and package
 /// managers, and new files that not every user may read, unless you name them.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg adopt nginx --dry-run
+  eccfg adopt nginx /etc/nginx/nginx.conf")]
 pub struct Args {
     /// The service, as agent.toml names it
     #[arg(value_name = "SERVICE")]

@@ -25,6 +25,9 @@ use crate::settings::Secret;
 /// The file is always encrypted: with --recipient to a public key, whose private key is needed for the restore
 /// only, or to a passphrase. `eccfg backup --new-key FILE` creates a key; those of age work, too.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg backup --passphrase-file passphrase.txt cluster.age
+  eccfg backup --verify --passphrase-file passphrase.txt cluster.age")]
 pub struct Args {
     /// The backup; - writes it to standard output
     #[arg(value_name = "FILE")]

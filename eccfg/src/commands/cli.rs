@@ -47,8 +47,7 @@ pub fn command() -> clap::Command {
 /// Parses the arguments after the program's name. The error is the exit status: its message, or the help, is
 /// already printed.
 pub fn parse(args: impl IntoIterator<Item = OsString>, ui: &mut Ui) -> Result<Cli, u8> {
-    // Without a terminal the width is fixed, so that scripts and tests see the same everywhere.
-    let command = if ui.coloured() { Cli::command() } else { Cli::command().term_width(100) };
+    let command = Cli::command();
     let args = one_hyphen::with_two_hyphens(&command, args.into_iter().collect());
     let args: Vec<OsString> = std::iter::once(OsString::from("eccfg")).chain(args).collect();
     let parsed = command.try_get_matches_from(&args).and_then(|matches| Cli::from_arg_matches(&matches));
@@ -59,7 +58,10 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, ui: &mut Ui) -> Result<Cl
 fn report_refusal(refusal: &clap::Error, args: &[OsString], ui: &mut Ui) -> u8 {
     match refusal.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            let text = refusal.render();
+            // Without a terminal the width is fixed, so that scripts and tests see the same everywhere.
+            let command = if ui.coloured() { Cli::command() } else { Cli::command().term_width(100) };
+            let grouped = crate::overview::grouped(command).try_get_matches_from(args).err();
+            let text = grouped.as_ref().unwrap_or(refusal).render();
             let text = if ui.coloured() { text.ansi().to_string() } else { text.to_string() };
             match ui.own_bytes(text.as_bytes()) {
                 Ok(()) => 0,

@@ -30,6 +30,9 @@ use crate::{local_agent, update, working_copy};
 /// terminal, untracked and missing files are asked about; without one they are left out. A directory in the
 /// working copy that --wc names limits the commit to the edits below it.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg commit --add-all -m 'Add the shop' --wait
+  eccfg commit -m 'Close port 8080' --confirm 10m")]
 pub struct Args {
     #[command(flatten)]
     choice: Choice,

@@ -13,6 +13,9 @@ use crate::error::CommandError;
 /// change that cuts off its author undoes itself. Where the revision comes in rings, the time begins anew with each
 /// ring, and the commit is kept once it was confirmed in the last one.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg confirm
+  eccfg confirm 47")]
 pub struct Args {
     /// The revision [default: your own commit that waits, or else the only one that does]
     #[arg(value_name = "REV")]

@@ -28,6 +28,10 @@ use crate::{update, working_copy};
 /// gets them, and nodes with the same difference together. Without a server, all templates count as
 /// installed.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg diff
+  eccfg diff --rendered --node web1
+  eccfg diff --from 45 --to 47")]
 pub struct Args {
     /// Only these files or directories
     #[arg(value_name = "FILE")]

@@ -22,6 +22,9 @@ use crate::output::Ui;
 ///
 /// Exits with 1 if a finding is BAD, otherwise with 0. Findings that `eccfg silence` covers do not count.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg doctor
+  eccfg doctor --nagios")]
 pub struct Args {
     /// Read and verify every object on every server
     #[arg(long)]

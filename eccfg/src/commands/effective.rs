@@ -22,6 +22,8 @@ use crate::working_copy::CopyMetadata;
 /// merged; the most specific one takes precedence. In a working copy its files are read, local edits
 /// included. With --committed, or outside of one, a server is asked.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg effective duravip.toml --node web1")]
 pub struct Args {
     /// The file, relative to each directory of the search path, such as duravip.toml
     #[arg(value_name = "FILE")]

@@ -17,6 +17,9 @@ use crate::working_copy;
 /// Shows the repository at the working copy's root, or that of FILE. Without a server the history ends at the
 /// working copy's revision.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg log -n 5
+  eccfg log default/nginx")]
 pub struct Args {
     /// Only commits that changed this file or directory
     #[arg(value_name = "FILE")]

@@ -19,6 +19,8 @@ const CA: &str = "ca.pem";
 ///
 /// Creates an API token and keeps it in ~/.config/eccluster, readable for you alone. `eccfg token revoke` ends it.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg login --server https://n1.example.com:2027 --ca ca.pem --username alice")]
 pub struct Args {
     /// How long the login is valid, such as 30d [default: 90d]
     #[arg(long, value_name = "DURATION")]

@@ -21,6 +21,9 @@ use crate::{continuity, local_agent, working_copy};
 /// they overlap with the update, nothing is changed and the status is 3, unless --mine, --theirs or --manual
 /// is given.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg pull
+  eccfg pull --manual")]
 pub struct Args {
     /// Act as this node: its own identity instead of a login, and its target instead of the newest revision
     #[arg(long)]

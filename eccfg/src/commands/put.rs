@@ -22,6 +22,8 @@ use crate::error::CommandError;
 ///
 /// `eccfg put running` saves the documents that the daemons of this machine use below running/NODE/.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg put /etc/motd default/motd -m 'Announce the maintenance'")]
 pub struct Args {
     /// The file on this machine
     #[arg(value_name = "SRC")]

@@ -21,6 +21,8 @@ use crate::working_copy::CopyMetadata;
 /// A plain directory with default/ or global/ works too, without a server: run the command in it, or name it
 /// with --wc.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg render nginx/nginx.conf --node web1")]
 pub struct Args {
     /// The template, such as default/nginx/nginx.conf.j2 or nginx/nginx.conf
     #[arg(value_name = "FILE")]

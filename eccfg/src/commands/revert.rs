@@ -30,6 +30,9 @@ const SEARCHED_PARTS: u32 = 200;
 /// With --commit, undoes what one revision has changed, with a new commit. What later revisions have changed
 /// stays. If they overlap with it, nothing is committed and the status is 3.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg revert default/nginx/nginx.conf
+  eccfg revert --commit 47 --wait")]
 pub struct Args {
     /// The files or directories to revert
     #[arg(value_name = "FILE", required_unless_present = "commit")]

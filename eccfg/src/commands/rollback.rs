@@ -20,6 +20,9 @@ use crate::error::CommandError;
 /// Makes a new commit with the files that the repository had at REV, or only with those at PATH. The revisions
 /// in between stay in the history, and `eccfg rollback` leads back to them, too.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg rollback 45 --wait
+  eccfg rollback 45 default/nginx")]
 pub struct Args {
     /// The revision to return to: 47, r47 or a commit id
     #[arg(value_name = "REV")]

@@ -27,6 +27,9 @@ const BAR: usize = 20;
 /// repository; without it, all nodes get a revision at once.
 #[derive(clap::Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "Examples:
+  eccfg rollout
+  eccfg rollout abort 47")]
 pub struct Args {
     #[command(subcommand)]
     command: Option<Change>,

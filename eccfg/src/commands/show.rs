@@ -7,6 +7,8 @@ use crate::error::CommandError;
 
 /// Show one revision: author, time, message and patch
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg show 47")]
 pub struct Args {
     /// The revision: 47, r47 or a commit id of at least seven digits
     #[arg(value_name = "REV")]

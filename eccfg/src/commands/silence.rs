@@ -11,12 +11,13 @@ use crate::error::CommandError;
 /// Silence findings for a time, or list the silences
 ///
 /// A silenced finding is still shown. It is not sent to the webhook, and does not count for the exit status of `eccfg
-/// doctor`. A silence also covers findings that begin later, so you can set it before a maintenance:
-///
-/// eccfg silence --node web1 --for 2h --reason "new disk"
+/// doctor`. A silence also covers findings that begin later, so you can set it before a maintenance.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("selectors").args(["code", "node"]).multiple(true).requires("action"))]
 #[command(group = clap::ArgGroup::new("action").args(["duration", "end"]).requires("selectors"))]
+#[command(after_help = "Examples:
+  eccfg silence --node web1 --for 2h --reason 'new disk'
+  eccfg silence --node web1 --end")]
 pub struct Args {
     /// Only findings with this code, such as node-silent
     #[arg(value_name = "CODE")]

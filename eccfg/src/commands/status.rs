@@ -24,6 +24,9 @@ use crate::{update, working_copy};
 ///
 /// Letters: M modified, X executable bit, A added, D deleted, ? untracked, ! missing, C conflict.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg status
+  eccfg status --node web1 --output")]
 pub struct Args {
     /// Only local edits of these files, or below these directories
     #[arg(value_name = "FILE", conflicts_with = "node")]

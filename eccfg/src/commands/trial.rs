@@ -17,6 +17,9 @@ use crate::upload::Uploads;
 /// discard everything. Nothing is committed, and no service is reloaded. The status is 1 if a node does not accept
 /// the edits, or does not answer. Untracked and missing files are treated as by `eccfg commit`.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg try --add-all
+  eccfg try --node web1")]
 pub struct Args {
     #[command(flatten)]
     choice: Choice,

@@ -25,6 +25,9 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 /// Exits with 0 if all are healthy; with 1 if a node has failed, is silent or did not finish in time, and names
 /// it with the reason.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg wait
+  eccfg wait 47 --all-rings")]
 pub struct Args {
     /// A revision number or commit id [default: the newest]
     #[arg(value_name = "REV")]

@@ -32,6 +32,8 @@ const EARLIER_REVISIONS: usize = 64;
 /// the last revision whose command ended: none is skipped, and an interrupted command runs again.
 /// The command also runs when a restore of the cluster has taken back the last revision that was handled.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg watch --path 'default/web/**' --state watch.state --exec ./publish")]
 pub struct Args {
     /// The repository [default: the one at the working copy's root]
     #[arg(long, value_name = "NAME")]

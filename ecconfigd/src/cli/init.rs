@@ -14,6 +14,8 @@ use crate::setup::init::InitError;
 /// and the repositories `default` (or the named subcluster) and `global` to the data directory. An
 /// interrupted init can be repeated.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ecconfigd init --data /var/lib/eccluster/ecconfigd --node n1 --listen 10.0.0.11:2027")]
 pub(super) struct Init {
     #[command(flatten)]
     new: NewServer,

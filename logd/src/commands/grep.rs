@@ -14,6 +14,9 @@ use crate::read::matcher::{Matcher, Options};
 ///
 /// Exit status 1 without a message: nothing matched.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  logd grep 'status=bounced' mail --since 2h
+  logd grep -w -F 203.0.113.7 mail auth")]
 pub struct Grep {
     /// The regular expression
     #[arg(value_name = "REGEX")]

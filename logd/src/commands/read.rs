@@ -16,6 +16,8 @@ const FIND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Print a log of all nodes in time order
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  logd cat mail --since 21:40 --until 21:45")]
 pub struct Cat {
     /// The log
     #[arg(value_name = "LOG")]
@@ -28,6 +30,9 @@ pub struct Cat {
 
 /// Print the newest lines of a log of all nodes, and with -f new ones as they arrive
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  logd tail -f mail
+  logd tail -n 100 --node mx1 mail")]
 pub struct Tail {
     /// The log
     #[arg(value_name = "LOG")]

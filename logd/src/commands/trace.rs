@@ -19,6 +19,8 @@ const MAX_LINES: usize = 100_000;
 /// It follows the lines in which Postfix, Exim or Sendmail name the queue id that the next relay has given the mail
 /// ("queued as"), forwards and backwards. On a machine that is no manager it needs the login of eccfg.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  logd trace mail 4F1A2B3C4D")]
 pub struct Trace {
     /// The log
     #[arg(value_name = "LOG")]

@@ -10,6 +10,9 @@ use crate::error::CommandError;
 /// commands only: `eccfg broadcast help` lists them. One that changes something is recorded with your name
 /// before it is sent. Options of eccfg come before the command.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg broadcast help
+  eccfg broadcast --label canary duravip show")]
 pub struct Args {
     /// Only nodes with this label
     #[arg(long, value_name = "LABEL")]

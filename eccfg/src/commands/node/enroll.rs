@@ -19,6 +19,8 @@ use crate::settings::read_secret;
 /// server has proved that it belongs to the cluster that issued the token. With the default identity, the
 /// servers are written to /etc/eccluster/boot.toml, unless it exists.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node enroll --node web4 --server https://n1.example.com:2027 --token-file token.txt")]
 pub struct Args {
     /// The node's name, in lower case: web4 or web4.example.com
     #[arg(long, alias = "n", value_name = "NAME")]

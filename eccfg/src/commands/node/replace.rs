@@ -9,6 +9,8 @@ use crate::error::CommandError;
 /// Prints a one-time token and nothing else. `ecconfigd join --node NODE --token TOKEN` on the new machine
 /// takes over the name, and the old machine is no longer a member.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node replace n3 > token.txt")]
 pub struct Args {
     /// The node
     #[arg(value_name = "NODE")]

@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// asks the node's agent for another attempt, and waits for the result. Exits with 0 if the node is healthy then,
 /// with 1 otherwise.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node retry web1")]
 pub struct Args {
     /// The node
     #[arg(value_name = "NODE")]

@@ -15,6 +15,8 @@ use crate::error::CommandError;
 /// contains the fingerprint of the cluster's CA, so the new node needs no other secret. Without --client, its holder
 /// can join as a voting server, and gets the key of that CA.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node token --client --node web4 > token.txt")]
 pub struct Args {
     /// The subcluster that the node will belong to
     #[arg(long, value_name = "NAME", default_value = "default")]

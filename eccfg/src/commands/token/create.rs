@@ -15,6 +15,8 @@ use crate::error::CommandError;
 /// all that your account can. A token that another token has created ends with that one, unless that is the token of
 /// `eccfg login`.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg token create ci --path default:default/web --ttl 30d > token.txt")]
 pub struct Args {
     /// What it is for, as `eccfg token list` shows it
     #[arg(value_name = "NAME")]

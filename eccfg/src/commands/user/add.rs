@@ -14,6 +14,9 @@ use crate::error::CommandError;
 /// It may log in at once, everywhere: git, eccfg, HTTP, console. Without --path its role holds in all repositories.
 /// Asks for the password on a terminal.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg user add alice --role committer --path 'default:default/web/**'
+  eccfg user add monitor --role reader --password-stdin < password.txt")]
 pub struct Args {
     /// The login name
     #[arg(value_name = "NAME")]

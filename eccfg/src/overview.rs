@@ -1,0 +1,31 @@
+//! The list of commands in `eccfg --help`, grouped by task. clap has only one heading for all commands.
+
+use clap::Command;
+
+const GROUPS: &[(&str, &str)] = &[
+    ("Change the configuration", "status diff commit pull put delete resolve adopt secret"),
+    ("Check a change before you commit it", "validate render effective try"),
+    ("Follow a change, or undo it", "wait rollout confirm revert rollback log show watch"),
+    ("Operate the cluster", "doctor silence node service backup cluster subcluster broadcast unicast console"),
+    ("Accounts and rights", "login password user group token audit"),
+    ("Set up a machine", "bootstrap agent recipes import completions man"),
+    ("For scripts that were written for Momentum", "clone overlay membership info retrieve retrieve_node flush"),
+];
+
+/// Replaces the list of commands in the help of `eccfg`. The result serves only to print help.
+pub fn grouped(eccfg: Command) -> Command {
+    let (header, literal) = (eccfg.get_styles().get_header(), eccfg.get_styles().get_literal());
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
+    for (heading, names) in GROUPS {
+        template += &format!("{header}{heading}:{header:#}\n");
+        for command in names.split(' ').filter_map(|name| eccfg.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            template += &format!("  {literal}{:<15}{literal:#}{about}\n", command.get_name());
+        }
+        template.push('\n');
+    }
+    eccfg
+        .help_template(template + "{all-args}{after-help}")
+        .override_usage("eccfg [OPTIONS] <COMMAND>")
+        .mut_subcommands(|command| command.hide(true))
+}
