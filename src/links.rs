@@ -44,7 +44,7 @@ pub(crate) fn refuse(path: &Path, cause: &io::Error) -> ExitCode {
     let mut err = io::stderr();
     let _ = writeln!(err, "error: cannot make {}: {cause}", path.display());
     if cause.kind() == io::ErrorKind::AlreadyExists {
-        let _ = writeln!(err, "hint: something else stands there; move it away, or name another directory");
+        let _ = writeln!(err, "hint: another file has that name; move it away, or name another directory");
     }
     ExitCode::FAILURE
 }

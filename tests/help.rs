@@ -27,7 +27,8 @@ fn examples_are_valid_command_lines() {
 
 #[test]
 fn overview_of_eccfg_has_every_command_once() {
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_eccluster")).args(["eccfg", "--help"]).output().unwrap();
+    let output =
+        std::process::Command::new(env!("CARGO_BIN_EXE_eccluster")).args(["eccfg", "--help"]).output().unwrap();
     let help = String::from_utf8(output.stdout).unwrap();
     for command in eccfg::cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
         let name = command.get_name();

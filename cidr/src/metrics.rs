@@ -97,7 +97,7 @@ impl Metrics {
             registry.register("cidr_refused", "Lines and batches not counted", metrics.refused.clone());
             let mut counter = |name, help, counter: &Counter| registry.register(name, help, counter.clone());
             counter("cidr_windows", "Series of windows handed in", &metrics.windows);
-            counter("cidr_windows_lost", "Windows that could not be handed in", &metrics.windows_lost);
+            counter("cidr_windows_lost", "Windows that could not be queued for delivery", &metrics.windows_lost);
             counter("cidr_merged", "Records merged into the store", &metrics.merged);
             counter("cidr_repeated", "Records that had been merged before", &metrics.repeated);
             counter("cidr_malformed", "Records that make no sense", &metrics.malformed);

@@ -298,13 +298,16 @@ pub async fn authenticate(accounts: Option<&Accounts>, headers: &HeaderMap) -> R
     let accounts =
         accounts.ok_or_else(|| HttpError::forbidden("this daemon follows a directory and knows no accounts"))?;
     let whoami = accounts.whoami(authorization).await.map_err(|error| {
-        tracing::warn!(error = %Chain(&error), "no server answers whose login this is");
-        let failure = Failure::new("no server of the cluster says who this is").code("accounts");
+        tracing::warn!(error = %Chain(&error), "no server is available to verify this login");
+        let failure = Failure::new("no server of the cluster has verified this login").code("accounts");
         HttpError::new(StatusCode::SERVICE_UNAVAILABLE, failure)
     })?;
     let whoami = whoami.ok_or_else(|| HttpError::unauthorized("the cluster does not know this login"))?;
     if whoami.limited {
-        return Err(HttpError::forbidden(format!("{} may not read everything, and so nothing here", whoami.name)));
+        return Err(HttpError::forbidden(format!(
+            "{} may not read everything, which this daemon requires",
+            whoami.name
+        )));
     }
     Ok(whoami)
 }

@@ -183,7 +183,7 @@ impl fmt::Display for Obstacle {
             Self::Held => f.write_str("it is held back; `eccfg cluster version --release` ends that"),
             Self::Programs(programs) => {
                 let named = &programs[..programs.len().min(NAMED)];
-                write!(f, "it rises once these are updated: {}", named.join(", "))?;
+                write!(f, "the cluster version rises once these are updated: {}", named.join(", "))?;
                 match programs.len() - named.len() {
                     0 => Ok(()),
                     more => write!(f, " and {more} more"),
@@ -209,6 +209,9 @@ mod tests {
     #[test]
     fn long_lists_of_programs_are_shortened() {
         let programs = Obstacle::Programs((1..=7).map(|number| format!("n{number}")).collect());
-        assert_eq!(programs.to_string(), "it rises once these are updated: n1, n2, n3, n4, n5 and 2 more");
+        assert_eq!(
+            programs.to_string(),
+            "the cluster version rises once these are updated: n1, n2, n3, n4, n5 and 2 more"
+        );
     }
 }

@@ -126,7 +126,7 @@ fn new_keys_wait_for_the_cluster_version() {
     cluster.reports(
         &["global:cluster.toml"],
         "global/cluster.toml:4:1: \"duravip\" needs cluster version 2, and the cluster is at 1; \
-         hint: it rises once these are updated: ecconfigd of n2, agent of web",
+         hint: the cluster version rises once these are updated: ecconfigd of n2, agent of web",
     );
     // Only a change of the file itself is refused.
     cluster.passes(&["default:default/logd.toml"]);

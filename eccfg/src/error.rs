@@ -106,7 +106,7 @@ pub enum UpdateError {
     Worktree(#[from] WorktreeError),
     #[error(transparent)]
     Store(#[from] repos::Error),
-    #[error("a step of the update died")]
+    #[error("a step of the update crashed")]
     Died(#[source] std::io::Error),
 }
 

@@ -1,4 +1,4 @@
-//! Long options with one hyphen, as scripts for the original write them: `-message="two words"`, `-add-all`.
+//! Long options with one hyphen, as scripts for Momentum write them: `-message="two words"`, `-add-all`.
 //!
 //! clap would read the first as `-m` with the value `essage=two words`, and commit that. Short options come
 //! first only where the rest cannot be meant as a name: `-n5` and `-mfix` stay what they are.

@@ -115,7 +115,7 @@ fn larger_than_a_push(files: &[File], report: &PushReport) -> CommandError {
     // The rest of the server's message is advice for git.
     let limit = match report.messages.first().map(|line| PushMessage::of(line)) {
         Some(PushMessage::OverLimit { limit }) => format!("a push may have {limit}"),
-        _ => "a push may have less".to_owned(),
+        _ => "that exceeds the limit of a push".to_owned(),
     };
     let line = |(path, data): &File| {
         format!(

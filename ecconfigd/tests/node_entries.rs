@@ -117,7 +117,7 @@ async fn operators_entry_replaces_the_servers() {
     let refused = commit(server.head("global").await, &both).await;
     assert_eq!(refused.status(), 422);
     let refused = refused.text().await.unwrap();
-    assert!(refused.contains("duplicate key") && refused.contains("delete it, and yours counts"), "{refused}");
+    assert!(refused.contains("duplicate key") && refused.contains("delete that entry, and yours counts"), "{refused}");
 }
 
 /// Clusters of the first release have nodes that their document does not name.

@@ -111,6 +111,6 @@ fn raise_file_limit() {
         && soft < hard
         && let Err(errno) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
     {
-        tracing::warn!(%errno, soft, "the limit of open files stays");
+        tracing::warn!(%errno, soft, "the limit of open files cannot be raised");
     }
 }

@@ -275,7 +275,7 @@ impl<'a> Checker<'a> {
             let data = self.reader.object(*tag, TAG_LIMIT_BYTES)?.data;
             let named = tags.get(at + 1).map_or(kind, |_| ObjectKind::Tag);
             let says_otherwise = tag_target(&data).is_some_and(|(_, says)| says != named);
-            let problem = says_otherwise.then_some("it says another type than its object has");
+            let problem = says_otherwise.then_some("its type differs from that of its object");
             if let Some(problem) = tag_problem(&data).or(problem) {
                 self.refuse(format!("tag {tag}").as_bytes(), problem);
             }

@@ -86,7 +86,7 @@ impl Store {
                     links
                 }
             };
-            // The first parent is the next.
+            // The first parent is visited next.
             todo.extend(links.parents.iter().rev());
         }
         *locked(&index.finished) = Some(tip);

@@ -28,7 +28,7 @@ fn duravip() -> String {
     let address = network::VIRTUAL_ADDRESS;
     format!(
         "# The address of the web services. It is on one node at a time, and moves when that node fails.\n\
-         no_quorum = \"serve\"            # also a last node answers; in earnest, three members need no such rule\n\n\
+         no_quorum = \"serve\"            # even the last node answers; in production, three members need no such rule\n\n\
          [topology.\"10.0.0.0/24\"]\ninterface = \"{interface}\"\n\n[vip.\"{address}\"]\nname = \"web\"\n",
         interface = network::NODE_INTERFACE,
     )
@@ -45,7 +45,7 @@ fn logd(dir: &Path) -> String {
 fn cidr() -> String {
     format!(
         "# Counts the clients in the access log.\n[servers]\nnodes = [\"n1\"]\n\n[maintain]\nretention = \"30d\"\n\n\
-         [as_logger]\nlog_interval = \"10s\"           # soon to be seen; a minute is enough in earnest\n\n\
+         [as_logger]\nlog_interval = \"10s\"           # shows counts quickly; a minute is enough in production\n\n\
          [series.{ACCESS_LOG}]\nlog = \"{ACCESS_LOG}\"\npattern = '^(?P<ip>\\S+) '\n"
     )
 }

@@ -91,8 +91,9 @@ fn finish(outcome: anyhow::Result<()>) -> ExitCode {
 
 async fn run(options: Options) -> anyhow::Result<()> {
     let layout = Layout::open(options.dir)?;
-    let _lock = DirLock::acquire(layout.dir(), &Owner::current("eccluster up", "n1"))
-        .map_err(|error| anyhow::anyhow!("{error}\nhint: end that one, or name another directory with --dir"))?;
+    let _lock = DirLock::acquire(layout.dir(), &Owner::current("eccluster up", "n1")).map_err(|error| {
+        anyhow::anyhow!("{error}\nhint: stop the running cluster, or name another directory with --dir")
+    })?;
     let mut ending = Ending::new()?;
     let count = count(options.nodes, layout.node_count()?)?;
     let capabilities = node::probe_capabilities(&layout).await?;

@@ -447,7 +447,7 @@ pub(crate) async fn probe_capabilities(layout: &Layout) -> anyhow::Result<Capabi
         _ => match bridge().await {
             Ok(bridge) => (Network::Own(own_network_reason()), Some(bridge)),
             Err(error) if bridged.is_some() => bail!(
-                "the nodes of this cluster reach each other through network namespaces, which cannot be had now: {error:#}\n\
+                "the nodes of this cluster reach each other through network namespaces, which cannot be created now: {error:#}\n\
                  hint: run it as it was run before, or name another directory with --dir"
             ),
             Err(error) => (Network::Host(format!("{error:#}")), None),

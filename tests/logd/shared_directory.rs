@@ -48,7 +48,7 @@ fn second_manager_waits_and_names_the_first() {
     eventually("the first manager's own file", || (lab.lines("m1/a.n1").len() == 50).then_some(()));
 }
 
-/// The original's example: east managers for east nodes, west managers for west nodes.
+/// Momentum's example: east managers for east nodes, west managers for west nodes.
 #[test]
 fn managers_of_different_nodes_share_a_directory() {
     let mut lab = Lab::new(&["n1", "n2", "m1", "m2"], &conf("%{l}.%{n}", true));

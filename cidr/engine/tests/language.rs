@@ -225,7 +225,7 @@ hint: did you mean \"count\"?
         ("show count for 10.0.0.0/8 in spam exclude 2001:db8::/32", "is IPv6, but 10.0.0.0/8 is not"),
         ("show count for 10.0.0.0/8 in spam cidrsize 9 trend", "trend and cidrsize cannot be combined"),
         ("show count for 10.0.0.0/8 in spam mark drop", "expected: list, lists"),
-        ("show count for 10.0.0.0/8 in spam exclude lists drop", "a single one is list NAME"),
+        ("show count for 10.0.0.0/8 in spam exclude lists drop", "or list NAME for one"),
         ("show count for 10.0.0.0/8 in spam mark lists by as", "by and mark cannot be combined"),
         ("show count for 10.0.0.0/8 in spam trend mark lists", "trend and mark cannot be combined"),
         ("show count for 10.0.0.0/8 in spam order by coutn", "did you mean \"count\"?"),

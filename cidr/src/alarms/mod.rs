@@ -291,7 +291,7 @@ impl Alarms {
 
     /// Continues from the state of an earlier process, after the first configuration.
     pub fn restore(&mut self, saved: SavedAlarms, now: Timestamp) {
-        // As own changes: that process may have ended before it sent them.
+        // Treat them as local changes: the last process may have ended before it sent them.
         for (list, entries) in [(&mut self.blocked, &saved.blocked), (&mut self.reported, &saved.reported)] {
             for entry in entries {
                 if let Some(block) = allowed_block(entry, &self.never) {

@@ -67,7 +67,7 @@ impl ClientOptions {
             None => Ok(()),
             Some(server) => Err(Failure::new(format!("this command does not work over HTTPS, on {server}"))
                 .usage()
-                .hint("give it on that machine, as root")),
+                .hint("run the command on that machine, as root")),
         }
     }
 

@@ -193,7 +193,7 @@ impl Shell<'_> {
         let is_pager_closed = output.finish();
         match result {
             None => Err(Failure::new("the query was ended")),
-            // The user has seen enough.
+            // The user has stopped reading the output.
             Some(_) if is_pager_closed => Ok(()),
             Some(Ok(())) if is_empty => {
                 print_no_rows();

@@ -176,7 +176,7 @@ pub fn router(service: Arc<Service>) -> Router {
     let router = add(public_router(service.clone()), "accept-list", "Uses a list that was not accepted", |s, a, _| {
         Box::pin(accept_list(s, a))
     });
-    // Of root, whose events may set off alarms.
+    // These events come from root, so they may set off alarms.
     let router = add(router, "add", "Counts lines of the text protocol", |s, a, _| Box::pin(add_lines_of_root(s, a)));
     let router = add(router, declared::BLOCK.name, declared::BLOCK.help, |s, a, _| Box::pin(block(s, a)));
     let router = add(router, declared::UNBLOCK.name, declared::UNBLOCK.help, |s, a, _| Box::pin(unblock(s, a)));
@@ -380,9 +380,8 @@ async fn accept_list(service: Arc<Service>, args: Value) -> Result<Value, Failur
     let name: String = parse_args(args)?;
     blocking_command(move || match service.accept_list(&name) {
         true => Ok(Value::Null),
-        false => {
-            Err(Failure::new(format!("no new content of a list {name:?} waits")).hint("cidr lists shows which do"))
-        }
+        false => Err(Failure::new(format!("no new content of a list {name:?} waits"))
+            .hint("`cidr lists` shows the lists whose new content waits")),
     })
     .await
 }

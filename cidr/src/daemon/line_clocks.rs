@@ -135,7 +135,7 @@ impl Clocks {
             if clock.knows(lag_s) {
                 continue;
             }
-            // Less than that is no lag.
+            // A shorter delay does not count as lag.
             let is_late = lag_s.abs() > TOLERANCE_S;
             let mut has_waited = is_late && clock.differs(line, tolerance_s);
             clock.see(line);

@@ -51,7 +51,7 @@ impl QueryFailure {
             Self::Invalid(failure) | Self::Unavailable(failure) => failure.clone(),
             Self::Busy => Failure::new("too many queries run at this time").hint("try again in a moment").code("busy"),
             Self::Timeout { seconds } => Failure::new(format!("the query took longer than {seconds} s and was ended"))
-                .hint("ask for less time, fewer series or a smaller block")
+                .hint("query a shorter range, fewer series or a smaller block")
                 .code("slow"),
         }
     }

@@ -9,7 +9,7 @@ use crate::documents::hint::nearest;
 use crate::error::Failure;
 use crate::text::shell_word;
 
-/// What scripts for the original's console begin with, or `duravip` takes, and its form here. The first one
+/// What scripts for Momentum's console begin with, or `duravip` takes, and its form here. The first one
 /// counts.
 const ALIASES: &[(&str, &str)] = &[
     ("cluster duravip announce view", "duravip announce"),
@@ -67,7 +67,7 @@ pub fn split(line: &str) -> Result<Vec<String>, Failure> {
     Ok(words)
 }
 
-/// Replaces the words of the original.
+/// Replaces Momentum's words.
 fn with_present_names(mut words: Vec<String>) -> Vec<String> {
     for (old, new) in ALIASES {
         let old: Vec<&str> = old.split(' ').collect();

@@ -323,9 +323,14 @@ impl<'a> Answer<'a> {
             loop {
                 match self.inner.uplink.send(&self.message).await {
                     Ok(receipt) => return !receipt.stop,
-                    Err(UplinkError::Unavailable(why)) => tracing::debug!(why, "an answer waits for a server"),
+                    Err(UplinkError::Unavailable(why)) => {
+                        tracing::debug!(why, "the answer to a command waits until a server is reachable")
+                    }
                     Err(UplinkError::Refused(failure)) => {
-                        tracing::warn!(command = self.message.command, "no server takes an answer: {failure}");
+                        tracing::warn!(
+                            command = self.message.command,
+                            "no server accepts the answer to a command: {failure}"
+                        );
                         return false;
                     }
                 }

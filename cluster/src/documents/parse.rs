@@ -86,9 +86,9 @@ impl SyntaxKind {
     fn hint(self, text: &str) -> Option<String> {
         match self {
             // A merge by git may leave a server's entry of a node beside an operator's.
-            Self::DuplicateKey => text
-                .contains(ADDED_MARK)
-                .then(|| format!("an entry with \"{ADDED_MARK}\" is a server's: delete it, and yours counts")),
+            Self::DuplicateKey => text.contains(ADDED_MARK).then(|| {
+                format!("an entry with \"{ADDED_MARK}\" was added by a server: delete that entry, and yours counts")
+            }),
             Self::LeadingZero => Some("write it without the zero; a file mode is a string: \"0644\"".to_owned()),
         }
     }

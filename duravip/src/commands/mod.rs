@@ -45,7 +45,7 @@ enum Command {
     },
     /// Lists the members
     Members,
-    /// The members, as the original called them
+    /// Lists the members, for scripts that were written for Momentum
     Cluster {
         /// `membership`
         what: ClusterWhat,

@@ -42,7 +42,7 @@ pub enum ConfigError {
     #[error("no server is named, neither by --server nor by `servers` in {path}", path = .0.display())]
     NoServer(PathBuf),
     /// A file was removed while the agent runs.
-    #[error("{path} has gone; SIGHUP says that this is meant", path = .0.display())]
+    #[error("{path} has gone; if that is intended, send the agent SIGHUP", path = .0.display())]
     Removed(PathBuf),
     #[error("{0:?} is not a server such as https://n1.example:2027")]
     BadServer(String),

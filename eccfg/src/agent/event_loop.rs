@@ -461,7 +461,7 @@ async fn discard(Discard { service, answer }: Discard, updater: &mut Updater) {
         Ok(service) => updater.discard_edits(service.as_ref()).await.map_err(|error| Failure::new(error.explain())),
         Err(name) => Err(Failure::new(format!("this node has no service {name}"))),
     };
-    // The operator may have left.
+    // The operator's command may have disconnected.
     let _ = answer.send(result);
 }
 

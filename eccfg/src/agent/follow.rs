@@ -86,7 +86,7 @@ async fn show_life(client: ApiClient, path: String) {
         wait = match client.send(call).await {
             Ok(_) => ALIVE_INTERVAL,
             Err(error) => {
-                tracing::debug!(%error, "no server hears that this agent runs");
+                tracing::debug!(%error, "this agent's sign of life reaches no server");
                 ALIVE_RETRY
             }
         };

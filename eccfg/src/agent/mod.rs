@@ -106,12 +106,12 @@ pub enum AgentError {
     OtherNode { identity: PathBuf, certified: String, configured: String },
     #[error("boot.toml says that this node is in subcluster {configured}, its certificate says {certified}")]
     OtherSubcluster { configured: String, certified: String },
-    #[error("cannot speak to the servers")]
+    #[error("cannot create a client for the servers")]
     Client(#[source] cluster::api::ClientError),
     /// The working copy cannot be used, and a retry would not change that.
     #[error(transparent)]
     Worktree(#[from] WorktreeError),
-    #[error("cannot read what the agent remembers")]
+    #[error("cannot read the agent's state")]
     Record(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error(transparent)]
     Metrics(#[from] MetricsError),

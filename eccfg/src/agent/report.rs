@@ -189,7 +189,7 @@ impl DaemonVersions {
                 Ok(Err(ControlError::NotRunning { .. })) => {
                     self.0.remove(daemon);
                 }
-                // A busy daemon is as old as it was: the cluster version cannot be lowered again.
+                // A busy daemon keeps its last known version: the cluster version cannot be lowered again.
                 _ => {}
             }
         }

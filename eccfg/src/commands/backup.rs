@@ -43,7 +43,7 @@ pub struct Args {
     /// Write a new private key to FILE, and print its public key
     #[arg(long, conflicts_with_all = ["verify", "recipient", "passphrase_file"])]
     new_key: bool,
-    /// Take it also if the servers have no majority: of what the server has that answers first
+    /// Back up the first server that answers, even if the servers have no majority
     ///
     /// For a cluster of which too few servers are left. Changes that only the others have are missing. Of several
     /// servers, choose the one with the highest log index with --server.

@@ -14,7 +14,7 @@ use crate::working_copy::{self, CopyMetadata};
 /// Create the working copy: the first checkout
 ///
 /// The working copy is --wc DIR, by default /etc/eccluster/conf. It stores its servers and the CA, but never
-/// a secret. One that exists is not changed.
+/// a secret. An existing working copy is not changed.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
 pub struct Args {

@@ -19,14 +19,14 @@ use crate::error::CommandError;
 /// and daemons know the next one; from then on, older servers refuse to start.
 ///
 /// --hold keeps the way back open: until --release, all programs can be replaced by those of the former
-/// release again. It can be set before the first server is upgraded. The wishes are in the file .version.toml
+/// release again. It can be set before the first server is upgraded. These settings are in the file .version.toml
 /// of the repository global.
 #[derive(clap::Args, Debug)]
 pub struct VersionArgs {
     /// Keep the cluster at its version
     #[arg(long, conflicts_with = "release")]
     hold: bool,
-    /// Let it rise again
+    /// Allow the version to rise again
     #[arg(long)]
     release: bool,
     /// Do not wait for the agent and daemons of this node, because they will never report again; repeatable
@@ -49,7 +49,7 @@ pub async fn run(args: &VersionArgs, cx: &mut Context<'_>) -> Result<u8, Command
     // A server of the first release does not know its version.
     let first = ClusterVersion { reached: version::FIRST, known: version::FIRST, held: false, older: Vec::new() };
     let shown = client.cluster().await?.cluster_version.unwrap_or(first);
-    // The servers check once a second; the plan says it now.
+    // The servers check only once a second, so the plan is more recent.
     let shown = ClusterVersion { held: plan.hold, ..shown };
     if cx.ui.json() {
         cx.ui.json_document(&shown)?;
@@ -58,7 +58,7 @@ pub async fn run(args: &VersionArgs, cx: &mut Context<'_>) -> Result<u8, Command
     cx.ui.line(format!("The cluster is at version {}", shown.reached))?;
     // A server of a former release does not know that there is a next version.
     if shown.held && shown.reached >= shown.known.max(version::known()) {
-        cx.ui.line("It has risen already: former releases cannot run again")?;
+        cx.ui.line("The version has risen already: former releases cannot run again")?;
     } else if shown.held {
         cx.ui.line("It is held back: former releases can run again until `eccfg cluster version --release`")?;
     } else if !shown.older.is_empty() {

@@ -207,7 +207,7 @@ async fn require(client: &ConfigClient, option: &str, feature: Feature) -> Resul
         return Ok(());
     }
     let message = format!("{option} needs cluster version {needed}, and the cluster is at {reached}");
-    Err(CommandError::failed(message).or_hint("`eccfg cluster version` says what keeps it there"))
+    Err(CommandError::failed(message).or_hint("`eccfg cluster version` shows why the version does not rise"))
 }
 
 /// Ends the holds of the commit's rollouts. One that waits behind another has none yet.
@@ -605,7 +605,7 @@ async fn follow(
         }
         let diagnostic = crate::error::diagnose(&error);
         cx.ui.warning(format!("the working copy was not moved to the committed revision: {}", diagnostic.message));
-        cx.ui.note("`eccfg pull` does it");
+        cx.ui.note("`eccfg pull` updates the working copy");
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Keep a commit that would be reverted
+/// Confirm a commit, so that the cluster does not revert it
 ///
 /// `eccfg commit --confirm 10m` is reverted by the cluster unless this command follows in time, from any machine. So a
 /// change that cuts off its author undoes itself. Where the revision comes in rings, the time begins anew with each

@@ -84,7 +84,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
     let edited: BTreeSet<String> = changes.filter_map(|change| change.path.as_str().map(str::to_owned)).collect();
     let reported = cx.nodes_if_reachable(&wc).await;
     match &reported {
-        None => cx.ui.note("no server says what the nodes install, so all templates are compared"),
+        None => cx.ui.note("no server reports what the nodes install, so all templates are compared"),
         Some(nodes) if nodes.iter().all(|node| node.installs.is_empty()) => {
             cx.ui.note("no node reports that its services install files");
         }

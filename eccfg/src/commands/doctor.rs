@@ -110,7 +110,7 @@ fn summary((bad, warned): (u32, u32), results: &[ClusterFinding]) -> String {
 async fn read_findings(cx: &mut Context<'_>) -> Result<Vec<ClusterFinding>, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let findings = cx.connect(wc.as_ref(), Access::Read).await?.findings().await?;
-    findings.ok_or_else(|| CommandError::failed("the server is of a release without findings"))
+    findings.ok_or_else(|| CommandError::failed("the server's release is too old to report findings"))
 }
 
 /// The exit status and the text of a monitoring plugin. There, `|` begins the performance data.

@@ -14,7 +14,7 @@ use crate::import::ansible::Layers;
 use crate::import::{self, CLUSTER, Imported};
 use crate::working_copy::CopyMetadata;
 
-/// Translate the cluster configuration of Momentum or Ecelerity, or an Ansible inventory
+/// Translate an Ansible inventory, or the configuration of Momentum or Ecelerity
 ///
 /// Reads cluster.boot and the cluster's part of ecelerity.conf, ecelerity-cluster.conf, eccluster.conf,
 /// msgc_server.conf and cidr_maintain.conf, and writes duravip.toml, logd.toml, cidr.toml, cluster.toml and

@@ -22,7 +22,8 @@ const BAR: usize = 20;
 
 /// Show how far a revision is on the nodes
 ///
-/// Without REV, the one that the nodes are getting. Shows each ring with the share of its nodes that are healthy, then
+/// Without REV, shows the revision that is being rolled out.
+/// Shows each ring with the share of its nodes that are healthy, then
 /// the nodes that are not, with the reason. The rings are planned in the file `.rollout.toml` of the subcluster's
 /// repository; without it, all nodes get a revision at once.
 #[derive(clap::Args, Debug)]
@@ -49,11 +50,11 @@ struct Target {
 
 #[derive(clap::Subcommand, Debug)]
 enum Change {
-    /// Let no further ring begin
+    /// Pause the rollout before its next ring
     ///
     /// A ring that fails still stops the rollout.
     Pause(Target),
-    /// Go on after a pause, or after a conflict
+    /// Continue the rollout after a pause or a conflict
     ///
     /// A stopped rollout is reverted by a commit. If later commits conflict with that, the nodes keep their former
     /// configuration until the change was undone or mended by hand, and this goes on with the newest revision.

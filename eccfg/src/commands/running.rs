@@ -62,8 +62,9 @@ async fn documents() -> Result<BTreeMap<String, Option<String>>, CommandError> {
     let mut documents = BTreeMap::new();
     let mut is_running = false;
     for program in PROGRAMS {
-        let failed =
-            |error: ControlError| CommandError::caused_by(format!("{program} does not say what it uses"), error);
+        let failed = |error: ControlError| {
+            CommandError::caused_by(format!("{program} does not report which documents it uses"), error)
+        };
         // Further requests need no further connection.
         let mut client = match Client::connect(program).await {
             Err(ControlError::NotRunning { .. }) => continue,

@@ -28,7 +28,7 @@ pub struct Args {
     /// The directory's subcluster [default: the working copy's, else `default`]
     #[arg(long, value_name = "NAME")]
     subcluster: Option<String>,
-    /// Judge all files as if they were committed already: what the first release accepted is only a note
+    /// Judge all files as if they were committed already: what cluster version 1 accepted is only a note
     #[arg(long)]
     lenient: bool,
 }

@@ -1,7 +1,7 @@
 //! The nodes in `mbus.conf`, which configured the message bus of releases before 3.4.
 //!
 //! ```text
-//! # Subcluster: east => mgr.example.com       written by the original's tools
+//! # Subcluster: east => mgr.example.com       written by Momentum's tools
 //! Spread_Segment 10.0.0.255:4803 {
 //!   mx1  10.0.0.11                            # a comment
 //! }

@@ -1,8 +1,8 @@
-//! `eccfg import`: translates the cluster's part of the original's configuration into our documents.
+//! `eccfg import`: translates the cluster's part of Momentum's configuration into our documents.
 //!
-//! The files of a directory of the original's working copy (`conf/default`, `conf/NODE`, `conf/global`) become
+//! The files of a directory of Momentum's working copy (`conf/default`, `conf/NODE`, `conf/global`) become
 //! the layer of the same name, because both have the same layout. What has no counterpart and may be missed is
-//! a note with its file and line; what only tuned the original's message bus is left out.
+//! a note with its file and line; what only tuned Momentum's message bus is left out.
 //!
 //! Non-goals: everything that concerns mail. Those files are distributed as they are.
 
@@ -54,7 +54,7 @@ pub enum ImportError {
     Read { path: PathBuf, source: std::io::Error },
     #[error("{}:{source}", path.display())]
     Syntax { path: PathBuf, source: syntax::SyntaxError },
-    #[error("there is no configuration file of the original at {}", path.display())]
+    #[error("there is no configuration file of Momentum or Ecelerity at {}", path.display())]
     Nothing { path: PathBuf },
 }
 

@@ -1,4 +1,4 @@
-//! The syntax of the original's configuration files.
+//! The syntax of Momentum's configuration files.
 //!
 //! ```text
 //! # a comment                                   /* another one */
@@ -167,7 +167,7 @@ impl Parser {
 
     fn statement(&mut self, line: usize, name: String, depth: usize) -> Result<Statement, SyntaxError> {
         if depth > MAX_DEPTH {
-            return Err(SyntaxError { line, reason: "the scopes lie too deep in each other".into() });
+            return Err(SyntaxError { line, reason: "the scopes are nested too deeply".into() });
         }
         let mut instance = String::new();
         loop {

@@ -141,7 +141,7 @@ impl Leader {
                 }
             }
         }
-        Err(Error::Internal("the leader does not come to rest".into()))
+        Err(Error::Internal("the leader's decisions do not converge".into()))
     }
 
     fn request(&mut self, request: &CommitRequest) -> Result<()> {

@@ -91,7 +91,7 @@ pub(crate) fn check_free(data: &Path) -> Result<(), InTheWay> {
     };
     let files = SERVER_DIRS.iter().chain(&SERVER_FILES).map(|name| data.join(name));
     match files.into_iter().find(|path| !is_free(path)) {
-        Some(path) => Err(InTheWay { path, why: "it is not of this cluster" }),
+        Some(path) => Err(InTheWay { path, why: "it does not belong to this cluster" }),
         None => check_identity(&data.join(IDENTITY_DIR)),
     }
 }
@@ -103,7 +103,9 @@ fn check_identity(dir: &Path) -> Result<(), InTheWay> {
         return Err(InTheWay { path: dir.to_owned(), why: "it is not a directory" });
     }
     match Identity::paths(dir).into_iter().find(is_present) {
-        Some(path) if Identity::load(dir).is_err() => Err(InTheWay { path, why: "it is not of a node's identity" }),
+        Some(path) if Identity::load(dir).is_err() => {
+            Err(InTheWay { path, why: "it is not part of a node's identity" })
+        }
         _ => Ok(()),
     }
 }

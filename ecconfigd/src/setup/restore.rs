@@ -178,7 +178,7 @@ pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Res
 fn check_free(data: &Path) -> Result<(), InTheWay> {
     let keys = [data.join(CA_FILE), Ca::key_file(data)];
     match keys.into_iter().find(|path| fs::symlink_metadata(path).is_ok()) {
-        Some(path) => Err(InTheWay { path, why: "it is of another cluster" }),
+        Some(path) => Err(InTheWay { path, why: "it belongs to another cluster" }),
         None => data_dir::check_free(data),
     }
 }

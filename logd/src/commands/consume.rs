@@ -46,7 +46,7 @@ pub struct Read {
     /// Run a shell command for each batch of lines, which are its standard input
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
-    /// The most lines of a batch
+    /// The maximum number of lines in a batch
     #[arg(long, value_name = "LINES", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     batch: u32,
     /// End when everything that exists is acknowledged, instead of waiting for new lines

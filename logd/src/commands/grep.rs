@@ -43,13 +43,13 @@ pub struct Grep {
     /// Print only the matching parts, each on a line
     #[arg(short = 'o', long, conflicts_with = "invert")]
     only_matching: bool,
-    /// Print so many lines of the same node after each match
+    /// Print this many lines of the same node after each match
     #[arg(short = 'A', long, value_name = "LINES")]
     after_context: Option<usize>,
-    /// Print so many lines of the same node before each match
+    /// Print this many lines of the same node before each match
     #[arg(short = 'B', long, value_name = "LINES")]
     before_context: Option<usize>,
-    /// Both
+    /// Print this many lines before and after each match
     #[arg(short = 'C', long, value_name = "LINES", default_value_t = 0)]
     context: usize,
     /// Print only the number of matching lines

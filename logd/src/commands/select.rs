@@ -22,10 +22,10 @@ use crate::read::{Filter, Line, Scan, files_of};
 /// Selects lines and their format.
 #[derive(Debug, Args)]
 pub(super) struct Select {
-    /// Only of this node; repeat it
+    /// Only lines of this node; repeatable
     #[arg(long, value_name = "NODE")]
     node: Vec<String>,
-    /// Only of this subcluster; repeat it
+    /// Only lines of this subcluster; repeatable
     #[arg(long, value_name = "NAME")]
     subcluster: Vec<String>,
     /// From this time on: 21:40, yesterday, "2026-12-18 21:40", "1 hour ago", 10m

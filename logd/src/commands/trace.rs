@@ -14,7 +14,7 @@ use crate::read::trace::{MAX_IDS, trace};
 /// The lines of one id, which are held in memory. A word that has more is no id.
 const MAX_LINES: usize = 100_000;
 
-/// Print the way of one mail across nodes, with time and node of each line
+/// Print the path of one mail across nodes, with time and node of each line
 ///
 /// It follows the lines in which Postfix, Exim or Sendmail name the queue id that the next relay has given the mail
 /// ("queued as"), forwards and backwards. On a machine that is no manager it needs the login of eccfg.
@@ -31,7 +31,7 @@ pub struct Trace {
     /// For other programs: a regular expression whose group is the next id, such as 'handed on as (\w+)'
     #[arg(long, value_name = "REGEX")]
     pattern: Option<Regex>,
-    /// Follow at most so many ids
+    /// Follow at most this many ids
     #[arg(long, value_name = "NUMBER", default_value_t = MAX_IDS)]
     max_ids: usize,
     #[command(flatten)]
@@ -44,7 +44,7 @@ impl Trace {
     pub async fn run(self, json: bool) -> Result<(), Failure> {
         if self.pattern.as_ref().is_some_and(|pattern| pattern.captures_len() < 2) {
             return Err(Failure::new("the pattern has no group for the next id")
-                .hint(r"put one around it: (\w+)")
+                .hint(r"put a group around the id: (\w+)")
                 .usage());
         }
         let (logs, filter) = (std::slice::from_ref(&self.log), self.select.filter(&self.log));

@@ -100,7 +100,7 @@ impl Control {
             && end <= begin
         {
             // The console names a beginning if its user does not.
-            return Err(Failure::new("the range of time ends before it begins: name an earlier since").code("usage"));
+            return Err(Failure::new("the time range ends before it begins: choose an earlier --since").code("usage"));
         }
         let count = limit(args.lines, PAGE_LINES.0)?;
         if args.context > CONTEXT_LINES {

@@ -1,8 +1,8 @@
 //! `jlogctl`: inspects and changes a journal's subscribers, segments and records while a daemon may be
 //! writing it.
 //!
-//! It has every flag of the original, the same as commands, and additionally `tail -f`, `check`, `dump` and
-//! `import`. Unlike the original, a failure has exit status 1, cleaning removes no unread records, and
+//! It has every flag of jlog's `jlogctl`, the same as commands, and additionally `tail -f`, `check`, `dump` and
+//! `import`. Unlike there, a failure has exit status 1, cleaning removes no unread records, and
 //! queries write nothing.
 
 mod change;
@@ -38,7 +38,7 @@ struct Cli {
     json: bool,
 }
 
-/// The original's flags. Several are executed in the order of this list.
+/// The flags of jlog's `jlogctl`. Several are executed in the order of this list.
 #[derive(Debug, Args)]
 struct Flags {
     /// Add a subscriber that starts at the oldest record

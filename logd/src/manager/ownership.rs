@@ -308,14 +308,14 @@ impl Table {
             Err(_) => return Ok(()),
         }
         let Some((owner, _)) = stem.owner().map_err(io)? else {
-            // Given up at this moment.
+            // The owner is releasing the files right now.
             return Err(io(ErrorKind::Interrupted.into()));
         };
         if owner == self.manager {
             return Ok(());
         }
         let refused = || match owner.as_str() {
-            // Another manager takes them at this moment.
+            // Another manager is claiming the files right now.
             FREE => io(ErrorKind::Interrupted.into()),
             _ => OwnershipError::Owned { root: stem.root.clone(), owner: owner.clone() },
         };

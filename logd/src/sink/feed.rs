@@ -184,14 +184,14 @@ impl Feed {
                         return Err(SinkError::TooLarge(reason));
                     }
                     if progress.unconfirmed > 0 {
-                        // Or a failure to save it would repeat the records before it with each attempt.
+                        // Otherwise a failure to save it would repeat the records before it with each attempt.
                         self.confirm(connection, progress, backoff).await?;
                     }
                     self.save_oversized(too_large, &reason).await?;
                     progress.pass(&mut rest, 1);
                 }
             }
-            // Or a failure behind them would send or save these records again.
+            // Otherwise a failure behind them would send or save these records again.
             self.confirm(connection, progress, backoff).await?;
         }
         Ok(())

@@ -247,7 +247,7 @@ impl<'a> Walker<'a> {
     /// Resolves the deltas on an object that is not in the pack. False if it does not exist.
     fn external(&mut self, id: Oid, bases: Option<&Reader>) -> Result<bool, PackError> {
         let mut data = Vec::new();
-        // A damaged object is as good as none.
+        // A damaged object counts as missing.
         let Some(kind) = bases.and_then(|reader| reader.find(id, &mut data).ok().flatten()) else { return Ok(false) };
         let waited = self.waiting.remove(&id).unwrap_or_default();
         self.walk(Base { kind, data, next: NONE, heaviest: NONE, waited, depth: 0, delta_bytes: 0 })?;

@@ -106,7 +106,7 @@ fn walk(value: &Value, text: &str, builder: &mut Builder) {
                 return;
             }
             let subject = SUBJECT_KEYS.iter().find_map(|key| block_of(object.get(*key)?.as_str()?));
-            // The network around an address only says where that belongs.
+            // A network beside an address describes that address, and is not listed itself.
             let is_context = |value: &Value| {
                 let range = value.as_str().and_then(block_of);
                 range

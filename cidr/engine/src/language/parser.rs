@@ -295,7 +295,7 @@ impl<'a> Parser<'a> {
             query.mark = Some(self.lists()?);
         } else {
             let error = self.unexpected(self.remaining_clauses(query));
-            let hint = "lists are all lists; a single one is list NAME";
+            let hint = "write lists for all lists, or list NAME for one";
             return Err(if self.follows("lists") { error.hinting(hint) } else { error });
         }
         if query.by.is_some() && (query.sizes.is_some() || query.mark.is_some()) {

@@ -28,14 +28,14 @@ pub(super) async fn writers(State(app): State<App>, request: Request, next: Next
     // Browsers send this header: a web page must not write through the browser of a user on this machine.
     let is_plain = matches!(request.extensions().get(), Some(Transport::Plain));
     if is_plain && request.headers().contains_key(ORIGIN) {
-        return Err(HttpError::forbidden("requests of web pages are not taken here"));
+        return Err(HttpError::forbidden("this daemon does not accept requests from web pages"));
     }
     if !needs_login(&request) {
         return Ok(next.run(request).await);
     }
     if !may_write(&authenticate(app.accounts.as_deref(), request.headers()).await?) {
         return Err(HttpError::forbidden(
-            "this account may ask, but neither add nor remove: that takes a committer or an admin",
+            "this account may only query; adding and removing need the role committer or admin",
         ));
     }
     serve_while_logged_in(app.accounts, request, next).await

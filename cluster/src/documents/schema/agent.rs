@@ -322,7 +322,11 @@ fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> 
         None => check.missing(path, "to"),
         Some((_, Some(names))) if has_plain_names(names) => {}
         Some(("/", _)) => {
-            check.refuse_with_hint(&path.key("to"), "files cannot be installed into /", "name a directory below it");
+            check.refuse_with_hint(
+                &path.key("to"),
+                "files cannot be installed into /",
+                "name a directory below /, such as /etc/nginx",
+            );
         }
         Some((to, _)) => check.refuse_with_hint(
             &path.key("to"),
@@ -345,7 +349,7 @@ fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> 
         check.refuse_with_hint(
             &path.key("mode"),
             format!("files cannot have the mode {mode}"),
-            "it has permissions only, and the owner can read: \"0644\", \"0640\", \"0600\"",
+            "a mode must have only permission bits, and let the owner read: \"0644\", \"0640\", \"0600\"",
         );
     }
     Install {

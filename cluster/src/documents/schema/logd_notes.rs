@@ -211,7 +211,7 @@ mod tests {
         }
     }
 
-    /// The original's example of east and west managers, which both read as `master`.
+    /// Momentum's example of east and west managers, which both read as `master`.
     #[test]
     fn managers_of_different_nodes_may_read_as_master() {
         let conf = "[log.a]\n[managers.m1.node]\nn2.pull = false\nm2.pull = false\n[managers.m2.node]\nn1.pull = false\nm1.pull = false\n";

@@ -94,7 +94,7 @@ impl RolloutPolicy {
             refuse(&root, "there is no [[ring]]".into(), "without the file, all nodes get a revision at once");
         }
         if raw.len() > MAX_RINGS {
-            refuse(&root, format!("there are more than {MAX_RINGS} rings"), "several nodes can share one");
+            refuse(&root, format!("there are more than {MAX_RINGS} rings"), "several nodes can share a ring");
         }
         let count = raw.len();
         let mut rings: Vec<Ring> = Vec::new();
@@ -104,19 +104,27 @@ impl RolloutPolicy {
                 refuse(&path.key("name"), reason, "such as \"canary\"");
             }
             if rings.iter().any(|other| other.name == ring.name) {
-                refuse(&path.key("name"), format!("two rings are called \"{}\"", ring.name), "give each its own name");
+                refuse(
+                    &path.key("name"),
+                    format!("two rings are called \"{}\"", ring.name),
+                    "give each ring its own name",
+                );
             }
             if ring.percent.is_some_and(|percent| !(1..=100).contains(&percent)) {
-                let hint = "leave it out for all nodes that are left";
+                let hint = "remove the key to select all remaining nodes";
                 refuse(&path.key("percent"), "a share of the nodes is 1 to 100 percent".into(), hint);
             }
             if ring.timeout.as_millis() == 0 {
-                refuse(&path.key("timeout"), "no node finishes within no time".into(), "the default is \"10m\"");
+                refuse(&path.key("timeout"), "timeout must be more than 0s".into(), "the default is \"10m\"");
             }
             if ring.is_rest() && index + 1 < count {
                 let message =
                     format!("\"{}\" takes all nodes that are left, so the rings after it are empty", ring.name);
-                refuse(&path, message, "select some with nodes, labels, groups or percent, or make it the last ring");
+                refuse(
+                    &path,
+                    message,
+                    "select its nodes with nodes, labels, groups or percent, or make it the last ring",
+                );
             }
             rings.push(ring);
         }

@@ -200,7 +200,10 @@ fn check_rollout_policy(
     if now.version < needed {
         let message =
             format!("it has no effect before cluster version {needed}, and the cluster is at {}", now.version);
-        let hint = now.obstacle.as_ref().map_or("it rises by itself within seconds".into(), ToString::to_string);
+        let hint = now
+            .obstacle
+            .as_ref()
+            .map_or("the cluster version rises by itself within seconds".into(), ToString::to_string);
         collector.note(whole(&message).with_hint(hint));
     }
     Ok(())

@@ -147,7 +147,7 @@ impl<'a> Judge<'a> {
         is_data: bool,
     ) -> Result<(), Stop> {
         let Some(shown) = new.or(old) else { return Ok(()) };
-        // Data may come and go.
+        // Adding or removing a data file needs no control.
         if !old.zip(new).map_or(is_data, |(old, new)| old.is_installed_like(new)) {
             return Err(Stop::differs(&shown.path));
         }

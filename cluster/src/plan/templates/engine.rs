@@ -139,7 +139,7 @@ pub(super) fn innermost(mut error: &Error) -> &Error {
 
 /// The message of an error, with the limit if it is about recursion.
 pub(super) fn message_of(error: &Error) -> String {
-    // That error has no kind of its own. It is what the engine says about an example, in whichever words.
+    // This error has no kind of its own, so it is compared with the engine's message for an example.
     static RECURSION: LazyLock<Option<Error>> = LazyLock::new(|| {
         let mut environment = Environment::empty();
         environment.set_recursion_limit(1);

@@ -23,7 +23,7 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     environment.add_filter("quote", |value: Value| match json(value)? {
         Json::String(text) => Ok(shell_word(&text)),
         Json::Array(_) | Json::Object(_) => {
-            Err(Error::new(ErrorKind::InvalidOperation, "quote: a word of a shell is made of one value"))
+            Err(Error::new(ErrorKind::InvalidOperation, "quote: expected a single value, not a list or a table"))
         }
         other => Ok(shell_word(&other.to_string())),
     });

@@ -310,7 +310,7 @@ impl<'a> Renderer<'a> {
                 WorkerError::Time(_) => "template_time sets that limit, in ecconfigd.toml and in boot.toml",
                 WorkerError::Memory(_) => MEMORY_HINT,
                 WorkerError::Stack => "put the cases into a table in vars.toml, and look them up",
-                WorkerError::Crash => "`eccfg render` with parts of it finds the place",
+                WorkerError::Crash => "run `eccfg render` on parts of the template to find the cause",
             };
             let finding = Finding::whole(path, error.to_string()).with_hint(hint);
             if paths.len() == 1 {
@@ -325,7 +325,7 @@ impl<'a> Renderer<'a> {
         self.rendered_bytes += bytes as u64;
         let limit = Limits::current().memory;
         if self.rendered_bytes > limit.bytes() {
-            let message = format!("with this one, the templates of the node make more than {limit} of text");
+            let message = format!("with this template, the templates of the node make more than {limit} of text");
             return Err(refused(Finding::whole(path, message).with_hint(MEMORY_HINT)));
         }
         Ok(())

@@ -239,7 +239,7 @@ impl Member {
             Event::Installed(addresses) => self.on_installed(now, &addresses),
             Event::Removed(addresses) => self.set_states(&addresses, HoldState::Removing, None),
             Event::InstallFailed(addresses) => {
-                // One that was lost and cannot be added again has had its hooks.
+                // An address that was lost and cannot be added again has had its hooks.
                 addresses.iter().for_each(|address| self.hooks.removing(now, *address, false, &mut out));
                 self.set_states(&addresses, HoldState::Installing, None);
                 self.rejected_by_kernel.extend(addresses);

@@ -312,7 +312,7 @@ impl Worker {
             let question =
                 Arp { reply: false, sender_mac: placed.mac, sender: *from, target_mac: [0; 6], target: *host };
             if let Err(error) = self.sender.send(placed.lan, &[question.frame([0xFF; 6])]) {
-                tracing::debug!(%error, "a question was not sent");
+                tracing::debug!(%error, "a query was not sent");
             }
         }
     }

@@ -296,7 +296,7 @@ impl Worker {
     /// be true.
     fn fail(&mut self, addresses: &[IpAddr]) {
         self.remove_everywhere(addresses);
-        // One that was lost and cannot be added again is still listed.
+        // An address that was lost and cannot be added again is still listed.
         self.installed().retain(|address, _| !addresses.contains(address));
         self.context.holdings.released(addresses);
         self.context.inbox.event(Event::InstallFailed(addresses.to_vec()));

@@ -380,7 +380,7 @@ impl WatcherThread {
         };
         let mut lost: Vec<IpAddr> = removed.iter().filter(here).map(|(address, ..)| *address).collect();
         drop(installed);
-        // One that was released and acquired again has only now been reported as removed.
+        // An address that was released and acquired again has only now been reported as removed.
         if !lost.is_empty()
             && let Ok(Some(present)) = self.context.address_manager.managed()
         {

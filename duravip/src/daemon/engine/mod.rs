@@ -299,8 +299,7 @@ impl Engine {
                     }
                 }
                 Action::Incarnation(incarnation) => {
-                    let why =
-                        "the others do not accept this start of the node: its clock was ahead, or it has gone back";
+                    let why = "the other members reject this node since its restart: its clock was ahead before, or has gone back";
                     self.history.record("restart", why);
                     self.transport.set_incarnation(sys::now(), incarnation);
                     self.pending.incarnations.clear();

@@ -44,7 +44,11 @@ impl Engine {
     pub(super) fn report_wrong_keys(&mut self) {
         for (member, contact) in self.transport.contacts() {
             if contact.wrong_key >= WRONG_KEYS && self.pending.wrong_keys.insert(member) {
-                let why = if contact.lacks_key { "no key was derived with it yet" } else { "its key is another one" };
+                let why = if contact.lacks_key {
+                    "no key was agreed with that member yet"
+                } else {
+                    "that member uses a different key"
+                };
                 let name = self.name(member);
                 self.history.record("wrong-key", format!("{name} sends datagrams with a wrong key: {why}"));
             } else if contact.wrong_key == 0 {

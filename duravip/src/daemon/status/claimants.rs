@@ -38,7 +38,7 @@ pub fn claimants(
         return BTreeMap::new();
     }
     find(node, config, members, addresses).unwrap_or_else(|error| {
-        tracing::debug!(%error, "the other hosts cannot be found out");
+        tracing::debug!(%error, "the other hosts of the network cannot be listed");
         BTreeMap::new()
     })
 }

@@ -103,7 +103,7 @@ pub fn router(readiness: &Readiness) -> Router {
     let router = command!(router, METRICS, metrics);
     let router = command!(router, "order", "Send a command to the leader", order);
     let router = command!(router, "owned", "Count the addresses of this node", owned);
-    let router = command!(router, "debug", "Logs every event, or no more", debug);
+    let router = command!(router, "debug", "Turns the logging of every event on or off", debug);
     let router = router.command(cluster::api::symptoms::COMMAND, cluster::api::symptoms::HELP, {
         let readiness = readiness.clone();
         move |_: Value, _| answer_symptoms(readiness.clone())
@@ -324,7 +324,10 @@ impl ControlService {
                     lifetime.as_secs()
                 )
             }
-            None => "without a fence, and with so many addresses, nothing stands behind the guard".into(),
+            None => {
+                "without a fence, and with so many addresses, only the guard process removes them if the daemon hangs"
+                    .into()
+            }
         }
     }
 
@@ -393,12 +396,12 @@ impl ControlService {
             Ok(Ok(AdminReply::Refused(why))) => Err(Failure::new(why).code("refused")),
             Ok(Ok(AdminReply::NoLeader)) => {
                 Err(Failure::new("there is no leader: no majority of the members can be reached")
-                    .hint("duravip members shows who is there")
+                    .hint("`duravip members` shows which members answer")
                     .code("no-leader"))
             }
             Ok(Err(_)) => Err(stopping()),
             Err(_) => Err(Failure::new("no answer from the leader")
-                .hint("duravip show tells whether it took effect")
+                .hint("`duravip show` shows whether the command took effect")
                 .code("timeout")),
         }
     }
@@ -407,7 +410,7 @@ impl ControlService {
         let Snapshot { member, .. } = self.snapshot().await?;
         self.query_leader(&member, &query).await.ok_or_else(|| {
             Failure::new("only the leader knows, and it does not answer")
-                .hint("duravip members shows who leads")
+                .hint("`duravip members` shows the leader")
                 .code("no-leader")
         })
     }

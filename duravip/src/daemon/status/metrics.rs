@@ -67,21 +67,25 @@ impl Metrics {
                 "Claims of other machines on addresses held here",
                 metrics.claims.clone(),
             );
-            registry.register("duravip_lost", "Addresses taken off behind our back", metrics.lost.clone());
+            registry.register("duravip_lost", "Addresses that another program has removed", metrics.lost.clone());
             registry.register("duravip_hook_failures", "Hooks that failed or timed out", metrics.hook_failures.clone());
             registry.register("duravip_hooks_running", "Hooks of an owner that run now", metrics.hooks_running.clone());
             registry.register("duravip_held", "Addresses on this node", metrics.held.clone());
             registry.register("duravip_leading", "1 while this node leads", metrics.leading.clone());
-            registry.register("duravip_lease_margin_seconds", "Left of a lease when renewed", metrics.margin.clone());
+            registry.register(
+                "duravip_lease_margin_seconds",
+                "Remaining time of a lease at its renewal",
+                metrics.margin.clone(),
+            );
             registry.register(
                 "duravip_takeover_seconds",
-                "From a table that gives addresses to them being on",
+                "Time from the assignment of addresses until they are on the interface",
                 metrics.takeover.clone(),
             );
             registry.register("duravip_loop_lateness_seconds", "How late the loop was", metrics.lateness.clone());
             registry.register(
                 "duravip_dropped_datagrams",
-                "Datagrams that were not genuine or not new",
+                "Datagrams that failed authentication or were replayed",
                 metrics.dropped.clone(),
             );
         });

@@ -131,7 +131,7 @@ impl Updater {
         };
         for (service, packages) in unchecked {
             let output = format!("not checked: a trial run does not install {packages}");
-            // Without a receiver the answer has none, either.
+            // If the receiver is gone, no client waits for the answer.
             let _ = parts
                 .send(StepReport { service, step: "check".into(), ok: true, exit: None, duration_ms: 0, output })
                 .await;
@@ -171,7 +171,7 @@ impl Updater {
             let mut steps = Vec::new();
             let refusal = self.check(std::slice::from_ref(service), view, target, stop, &mut steps).await;
             for step in steps {
-                // Without a receiver the answer has none, either.
+                // If the receiver is gone, no client waits for the answer.
                 let _ = parts.send(step).await;
             }
             match refusal {

@@ -58,7 +58,7 @@ impl Changer<'_> {
             match access::remove_directory(&place_of(&directory.path)) {
                 // A file has taken the place of a directory above it already.
                 Err(error) if error.is_obstacle() => {}
-                // One with other files stays.
+                // A directory that has other files stays.
                 removed => drop(removed?),
             }
         }

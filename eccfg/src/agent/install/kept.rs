@@ -31,7 +31,7 @@ impl Installer {
         for entry in kept {
             let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
             if !number.is_some_and(|number| numbers.contains(&number)) {
-                // One that stays is removed the next time.
+                // If the removal fails, the next call repeats it.
                 let _ = std::fs::remove_file(entry.path());
             }
         }

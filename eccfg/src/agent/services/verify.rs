@@ -72,7 +72,7 @@ pub(crate) async fn hold(verify: &Step, settle: Duration, mut units: Units, stop
             holding = holding.or(Some(Holding { since: run_begun, waited }));
         } else {
             holding = None;
-            // One that ran to its end says more than the one that the timeout has cut off.
+            // A run that has ended says more than the run that the timeout has cut off.
             if report.exit.is_some() || failure.is_none() {
                 failure = Some(report.clone());
             }

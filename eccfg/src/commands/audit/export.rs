@@ -36,7 +36,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let written = blocking(move || -> Result<u64, CommandError> {
         let failed = |source| CommandError::io("write", &target, source);
         let directory = target.parent().unwrap_or(&target);
-        // Complete or not there at all.
+        // The file appears only when it is complete.
         let mut file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
         let (mut lines, mut line) = (0, Vec::new());
         let mut reader = BufReader::new(reader);

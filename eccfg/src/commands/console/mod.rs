@@ -27,7 +27,7 @@ const PROMPT: &str = "eccluster> ";
 /// A command that is interrupted may first end what it has begun on the nodes.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What administrators of the original type, and its present form.
+/// What administrators of Momentum type, and its present form.
 const ALIASES: &[(&str, &str)] = &[("show cluster membership", "membership"), ("version", "info")];
 
 const HELP: &str = "\
@@ -157,11 +157,11 @@ async fn execute_line(line: &str, cx: &mut Context<'_>) -> Result<Next, CommandE
         Err(status) => return Ok(Next::Continue(status)),
     };
     if matches!(command, Command::Console(_) | Command::Agent(_)) {
-        return Err(CommandError::usage("this command has a process of its own", "run it in a shell"));
+        return Err(CommandError::usage("this command cannot run inside the console", "run it in a shell"));
     }
     let has_login = common.username.is_some() || common.password.is_some() || common.token.is_some();
     if has_login || !common.server.is_empty() || common.wc.is_some() {
-        let hint = "leave, and give it to `eccfg console`";
+        let hint = "leave the console, and pass the option to `eccfg console`";
         return Err(CommandError::usage("server, login and working copy are those of the console", hint));
     }
     cx.ui.set_json(common.json || cx.ui.json());

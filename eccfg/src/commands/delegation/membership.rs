@@ -10,7 +10,7 @@ use crate::error::CommandError;
 
 /// List the nodes with subcluster, type, version, address and groups
 ///
-/// `eccfg node list` also shows how they are.
+/// `eccfg node list` also shows their health.
 #[derive(clap::Args, Debug)]
 pub struct Args {}
 

@@ -128,7 +128,7 @@ fn prepare(dir: &Path, replace: bool) -> Result<NewFiles, CommandError> {
     if let Some(present) = paths.iter().find(|path| std::fs::symlink_metadata(path).is_ok())
         && !replace
     {
-        let message = format!("{} is in the way: it is not of a node's identity", present.display());
+        let message = format!("{} is in the way: it is not part of a node's identity", present.display());
         return Err(CommandError::failed(message).or_hint("--replace replaces it; --identity names another directory"));
     }
     // Left by a server whose data directory was deleted.

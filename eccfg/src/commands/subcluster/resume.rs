@@ -72,7 +72,7 @@ async fn lead_once(client: &ConfigClient, node: &str) -> Result<bool, CommandErr
         // While the leadership moves, there may be no answer.
         leads = client.cluster().await.is_ok_and(|group| group.leader.as_deref() == Some(node));
     }
-    // An override that is left would be one for good.
+    // An override that is not removed would pin the leader permanently.
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match client.pin(node, false).await {

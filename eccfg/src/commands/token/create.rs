@@ -24,7 +24,7 @@ pub struct Args {
     /// How long the token is valid, such as 30d [default: 90d]
     #[arg(long, value_name = "DURATION")]
     ttl: Option<HumanDuration>,
-    /// Allow it only what this role may [default: what you may]
+    /// Limit the token to this role [default: your own rights]
     #[arg(long, alias = "r", value_enum)]
     role: Option<Role>,
     /// Allow it to write only these files, or with --role reader to read only these

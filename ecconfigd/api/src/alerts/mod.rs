@@ -211,7 +211,10 @@ fn changes(
     if waiting.len() > MAX_WAITING {
         waiting.sort_by_key(|alert| alert.time_ms);
         let dropped = &waiting[..waiting.len() - MAX_WAITING];
-        tracing::error!("{} alerts are dropped: the webhook's receiver has not accepted any for long", dropped.len());
+        tracing::error!(
+            "{} alerts are dropped: the webhook's receiver has not accepted any for a long time",
+            dropped.len()
+        );
         ended.extend(dropped.iter().map(|alert| alert.key.clone()));
     }
     let keys: BTreeSet<&str> = known.iter().map(|alert| alert.key.as_str()).collect();

@@ -142,7 +142,7 @@ impl App {
         if text.contains('.') && !self.core.supports(Feature::DottedNodeNames) {
             let needed = Feature::DottedNodeNames.version();
             let message = format!("the name {text} has a dot, which needs cluster version {needed}");
-            let hint = "`eccfg cluster version` shows what keeps it back; a name without dots works at once";
+            let hint = "`eccfg cluster version` shows why the version does not rise; a name without dots works at once";
             return Err(invalid(message).hint(hint));
         }
         text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))

@@ -146,7 +146,7 @@ async fn record(core: Core) {
 fn failure(error: io::Error) -> ApiError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<WriteError>()) {
         Some(error @ (WriteError::NoCaKey | WriteError::MissingObjects(_))) => {
-            ApiError::new(Code::Unavailable, error.to_string()).hint("ask another server, which votes").not_done()
+            ApiError::new(Code::Unavailable, error.to_string()).hint("send the request to a voting server").not_done()
         }
         Some(error) => ApiError::internal(&Chain(error)),
         None => ApiError::internal(&error),

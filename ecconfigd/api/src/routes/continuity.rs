@@ -50,7 +50,7 @@ async fn of_target(
     Json(followed): Json<FollowedTarget>,
 ) -> Result<JsonBody<TargetContinuity>, ApiError> {
     authorize(&caller, Action::Report(&node))?;
-    // A node has no word about the repositories of other subclusters.
+    // A node's report does not count for the repositories of other subclusters.
     let mut heads = BTreeMap::new();
     for repo in [app.core.nodes().get(&node)?.subcluster.clone(), RepoName::global()] {
         if let Some(head) = followed.repos.get(repo.as_str()) {

@@ -121,7 +121,9 @@ impl Selection {
                 .hint("`eccfg doctor` shows the code below each finding"));
         }
         if subject.as_ref().is_some_and(|subject| subject == "*") {
-            return Err(ApiError::new(Code::Invalid, "a subject is no pattern").hint("leave it out to select all"));
+            return Err(
+                ApiError::new(Code::Invalid, "a subject cannot have wildcards").hint("leave it out to select all")
+            );
         }
         let node = node.map(|node| node.parse::<NodeName>()).transpose();
         let node = node.map_err(|error| ApiError::new(Code::Invalid, error.to_string()))?;

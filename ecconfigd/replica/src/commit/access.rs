@@ -68,7 +68,7 @@ impl BatchBuilder {
         let floor = Floor::new(&self.view, repo);
         for change in changes {
             let path = change.path.as_bytes();
-            // Who removes a directory need not know what is in it.
+            // A client that removes a directory need not know what is in it.
             if change.new.is_none() && !rights.allow(Action::ReadPath(repo, path)) {
                 has_hidden = true;
                 continue;
@@ -242,7 +242,7 @@ impl Client {
     pub(super) fn shown(&self, report: &gate::Report) -> gate::Report {
         let mut findings: Vec<_> = report.findings.iter().filter(|finding| self.sees(finding)).cloned().collect();
         if findings.len() < report.findings.len() {
-            findings.push(gate::Finding::whole("", "the change does not fit to a file that you may not read"));
+            findings.push(gate::Finding::whole("", "the change conflicts with a file that you may not read"));
         }
         gate::Report { findings, ..report.clone() }
     }

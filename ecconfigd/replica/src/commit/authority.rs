@@ -75,7 +75,7 @@ impl Authority<'_> {
             };
             report.notes.retain(|note| !names_hidden(note));
             for finding in report.findings.iter_mut().filter(|finding| names_hidden(finding)) {
-                (finding.message, finding.hint) = ("this does not fit to a file that you may not read".into(), None);
+                (finding.message, finding.hint) = ("this conflicts with a file that you may not read".into(), None);
             }
         }
         Ok(())

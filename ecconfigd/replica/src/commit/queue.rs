@@ -364,7 +364,7 @@ impl<C: RaftTypes> Committer<C> {
                 waiting.into_iter().for_each(|one| one.answer(0, &failed));
             }
         }
-        // They are the next, or each would wait for all others at every attempt.
+        // Requeue stale jobs at the front, so that retries do not starve.
         for queued in stale.into_iter().rev() {
             let is_brief = lane(&self.proposer.state.view(), &queued.job) == Lane::Brief;
             let validators = if is_brief { &mut self.brief } else { &mut self.long };

@@ -182,7 +182,7 @@ impl<C: RaftTypes, T: Transport> Exchange<C, T> {
             self.transport.call(target, Request::Clone { address: self.own.address.clone() }).await;
             return INTERVAL;
         }
-        // The second call of a new acquaintance brings the callee this member's opinion.
+        // After a first contact, a second call sends the callee this member's verdict.
         for _ in 0..2 {
             if self.compare(target).await.is_none() {
                 self.guard.ledger().note_silence(target.raft_id);

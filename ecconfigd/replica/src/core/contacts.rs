@@ -306,7 +306,7 @@ impl Agents<'_> {
                     }
                 }
                 Err(error) if error.is_unknown_method() => outdated = Some(target.node.clone()),
-                // Its nodes find another server, or they are as lost as this one.
+                // Its nodes connect to another server, unless they are cut off too.
                 Err(error) => tracing::debug!(%error, "a server does not say which nodes it hears"),
             }
         }

@@ -140,7 +140,9 @@ impl Commands<'_> {
     ) -> Result<()> {
         if !self.core.supports(Feature::Commands) {
             let (needed, reached) = (Feature::Commands.version(), self.core.version());
-            let why = reached.obstacle.map_or("it rises by itself within seconds".into(), |why| why.to_string());
+            let why = reached
+                .obstacle
+                .map_or("the cluster version rises by itself within seconds".into(), |why| why.to_string());
             let now = reached.version;
             return Err(Error::NotPossible(format!(
                 "commands that change something need cluster version {needed}, and the cluster is at {now}: {why}"
@@ -378,7 +380,7 @@ impl Commands<'_> {
         let Some(client) = &self.core.inner.client else {
             return Err(PeerError::Unreachable {
                 peer: server.node.clone(),
-                why: "this server calls no others".into(),
+                why: "this server has no connection to other servers".into(),
             });
         };
         let body = serde_json::to_vec(message).map_err(|error| lost(error.to_string()))?;

@@ -55,7 +55,7 @@ impl Rollouts<'_> {
                 return Ok(Some(result));
             }
         }
-        Err(Error::NotDone("the rollouts change all the time".into()))
+        Err(Error::NotDone("the rollouts have changed during every attempt; try again".into()))
     }
 
     /// Executes an operator's command. False if there was no rollout that it could apply to.

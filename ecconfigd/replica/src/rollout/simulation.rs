@@ -205,7 +205,7 @@ impl World {
                 }
             }
         }
-        panic!("the leader does not come to rest: {:#?}", self.state.view().rollouts);
+        panic!("the leader's decisions do not converge: {:#?}", self.state.view().rollouts);
     }
 
     fn rollout(&self, subcluster: &str) -> Option<Rollout> {

@@ -154,7 +154,7 @@ impl Node {
         let ignored = self.state.awaits_rebuild();
         self.state.rebuild_from_next_snapshot(false);
         installed?;
-        ensure!(!ignored, "the log went on in the meantime");
+        ensure!(!ignored, "the log has advanced in the meantime");
         Ok(())
     }
 

@@ -69,7 +69,7 @@ pub struct RawMaintainSeries {
     pub condense: Option<Days>,
 }
 
-/// A duration, or a number of days as the configuration of the original has it.
+/// A duration, or a number of days as in Momentum's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Days(pub HumanDuration);
@@ -226,7 +226,7 @@ impl Schema for Cidr {
         let has_maintain = raw.maintain.is_some();
         let raw_maintain = raw.maintain.unwrap_or_default();
         let path = KeyPath::keys(["maintain"]);
-        // Without a word about what to store, everything is stored, but not for ever. Named servers may have years
+        // If the document selects nothing, everything is stored, but not for ever. Named servers may have years
         // of counts from nodes whose own documents say more.
         let stores_by_default = raw_logger.series_include_default.is_none() && raw_logger.series_include.is_none();
         let implied = (stores_by_default && !has_maintain && servers.is_empty()).then_some(DEFAULT_RETENTION);

@@ -39,7 +39,7 @@ pub fn check(kind: DocumentKind, document: &Document, reached: &Reached) -> Find
             let message = format!("\"{key}\" needs cluster version {needed}, and the cluster is at {now}");
             let hint = match &reached.obstacle {
                 Some(obstacle) => obstacle.to_string(),
-                None => "it rises by itself within seconds".to_owned(),
+                None => "the cluster version rises by itself within seconds".to_owned(),
             };
             findings.push(Finding::at_location(location, message).with_key(path).with_hint(hint));
         });

@@ -317,7 +317,7 @@ fn changed(
         }
         let known = app.core.accounts().groups()?;
         if let Some(unknown) = groups.iter().find(|group| !known.iter().any(|(name, _)| name == *group)) {
-            return Err(invalid(format!("there is no group {unknown}")).hint("`eccfg group add` creates one"));
+            return Err(invalid(format!("there is no group {unknown}")).hint("`eccfg group set` creates a group"));
         }
         account.groups = groups;
     }

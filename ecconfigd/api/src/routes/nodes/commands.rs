@@ -272,7 +272,7 @@ impl App {
             }
         };
         if timeout.is_zero() || timeout > TIMEOUT_MAX {
-            return Err(ApiError::new(Code::Invalid, "the timeout is longer than 0 and at most 1d"));
+            return Err(ApiError::new(Code::Invalid, "timeout must be more than 0s and at most 1d"));
         }
         let nodes = self.select_nodes(caller, &request).await?;
         if std::ptr::eq(command.declaration, &programs::agent::DISCARD) {

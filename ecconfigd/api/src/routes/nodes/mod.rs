@@ -187,7 +187,7 @@ async fn retry(
             Ok(StatusCode::NO_CONTENT)
         }
         Retried::Unsupported => {
-            Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is of a version that cannot be asked"))
+            Err(ApiError::new(Code::NotPossible, format!("the agent of {node} is too old for this request"))
                 .hint("restart the agent there; it tries a failed target again at its start"))
         }
         Retried::NotConnected => {

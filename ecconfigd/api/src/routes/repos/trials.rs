@@ -78,7 +78,7 @@ async fn try_change(
         }
     };
     if timeout.is_zero() || timeout > TIMEOUT_MAX {
-        return Err(ApiError::new(Code::Invalid, "the timeout is longer than 0 and at most 1h"));
+        return Err(ApiError::new(Code::Invalid, "timeout must be more than 0s and at most 1h"));
     }
     let repos = changes_of(request.repos)?;
     let names = repos.keys().cloned().collect();

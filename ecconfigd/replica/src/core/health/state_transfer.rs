@@ -46,7 +46,7 @@ pub(crate) enum StateTransferError {
     #[error("the snapshot could not be installed")]
     Install(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Raft ignored the snapshot, because this node has newer entries.
-    #[error("the log went on in the meantime")]
+    #[error("the log has advanced in the meantime")]
     Outdated,
 }
 

@@ -75,7 +75,7 @@ impl Applying<'_, '_> {
                     }
                     _ => None,
                 };
-                // The servers' other operations have none.
+                // The servers' other operations get no line in the audit log.
                 let Some(origin) = joining.as_ref().or(origin).or(cluster.as_ref()) else { return Ok(()) };
                 let entry = AuditEntry { detail, ..self.entry(origin, action, on) };
                 match outcome {

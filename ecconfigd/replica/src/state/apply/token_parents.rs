@@ -21,7 +21,7 @@ impl Applying<'_, '_> {
         let Some(creator) = self.table.get::<TokenRecord>(&keys::token(creator))? else {
             return Ok(Err(Outcome::Refused("the token of this request has ended".into())));
         };
-        // A child cannot become a login by its name.
+        // A token with a parent never counts as a login, whatever its name is.
         let is_child = self.table.get::<String>(&keys::token_parent(&creator.id))?.is_some();
         if !is_child && creator.name.starts_with(LOGIN_TOKEN_PREFIX) {
             return Ok(Ok(None));
