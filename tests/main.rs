@@ -22,6 +22,7 @@ mod logd;
 mod recipes;
 mod release_checks;
 mod released_options;
+mod secrets;
 mod services;
 mod undo;
 mod up;

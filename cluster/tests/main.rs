@@ -13,5 +13,6 @@ mod http_client;
 mod identity;
 mod layering;
 mod schemas;
+mod secrets;
 mod subscription;
 mod templates;

@@ -47,6 +47,9 @@ pub const OF_SETTINGS: &[Fault] = &[
     fault("webhook-key-plain", sh!("echo hush hush > secret"), sh!("echo whsec_aHVzaCBodXNo > secret"), "the key in base64"),
     fault("webhook-failing", refuse_alerts, accept_alerts, "systemctl reload"),
     fault("no-leader", |f| f.configure("n1", FULL_DISK), |f| f.configure("n1", ""), "free their disks"),
+    fault("secret-expiring", |f| store_certificate(f, 1), |f| store_certificate(f, 90), "Renew the certificate"),
+    fault("secret-expired", |f| store_certificate(f, 0), |f| store_certificate(f, 90), "Renew the certificate"),
+    fault("secret-missing", sh!("eccfg subcluster copy default copy"), sh!("eccfg secret delete tls --repo copy"), "Store a value"),
     fault("repository-frozen", sh!("eccfg subcluster conflict default"), NOTHING, "eccfg subcluster resolve"),
     fault("certificate-expiring", enroll_for_a_day, sh!("eccfg node remove brief"), "Start eccfg-agent"),
 ];
@@ -165,4 +168,11 @@ fn overflow_backlog(fleet: &mut Fleet) {
     fleet.commit("web/logd.toml", &(fleet.logs() + logs));
     wait("the new log", || fleet.sh("$E logd logs || true").contains("flood").then_some(()));
     fleet.sh("head -c 6000000 /dev/urandom | base64 -w 2000 | $E logd send flood");
+}
+
+fn store_certificate(fleet: &mut Fleet, days: u32) {
+    fleet.sh(&format!(
+        "openssl genpkey -algorithm ed25519 -out tls.key
+        openssl x509 -new -key tls.key -subj /CN=web -days {days} | eccfg secret set tls --service app --node web"
+    ));
 }

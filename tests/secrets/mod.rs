@@ -1,0 +1,43 @@
+//! Secrets with real servers and agents. Each story is a script of what an operator types, with `fleet.sh` around it.
+
+use std::process::Command;
+
+/// Runs a story in namespaces of its own, so that its ports are free and its processes end with it.
+fn play(story: &str) {
+    let (dir, here) = (tempfile::tempdir().unwrap(), tiers::checkout().join("tests/secrets"));
+    let mut command = Command::new("unshare");
+    lab::clean(&mut command, dir.path());
+    command.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash"]).arg(here.join("fleet.sh")).arg(story);
+    let output = lab::ok(command.env("E", lab::binary()).current_dir(&dir));
+    assert!(output.ends_with("the story has ended\n"), "{output}");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn values_stay_in_their_files() {
+    play("node");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn rights_grants_and_approvals_hold() {
+    play("rights");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn rotation_follows_rings_and_reverts() {
+    play("rotation");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn voters_and_backups_have_the_key() {
+    play("servers");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn guide_works_as_written() {
+    play("guide");
+}

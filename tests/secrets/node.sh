@@ -1,0 +1,54 @@
+# Where a value is on a node, and where it is not.
+ONE=Xq7-first-Zk29vLm TWO=Rb4-second-Hw81nPc
+PRIVATE='/web/(app|agent/secrets)/'
+node web --node web
+store pw $ONE --service app --node web
+put default/app/pw.j2 '{{ secret("pw") }}'
+put default/app/auth.j2 '{{ (node.name ~ ":" ~ secret("pw")) | b64encode }}' --wait
+ENCODED=$(printf web:$ONE | base64)
+has web/app/pw $ONE
+has web/app/auth "$ENCODED"
+[ "$(stat -c %a web/app/pw web/app/plain web/agent/secrets | xargs)" = "600 644 700" ]
+says "<secret pw@$(version pw)>" eccfg render app/pw --node web
+says "web  *app .*default/app/pw.j2" eccfg secret list pw
+says "node:web.*secret.fetch.*default:pw@" eccfg audit list
+
+# The check prints whole values and parts of them. A filter's error would quote its input.
+refuses "not healthy" put default/app/plain broken --wait
+prints '\[secret\]' eccfg status --node web
+put default/app/plain plain --wait
+refuses "parsed.j2:2:.*withheld" put default/app/parsed.j2 $'\n{{ secret("pw") | from_json }}' --wait
+put default/app/parsed.j2 mended --wait
+for text in "${ONE:3:9}" "${ENCODED:3:9}"; do nowhere "$text" "$PRIVATE"; done
+nowhere "$(sha256sum <web/app/pw | cut -c 1-64)" /web/agent/
+
+# A trial run fetches nothing.
+eccfg secret set unused --generate --service app --node web
+eccfg bootstrap --clustername default --wc copy
+echo '{{ secret("unused") }}' >copy/default/app/unused.j2
+says web eccfg try --wc copy --add-all
+[ "$(eccfg audit list | grep -c 'secret.fetch')" = 1 ]
+
+# An edit is never committed, and its saved copy goes with the value.
+echo edit >>web/app/pw
+ECCLUSTER_CONFIG=$W/web/etc ECCLUSTER_RUN=$W/web/run refuses "it has a secret" eccfg adopt app "$W/web/app/pw" --wc web/etc/conf
+eccfg node discard web
+grep -rq $ONE web/agent/saved
+store pw $TWO --wait
+has web/app/pw $TWO
+eventually nowhere $ONE
+eventually nowhere "$ENCODED"
+
+# Without servers the node renders the same files, and its own entry may widen their mode.
+stop web
+stop n1
+configure web ', mode = "0640"'
+run_agent web
+eventually says 640 stat -c %a web/app/pw
+has web/app/pw $TWO
+serve n1
+
+# Other files stay when their service goes.
+: >web/etc/agent.toml
+eventually nowhere $TWO
+has web/app/plain plain

@@ -1,0 +1,35 @@
+# A rotation is a change like any other.
+node canary --node canary
+node web --node web
+store pw first-Kp83mWz --service app --group all
+put default/app/pw.j2 '{{ secret("pw") }}' --wait
+OLD=$(version pw)
+
+# An unconfirmed rotation keeps the old value, on the servers and on the nodes.
+store pw risky-Nv62cYa --confirm 1h --wait
+has web/app/pw risky-Nv62cYa
+refuses "is in use" eccfg secret destroy pw "$OLD"
+eccfg rollout abort
+eventually has web/app/pw first-Kp83mWz
+eventually nowhere risky-Nv62cYa
+[ "$(eccfg audit list | grep -c "secret.fetch.*$OLD")" = 2 ]
+
+# A value that the canary refuses reaches no other node.
+put .rollout.toml $'[[ring]]\nname = "canary"\nnodes = ["canary"]\nhold = "1h"' --wait
+refuses "not healthy" store pw broken-Ue19dFo --wait
+eventually says "$OLD" version pw
+eventually is_healthy canary
+eventually nowhere Ue19dFo
+BEFORE=$(revision)
+
+store pw second-Gt47hBi --wait
+has canary/app/pw second-Gt47hBi
+has web/app/pw first-Kp83mWz
+says "does not use" fetch web pw "$(version pw)"
+refuses "is in use" eccfg secret destroy pw "$OLD"
+eccfg rollout promote
+eventually has web/app/pw second-Gt47hBi
+eventually nowhere first-Kp83mWz
+
+eventually says Destroyed eccfg secret destroy pw "$OLD"
+refuses "it was destroyed" eccfg rollback "$BEFORE"
