@@ -19,6 +19,7 @@ mod help;
 mod imports;
 mod layout;
 mod logd;
+mod managed;
 mod recipes;
 mod release_checks;
 mod released_options;

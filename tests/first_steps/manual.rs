@@ -32,6 +32,9 @@ pub const DAEMONS: &[&str] = &[
     "docs/guides/backup.md",
 ];
 
+/// Played on two machines without nginx.
+pub const MANAGED: &[&str] = &["docs/guides/services.md", "tests/first_steps/situations/services.md"];
+
 /// Played on machines from which eccluster was removed.
 pub const MEMBERS: &[&str] = &["tests/first_steps/situations/members.md"];
 
@@ -45,7 +48,6 @@ const NOT_PLAYED: &[(&str, &str)] = &[
     ("sample upgrading.md rm", "the release tier: tests/first_steps/packages.rs"),
     ("sample testing.md", "the output of tests/run, and a line of a test"),
     ("packaging/build rpm image", "needs rpmbuild, buildah and a registry"),
-    ("apt-get install nginx", "the machines reach no mirror; they have it"),
     ("eccfg  cluster new-epoch", "needs a snapshot: tests/cluster/snapshots.rs"),
     ("sample templates.md echo", "needs a repository of an earlier release; the switch: cluster/tests/ansible/"),
     ("sample templates.md", "tests/agent/templates.rs"),
@@ -261,7 +263,7 @@ fn is_variable(word: &str) -> bool {
 #[test]
 fn every_command_is_played() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let lists = [WEB, CLUSTER, DAEMONS, MEMBERS, OTHER_TESTS].concat();
+    let lists = [WEB, CLUSTER, DAEMONS, MANAGED, MEMBERS, OTHER_TESTS].concat();
     let (mut played, mut sampled) = (Vec::new(), Vec::new());
     for name in &lists {
         let text = page(name);

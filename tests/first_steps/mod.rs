@@ -8,7 +8,7 @@
 mod manual;
 mod packages;
 
-use lab::machines::{Machines, PACKAGES};
+use lab::machines::{Debian, Image, Machines, PACKAGES};
 use manual::{Block, blocks, page};
 
 /// What the pages leave to the user, by machine: files, answers to questions, and typing on a terminal.
@@ -65,11 +65,27 @@ fn place_package(machines: &Machines, names: &[&str]) {
     }
 }
 
+fn without_nginx() -> Image {
+    let (offered, installed): (Vec<&str>, Vec<&str>) = PACKAGES.iter().partition(|name| name.starts_with("nginx"));
+    Image::new(Debian::Bookworm, &installed).offering(&offered)
+}
+
+#[test]
+#[ignore = "system tier"]
+fn managed_machines_get_packages_units_and_addresses() {
+    let (names, image) = (["web1", "web2"], without_nginx());
+    let machines = Machines::boot_images(&names.map(|name| (name, &image)));
+    place_package(&machines, &names);
+    on_all(&names, |name| machines.run(name, "dpkg --install eccluster/*.deb"));
+    run(&machines, &names, manual::MANAGED);
+}
+
 #[test]
 #[ignore = "system tier"]
 fn quickstart_leads_to_own_pages() {
     let names = ["web1", "web2"];
-    let machines = Machines::boot(&names, PACKAGES);
+    let machines =
+        Machines::boot_images(&[("web1", &without_nginx()), ("web2", &Image::new(Debian::Bookworm, PACKAGES))]);
     place_package(&machines, &names);
     let (quickstart, situations) = manual::WEB.split_first().unwrap();
     let printed = run(&machines, &names, &[quickstart]);

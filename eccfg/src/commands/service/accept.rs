@@ -80,6 +80,10 @@ async fn lists(client: &ConfigClient, repo: &str, nodes: &BTreeMap<String, Waiti
         let name = format!("{node}/{}", accepted::FILE);
         let old = client.file(repo, &name, revision).await?.unwrap_or_default();
         let mut lines: Vec<String> = String::from_utf8_lossy(&old).lines().map(str::to_owned).collect();
+        if files.contains_key(&name) {
+            // It was written without `control`.
+            lines.clear();
+        }
         lines.extend(files.iter().map(|(path, digest)| accepted::line(path, digest)));
         let content = format!("{}\n", lines.join("\n")).into_bytes();
         let path = RepoPath::new(name.as_bytes())

@@ -106,6 +106,11 @@ impl Case<'_> {
             used.extend(unjudged.get(CLUSTER_FILE).filter(|_| depends_on_groups).cloned());
             found.extend(used.into_iter().map(|path| (path, Some(service.name.clone()))));
         }
+        // Its lines must not gain authority when `eccfg service accept` adds others.
+        let list = format!("{node}/{}", accepted::FILE);
+        if !found.is_empty() && self.is_unapproved(files, &list) {
+            found.push((list, None));
+        }
         Ok(found)
     }
 

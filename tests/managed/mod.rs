@@ -1,0 +1,43 @@
+//! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
+//! `stories.sh`. Packages, units and addresses need booted machines: `tests/first_steps/situations/services.md`.
+
+use std::process::Command;
+
+fn play(story: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let address = lab::reserve_port([127, 0, 0, 1]);
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
+    let script =
+        format!(". \"$0/first_steps/helpers.sh\"; . \"$0/managed/site.sh\"; . \"$0/managed/stories.sh\"; {story}");
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", &script, tests]).current_dir(dir.path());
+    lab::ok(bash.env("E", lab::binary()).env("LISTEN", address.to_string()));
+}
+
+macro_rules! stories {
+    ($($(#[$attribute:meta])* $story:ident,)*) => {$(
+        #[test]
+        $(#[$attribute])*
+        fn $story() {
+            play(stringify!($story));
+        }
+    )*};
+}
+
+stories! {
+    only_managed_nodes_follow_the_layers,
+    gate_names_mistakes_of_declarations,
+    failures_and_reverts_restore_declarations,
+    trial_checks_new_services_and_installs_nothing,
+    declarations_and_their_inputs_need_control,
+    planted_files_wait_for_acceptance,
+    ring_gets_a_witness_for_a_declaration,
+    enrolment_commits_only_harmless_facts,
+    replaced_node_holds_until_it_has_its_services,
+    #[cfg(debug_assertions)] // a release cannot act as an older one
+    declarations_from_older_versions_wait,
+    #[cfg(debug_assertions)] // a release has no fault points
+    killed_agent_finishes_with_the_new_declaration,
+    #[ignore = "system tier"]
+    node_without_servers_takes_a_declaration_back,
+}

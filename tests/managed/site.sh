@@ -1,0 +1,57 @@
+# A server n1 at $LISTEN, and nodes that have their files in a directory of their name. $E is the binary.
+D=$PWD
+export HOME=$D ECCLUSTER_CONFIG=$D/n1/etc ECCLUSTER_RUN=$D/n1/run
+export ECCFG_SERVER=https://$LISTEN ECCFG_CA=$D/n1/data/ca.pem
+set -E
+trap 'echo "${BASH_SOURCE##*/}:$LINENO failed: $BASH_COMMAND" >&2' ERR
+trap 'status=$?; [ $status = 0 ] || tail -n 20 */log */steps >&2 || :; kill -9 $(jobs -p) || :; wait; exit $status' EXIT
+
+eccfg() { "$E" eccfg "$@"; }
+
+# The same as a committer without control.
+as_dev() { ECCFG_USERNAME=dev ECCFG_PASSWORD='a long password' "$@"; }
+add_dev() { echo 'a long password' > password; eccfg user add dev --role committer --new-password-file password; }
+
+# has TEXT: standard input contains it.
+has() { local all; all=$(cat); [[ $all == *"$1"* ]] || { echo "expected '$1' in: $all" >&2; return 1; }; }
+
+server() {
+  [ -d n1/data ] || "$E" ecconfigd init --data n1/data --node n1 --listen "$LISTEN"
+  "$E" ecconfigd run --data n1/data >> n1/log 2>&1 &
+  echo $! > n1/pid
+  eventually "eccfg cluster version --json | tr -d ' ' | has '\"reached\":${ECCLUSTER_AS_VERSION:-3}'"
+}
+
+# enroll NODE [OPTION…]
+enroll() {
+  local token
+  token=$(eccfg node token --client --node "$1")
+  ECCLUSTER_CONFIG=$D/$1/etc eccfg node enroll --token "$token" --node "$@"
+  touch "$1/steps"
+}
+
+agent() {
+  ECCLUSTER_CONFIG=$D/$1/etc ECCLUSTER_RUN=$D/$1/run "$E" eccfg agent --wc "$D/$1/conf" --data "$D/$1/data" >> "$1/log" 2>&1 &
+  echo $! > "$1/pid"
+}
+
+stop() { kill -9 "$(cat "$1/pid")"; wait "$(cat "$1/pid")" || :; }
+is() { eventually "eccfg node list | grep '^$1 ' | has 'agent $2'"; }
+node() { enroll "$@"; agent "$1"; is "$1" healthy; }
+
+# put PATH TEXT [OPTION…]
+put() { printf '%b\n' "$2" > text; eccfg put text "$1" -m "Change $1" "${@:3}"; }
+revert() { eccfg revert --commit "$1" --repo default --wait; }
+
+# keys DIRECTORY NODE WORD: a service that installs this directory on this node, and logs its reloads with the word.
+keys() {
+  echo "install = [{ from = '$1', to = '$D/$2/$1' }]"
+  echo "reload = ['sh', '-c', 'echo $3 >> $D/\$EC_NODE/steps']"
+  echo "settle = '0s'"
+}
+
+# reloaded NODE WORD…: these reloads have run since the last call.
+reloaded() { echo "<$(xargs < "$1/steps")>" | has "<${*:2}>"; : > "$1/steps"; }
+
+# group NODE GROUP: the text of cluster.toml with the node in the group.
+group() { sed "s/^\[node.$1\].*/&\ngroups = ['$2']/" "$1/conf/global/cluster.toml"; }

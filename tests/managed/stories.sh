@@ -1,0 +1,243 @@
+# The tests of mod.rs. site.sh has the commands.
+
+only_managed_nodes_follow_the_layers() {
+  server
+  put default/app/conf.j2 '{{ node.name }}'
+  put default/db/conf one
+  put default/.recipes/database.toml "$(keys db a db)"
+  put default/services.toml "[service.app]\n$(keys app a app)\nafter = ['db']\n[service.db]\nuse = 'database'"
+  node a --managed
+  node b
+  has a < a/app/conf
+  reloaded a db app
+  reloaded b
+  eventually "eccfg service list | tr -s ' ' | has 'app a unknown'"
+
+  # Another probe needs no reload, and another command does.
+  put a/services.toml "[service.app]\nhealth = ['true']" --wait
+  eventually "eccfg service list --node a --json | has healthy"
+  reloaded a
+  put a/.recipes/database.toml "$(keys db a other)" --wait
+  reloaded a other
+
+  # A restart changes nothing, and the machine's own entry wins.
+  stop a
+  printf '[[service]]\nname = "app"\n%s\n' "$(keys app a own)" > a/etc/agent.toml
+  agent a
+  put default/app/conf.j2 two --wait
+  reloaded a own
+
+  # A service that is no longer declared keeps its files.
+  put a/services.toml "[service]\nunset = ['db']" --wait
+  has one < a/db/conf
+  reloaded a
+  eventually "! eccfg service list | grep ^db"
+
+  # A running machine can agree later.
+  put b/services.toml "unset = ['service']\n[service.db]\n$(keys db b late)" --wait
+  echo 'managed = true' >> b/etc/boot.toml
+  eventually 'has late < b/steps'
+  is b healthy
+}
+
+gate_names_mistakes_of_declarations() {
+  server
+  node a --managed
+  refused() { fails put default/services.toml "$1" | has "$2"; }
+  refused "[service.a]\nuse = 'nginx'\npakages = []" 'services.toml:3:'
+  refused "[service.a]\nuse = 'ngnix'" 'did you mean "nginx"'
+  refused "[service.a]\nuse = 'nginx'\nname = 'b'" 'the name of its table'
+  refused "[service.a]\npackages = ['exim4-']" 'not the name of a package'
+  refused "[service.a]\nunits = ['--all']" 'not the name of a unit'
+  refused "[service.a]\ninstall = [{ from = 'a' }]" '"to" is missing'
+  refused "[service.a]\nuse = 'nginx'\nafter = ['b']\n[service.b]\nuse = 'bind'\nafter = ['a']" 'cycle among a, b'
+  refused "[[service]]\nuse = 'nginx'" 'services.toml:1:'
+  refused "[metrics]\nagent = 'everywhere'" 'services.toml:2:'
+  fails put default/.recipes/app.toml "[on.debian]\nrelaod = []" | has 'app.toml:2:'
+
+  # The node has not reported this service, and its templates are rendered all the same.
+  stop a
+  put default/.recipes/app.toml "$(keys app a app)"
+  put default/services.toml "[service.app]\nuse = 'app'"
+  fails put default/app/conf.j2 '{{ vars.missing }}' | has 'conf.j2:1'
+  fails eccfg delete default/.recipes/app.toml -m Delete | has 'no recipe "app"'
+  refused '' 'no entries left'
+}
+
+failures_and_reverts_restore_declarations() {
+  server
+  node a --managed
+  mkdir a/app; echo original > a/app/conf
+  put default/app/conf ours
+  put default/app/more ours --wait
+  fails put default/services.toml "[service.app]\n$(keys app a one)\nverify = ['false']" --wait | has 'verify of app'
+  has original < a/app/conf
+  revert "$(revision)"
+
+  put default/services.toml "[service.app]\n$(keys app a one)" --wait
+  first=$(revision)
+  has ours < a/app/conf
+  : > a/steps
+  fails put a/services.toml "[service.app]\n$(keys app a/moved two)\nverify = ['false']" --wait
+  reloaded a two one
+  test ! -e a/moved/app/conf
+  revert "$(revision)"
+
+  revert "$first"
+  has original < a/app/conf
+  test ! -e a/app/more
+}
+
+trial_checks_new_services_and_installs_nothing() {
+  server
+  put default/app/conf one
+  put default/services.toml '[service]'
+  node a --managed
+  eccfg bootstrap --clustername default --wc me
+  printf '[service.app]\n%s\ncheck = ["false"]\n' "$(keys app a app)" > me/default/services.toml
+  fails eccfg try --wc me --node a | has 'check of app failed'
+  echo 'packages = ["eccluster-test-absent"]' >> me/default/services.toml
+  eccfg try --wc me --node a | has 'does not install eccluster-test-absent'
+  put default/app/conf two --wait
+  reloaded a
+  test ! -e a/app
+}
+
+declarations_and_their_inputs_need_control() {
+  server; add_dev
+  node a --managed
+  stop a
+  put default/vars.toml 'port = 1'
+  put default/app/conf.j2 '{{ vars.port }}'
+  put default/services.toml "[service.app]\n$(keys app a app)\ndata = ['table']"
+  put lab/services.toml "[service.tools]\nhealth = ['true']"
+  for path in later/services.toml global/services.toml default/.recipes/app.toml a/.accepted default/app/new; do
+    fails as_dev put $path '# nothing' | has control
+  done
+  fails as_dev put default/vars.toml 'port = 2' | has 'service app on a'
+  fails as_dev put global/cluster.toml "$(group a lab)" | has 'service tools on a'
+  as_dev put default/app/table entry
+  agent a
+  eventually 'has entry < a/app/table'
+}
+
+planted_files_wait_for_acceptance() {
+  server; add_dev
+  put default/vars.toml "word = 'usual'"
+  put default/app/conf.j2 '{{ vars.word }}'
+  put default/services.toml "[service.app]\n$(keys app a app)"
+  as_dev put a/vars.toml "word = 'planted'"
+  enroll a --managed; agent a
+  eventually 'eccfg service list 2>&1 | has "without control: a/vars.toml"'
+  test ! -e a/app
+  has 'not been installed' < a/etc/orders/a/hold
+  fails as_dev eccfg service accept a | has control
+  eccfg service accept a --list | has 'a: a/vars.toml'
+  eccfg service accept a
+  is a healthy
+  has planted < a/app/conf
+  eventually 'test ! -e a/etc/orders/a/hold'
+
+  # The same for a later declaration. A change with control accepts a file too.
+  as_dev put default/jobs/job planted --wait
+  fails put a/services.toml "[service.jobs]\n$(keys jobs a jobs)" --wait | has default/jobs/job
+  test ! -e a/jobs
+  put default/jobs/job reviewed --wait
+  has reviewed < a/jobs/job
+}
+
+ring_gets_a_witness_for_a_declaration() {
+  server
+  node a --managed; node b --managed; node c
+  put .rollout.toml "[[ring]]\nnodes = ['c']" --wait
+  service="[service.app]\npaths = ['default/app/**']\n$(keys app a app | grep -v ^install)"
+  fails put default/services.toml "$service\nverify = ['false']" --wait | has 'verify of app'
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  # One of the two has joined the ring, and the other has never seen the service.
+  test "$(grep -l app a/steps b/steps | wc -l)" = 1
+}
+
+enrolment_commits_only_harmless_facts() {
+  server
+  put .templates.toml 'rules = "ansible"'
+  put default/app/own.j2 '{{ ansible_architecture }}'
+  put default/app/other.j2 "{{ hostvars.b.ansible_architecture | default('none') }}"
+  put a/services.toml "[service.app]\n$(keys app a app)"
+  node a --managed
+  has "$(uname -m)" < a/app/own
+  node b --managed
+  test ! -e b/conf/b/facts.toml
+  has none < a/app/other
+  eventually '{ eccfg doctor || :; } | has "eccfg node facts b --commit"'
+  eccfg node facts b --commit --wait
+  has "$(uname -m)" < a/app/other
+}
+
+replaced_node_holds_until_it_has_its_services() {
+  server
+  put default/app/conf one
+  printf '[[service]]\nname = "app"\n%s\n' "$(keys app a app)" > agent.toml
+  enroll a; cp agent.toml a/etc; agent a; is a healthy
+  test ! -e a/etc/orders
+  stop a; rm -r a
+  enroll a; agent a
+  eventually 'has "lacks services that a had before: app" < a/etc/orders/a/hold'
+  stop a; agent a
+  put default/app/conf two --wait
+  test -e a/etc/orders/a/hold
+  cp agent.toml a/etc
+  eventually 'test ! -e a/etc/orders/a/hold'
+  has two < a/app/conf
+}
+
+declarations_from_older_versions_wait() {
+  ECCLUSTER_AS_VERSION=2 server; add_dev
+  put default/app/conf one
+  as_dev put a/services.toml "[service.app]\n$(keys app a app)"
+  as_dev put a/.accepted "$(sha256sum < text | cut -c -64)  a/services.toml"
+  as_dev put b/services.toml "[service.app]\n$(keys app b app)"
+  as_dev put other/services.toml 'of_another_program = 1'
+  stop n1; server
+  put other/services.toml 'of_another_program = 2'
+  for name in a b; do
+    enroll $name --managed; agent $name
+    eventually "eccfg service list 2>&1 | grep 'without control.*$name/services.toml'"
+    reloaded $name
+  done
+  eccfg service accept a
+  put b/services.toml "[service.app]\n$(keys app b changed)"
+  is a healthy; is b healthy
+  reloaded a app
+  reloaded b changed
+}
+
+killed_agent_finishes_with_the_new_declaration() {
+  server
+  put default/app/conf one
+  node a --managed
+  for point in begun exchanged installed; do
+    stop a
+    put default/services.toml "[service.app]\n$(keys app a $point)"
+    ECCFG_FAULT=agent.$point agent a
+    wait $! || :
+    agent a; is a healthy
+    reloaded a $point
+    has one < a/app/conf
+  done
+}
+
+node_without_servers_takes_a_declaration_back() {
+  server
+  put default/app/conf one
+  put default/db/conf one
+  put default/services.toml "[service.app]\n$(keys app a old)"
+  node a --managed
+  put default/services.toml "[service.app]\n$(keys app a new)\n[service.db]\n$(keys db a db)" --confirm 15s
+  eventually 'has db < a/steps'; is a healthy
+  stop n1; stop a
+  reloaded a old new db
+  agent a
+  eventually 'has db < a/steps'
+  reloaded a old db
+  test ! -e a/db/conf
+}
