@@ -180,10 +180,10 @@ fn prometheus_rules_fire_on_our_metrics() {
 
 /// Operators find every metric in one table.
 #[test]
-fn alerts_page_lists_every_metric() {
+fn manual_lists_every_metric() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: &str| std::fs::read_to_string(here.join(path)).unwrap();
-    let (page, mut found) = (read("docs/reference/alerts.md"), 0);
+    let (page, mut found) = (read("docs/reference/metrics.md"), 0);
     for (source, program) in [
         ("ecconfigd/api/src/app/metrics.rs", "ecconfigd_"),
         ("ecconfigd/replica/src/core/metrics.rs", "ecconfigd_"),
@@ -195,7 +195,7 @@ fn alerts_page_lists_every_metric() {
         for name in read(source).split('"').filter(|text| text.starts_with(program)) {
             // Counters get their ending when they are sent.
             let is_listed = [format!("`{name}`"), format!("`{name}_total`")].iter().any(|name| page.contains(name));
-            assert!(is_listed, "the table in docs/reference/alerts.md lacks {name} of {source}");
+            assert!(is_listed, "the table in docs/reference/metrics.md lacks {name} of {source}");
             found += 1;
         }
     }

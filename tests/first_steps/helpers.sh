@@ -38,3 +38,54 @@ eventually() {
 
 # The newest revision of the repository `default`.
 revision() { eccfg log --repo default --limit 1 | sed -n 's/^\(r[0-9]*\) .*/\1/p'; }
+
+# has_lines SHOWN: standard input has each of these lines. Their order does not count, because nodes answer
+# concurrently. Neither do times, durations, sizes, revisions, ids and the width of columns. … stands for anything.
+has_lines() {
+  SHOWN=$1 perl -e '
+    sub plain {
+      local $_ = shift;
+      s/\d{4}-\d\d-\d\d[T ][\d:.]+(Z| UTC| ?[+-][\d:]+)?/TIME/g;
+      s/\b[0-9a-f]{7,}\b/ID/g;
+      s/(\br|\b[Rr]evision"?:? ?)\d+\b/$1N/g;
+      s/\b(\d[\d.]* ?(ms|s|min|m|h|d|days?|bytes|[KMG]?i?B)(?![a-z]) ?)+/AMOUNT /g;
+      join " ", split;
+    }
+    my @printed = map plain($_), <STDIN>;
+    for my $line (grep /\S/, split /\n/, $ENV{SHOWN}) {
+      my $pattern = join ".*", map quotemeta, split / ?… ?/, plain($line), -1;
+      grep /^$pattern$/, @printed, "" or die "not printed: $line\n";
+    }'
+}
+
+# Whether a command only looks at the cluster, so that it can be repeated until the cluster has caught up.
+only_reads() {
+  local readers='eccfg (node list|service list|status|log|doctor|unicast|broadcast)|eccfg (rollout|cluster version)$'
+  readers+='|logd (logs|cat|grep|trace)|cidr (count|query|lookup|blocks|status|test)|duravip (show|members|explain)'
+  readers+='|systemctl is-active|nft list|curl|ls |cat /'
+  [[ $1 =~ ^($readers) ]]
+}
+
+# Runs the command on descriptor 3 in this shell, and compares what it prints with the lines on descriptor 4.
+# The command has to succeed, or to fail if it ends with the comment "# fails".
+shown() {
+  local command output files failed must_fail=no end=$((SECONDS + 180))
+  command=$(cat <&3)
+  output=$(cut -c 4- <&4)
+  files=$(mktemp --directory)
+  if [[ $command = *'# fails' ]]; then must_fail=yes; fi
+  while true; do
+    failed=no
+    eval "$command" < /dev/null > "$files/out" 2> "$files/err" || failed=yes
+    if awk 1 "$files"/{out,err} | has_lines "$output" 2> "$files/lacks" && [ $failed = $must_fail ]; then break; fi
+    if ! only_reads "$command" || [ $SECONDS -gt $end ]; then
+      echo "\$ $command (failed: $failed)" | cat - "$files"/{out,err,lacks} >&2
+      rm -r "$files"
+      return 1
+    fi
+    sleep 0.2
+  done
+  cat "$files/err" >&2
+  cat "$files/out"
+  rm -r "$files"
+}

@@ -3,78 +3,11 @@
 //! Blocks that begin with `# on NAME` run as they stand. A command within a sentence or a table, such as
 //! `eccfg node retry NAME`, needs a situation first: the pages in `situations/` make it, run the command, and
 //! compare the result with the manual. [`every_command_is_played`] finds what neither of them runs.
+//! `manual.toml` lists the pages and the exceptions.
 
 use std::path::Path;
 
-/// Played on two web servers.
-pub const WEB: &[&str] = &[
-    "docs/learn/quickstart.md",
-    "tests/first_steps/situations/web.md",
-    "tests/first_steps/situations/moving.md",
-    "tests/first_steps/situations/trust.md",
-];
-
-/// Played on two servers, a node, and a machine that is none.
-pub const CLUSTER: &[&str] = &["docs/guides/operating.md", "docs/reference/eccfg.md"];
-
-/// Follows [`CLUSTER`], once the daemons run.
-pub const DAEMONS: &[&str] = &[
-    "docs/reference/accounts.md",
-    "docs/reference/alerts.md",
-    "docs/reference/api.md",
-    "docs/reference/logs.md",
-    "docs/reference/cidr.md",
-    "tests/first_steps/situations/eccfg.md",
-    "tests/first_steps/situations/logs.md",
-    "tests/first_steps/situations/cidr.md",
-    "tests/first_steps/situations/duravip.md",
-    "tests/first_steps/situations/trouble.md",
-    "docs/guides/backup.md",
-];
-
-/// Played on two machines without nginx.
-pub const MANAGED: &[&str] = &["docs/guides/services.md", "tests/first_steps/situations/services.md"];
-
-/// Played on machines from which eccluster was removed.
-pub const MEMBERS: &[&str] = &["tests/first_steps/situations/members.md"];
-
-/// Tests that boot machines for other reasons, and run commands of the manual there.
-const OTHER_TESTS: &[&str] = &["tests/services.rs", "tests/first_steps/packages.rs"];
-
-/// What is not played, by its beginning, and why.
-const NOT_PLAYED: &[(&str, &str)] = &[
-    ("cargo", "builds take minutes"),
-    ("tests/run", "CI runs it"),
-    ("sample upgrading.md rm", "the release tier: tests/first_steps/packages.rs"),
-    ("sample testing.md", "the output of tests/run, and a line of a test"),
-    ("packaging/build rpm image", "needs rpmbuild, buildah and a registry"),
-    ("eccfg  cluster new-epoch", "needs a snapshot: tests/cluster/snapshots.rs"),
-    ("sample templates.md echo", "needs a repository of an earlier release; the switch: cluster/tests/ansible/"),
-    ("sample templates.md", "tests/agent/templates.rs"),
-    ("eccfg render nginx/vhost.conf", "tests/agent/templates.rs"),
-    ("eccfg render nginx/sites-enabled/", "tests/agent/templates.rs"),
-    ("eccfg node facts", "tests/agent/templates.rs"),
-    ("eccfg  node facts", "tests/agent/templates.rs"),
-    ("eccfg import --ansible", "tests/agent/templates.rs"),
-    ("eccfg  import --ansible", "tests/agent/templates.rs"),
-    ("eccluster up", "tests/up.rs"),
-    ("eccluster install", "tests/services.rs, by another path"),
-    ("systemctl edit", "opens an editor"),
-    ("duravip run --votes-in", "needs another subcluster: tests/duravip/"),
-    ("eccfg pull --auto", "of the original"),
-    ("sample agent.md [[service]]", "tests/services.rs"),
-    ("sample alerts.md scrape_configs", "for Prometheus"),
-    ("sample alerts.md ok", "the output of eccfg doctor"),
-    ("sample alerts.md {", "what a webhook gets"),
-    ("sample api.md id: 2", "revisions are others here; the event is compared without them"),
-    ("sample cidr-protocol.md \"ECB1\"", "a format, whose example is played"),
-    ("sample cidr.md select", "needs DuckDB: cidr/src/export/tests.rs"),
-    ("sample daemons.md", "of cluster/examples/follow.rs"),
-    ("sample duravip.md # default/duravip.toml: resets", "tests/duravip/guides.rs, which also plays docs/guides/"),
-    ("nft list ruleset", "tests/duravip/saved_ruleset.rs"),
-    ("sample eccfg.md default/", "a list of directories"),
-    ("sample logs.md GET", "requests; two of them are played"),
-];
+use super::transcript;
 
 /// Text in code style is a command if it begins with one of these and has arguments.
 const PROGRAMS: &[&str] = &[
@@ -110,23 +43,52 @@ pub fn page(name: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap()
 }
 
+/// A list of pages in `manual.toml`.
+pub fn list(name: &str) -> Vec<String> {
+    register()[name].clone().try_into().unwrap()
+}
+
+fn register() -> toml::Table {
+    page("tests/first_steps/manual.toml").parse().unwrap()
+}
+
+/// The paths of all pages, from the root of the repository.
+pub fn all_pages() -> Vec<String> {
+    let mut folders = vec![String::new()];
+    let mut pages = Vec::new();
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(tiers::checkout().join(&folder)).unwrap() {
+            let entry = entry.unwrap();
+            let name = format!("{folder}{}", entry.file_name().display());
+            if name.ends_with(".md") {
+                pages.push(name);
+            } else if name.starts_with("docs") && entry.path().is_dir() {
+                folders.push(format!("{name}/"));
+            }
+        }
+    }
+    pages
+}
+
 /// The blocks of a page that name a machine. Those that follow each other on one machine are one session.
 pub fn blocks(page: &str) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
     for code in split(page).code {
-        let mut inside = false;
-        for line in code.lines() {
-            if let Some(machine) = line.strip_prefix("# on ") {
-                if blocks.last().is_none_or(|last| last.machine != machine) {
-                    blocks.push(Block { machine: machine.to_owned(), commands: String::new() });
-                }
-                inside = true;
-            } else if inside && !line.is_empty() {
-                blocks.last_mut().unwrap().commands.push_str(&format!("{line}\n"));
+        for part in format!("\n{code}").split("\n# on ").skip(1) {
+            let (machine, text) = part.split_once('\n').expect("commands follow the name of a machine");
+            let commands = transcript::script(text);
+            match blocks.last_mut() {
+                Some(last) if last.machine == machine => last.commands.push_str(&commands),
+                _ => blocks.push(Block { machine: machine.to_owned(), commands }),
             }
         }
     }
     blocks
+}
+
+/// A page without its indented blocks of code.
+pub fn prose(page: &str) -> String {
+    split(page).text
 }
 
 /// The blocks of code of a page, without their indentation, and its text.
@@ -262,15 +224,18 @@ fn is_variable(word: &str) -> bool {
 
 #[test]
 fn every_command_is_played() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let lists = [WEB, CLUSTER, DAEMONS, MANAGED, MEMBERS, OTHER_TESTS].concat();
+    let lists =
+        ["web", "cluster", "daemons", "members", "tasks", "upgrade", "other_tests", "elsewhere"].map(list).concat();
+    let elsewhere = list("elsewhere");
+    let not_played: Vec<String> = register()["not_played"].as_table().unwrap().keys().cloned().collect();
     let (mut played, mut sampled) = (Vec::new(), Vec::new());
     for name in &lists {
         let text = page(name);
         let text =
             if name.ends_with(".md") { blocks(&text).into_iter().map(|block| block.commands).collect() } else { text };
         sampled.extend(samples(&text));
-        played.extend(text.lines().map(words).filter(|words| !words.is_empty()));
+        let commands = text.lines().filter(|line| !line.starts_with(transcript::OUTPUT));
+        played.extend(commands.map(words).filter(|words| !words.is_empty()));
     }
     let is_played = |command: &[String]| {
         played.iter().flat_map(|line| line.windows(command.len())).any(|line| {
@@ -278,31 +243,22 @@ fn every_command_is_played() {
         })
     };
     let (mut missing, mut exceptions) = (Vec::new(), Vec::new());
-    for folder in
-        [".", "docs", "docs/learn", "docs/guides", "docs/reference", "docs/internals", "docs/internals/decisions"]
-    {
-        for entry in std::fs::read_dir(root.join(folder)).unwrap() {
-            let name = format!("{folder}/{}", entry.unwrap().file_name().into_string().unwrap());
-            let name = name.trim_start_matches("./");
-            // The remedies are generated from the code, and `tests/diagnosis` applies them.
-            if !name.ends_with(".md") || name == "docs/reference/findings.md" {
-                continue;
-            }
-            let text = page(name);
-            if !blocks(&text).is_empty() && !lists.contains(&name) {
-                missing.push(format!("{name}: its blocks that name a machine"));
-            }
-            for command in expected(name, &text) {
-                match NOT_PLAYED.iter().find(|(begin, _)| command.starts_with(begin)) {
-                    Some((begin, _)) => exceptions.push(*begin),
-                    None if sampled.iter().any(|sample| command.starts_with(sample)) => {}
-                    None if is_played(&words(&command)) => {}
-                    None => missing.push(format!("{name}: {command}")),
-                }
+    for name in all_pages().iter().filter(|name| !elsewhere.contains(name)) {
+        let text = page(name);
+        if !blocks(&text).is_empty() && !lists.contains(name) {
+            missing.push(format!("{name}: its blocks that name a machine"));
+        }
+        for command in expected(name, &text) {
+            let fitting = not_played.iter().filter(|begin| command.starts_with(begin.as_str()));
+            match fitting.max_by_key(|begin| begin.len()) {
+                Some(begin) => exceptions.push(begin.clone()),
+                None if sampled.iter().any(|sample| command.starts_with(sample)) => {}
+                None if is_played(&words(&command)) => {}
+                None => missing.push(format!("{name}: {command}")),
             }
         }
     }
     assert!(missing.is_empty(), "the manual has commands that no test plays:\n{}", missing.join("\n"));
-    let stale = NOT_PLAYED.iter().find(|(begin, _)| !exceptions.contains(begin));
-    assert_eq!(stale, None, "the manual has no such command");
+    let stale: Vec<&String> = not_played.iter().filter(|begin| !exceptions.contains(begin)).collect();
+    assert!(stale.is_empty(), "manual.toml names commands that the manual does not have: {stale:?}");
 }

@@ -3,17 +3,19 @@
 //!
 //! A block of commands that begins with `# on NAME` runs on the machine of that name, in the order of the
 //! page. Blocks that follow each other on one machine are one session. `TOKEN` stands for the last line that
-//! the previous session printed.
+//! the previous session printed. `transcript.rs` compares the output that a block shows.
 
+mod links;
 mod manual;
 mod packages;
+mod transcript;
 
 use lab::machines::{Debian, Image, Machines, PACKAGES};
 use manual::{Block, blocks, page};
 
 /// What the pages leave to the user, by machine: files, answers to questions, and typing on a terminal.
 fn preamble(machine: &str, password: &str) -> String {
-    let helpers = include_str!("helpers.sh");
+    let helpers = page("tests/first_steps/helpers.sh");
     if machine != "laptop" {
         return format!("{helpers}echo 'a long password' > alice.txt\n");
     }
@@ -26,7 +28,7 @@ fn preamble(machine: &str, password: &str) -> String {
 }
 
 /// Runs the blocks of pages in their order. Returns what the last one printed.
-fn run(machines: &Machines, names: &[&str], pages: &[&str]) -> String {
+fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
     let preamble = |machine: &str| {
         let password = match machine {
             "laptop" => machines.run("n1", "cat /var/lib/eccluster/ecconfigd/admin-password 2>/dev/null || true"),
@@ -87,8 +89,9 @@ fn quickstart_leads_to_own_pages() {
     let machines =
         Machines::boot_images(&[("web1", &without_nginx()), ("web2", &Image::new(Debian::Bookworm, PACKAGES))]);
     place_package(&machines, &names);
-    let (quickstart, situations) = manual::WEB.split_first().unwrap();
-    let printed = run(&machines, &names, &[quickstart]);
+    let pages = manual::list("web");
+    let (quickstart, situations) = pages.split_at(1);
+    let printed = run(&machines, &names, quickstart);
     for (name, address) in [("web1", "10.78.0.1"), ("web2", "10.78.0.2")] {
         let page = machines.outside(&format!("curl --silent http://{address}/"));
         assert!(page.contains(&format!("This is {name}")) && printed.contains(&page), "{page}\n{printed}");
@@ -102,11 +105,11 @@ fn documented_commands_work_in_their_order() {
     let names = ["n1", "n2", "web1", "laptop"];
     let mut machines = Machines::boot(&names, PACKAGES);
     place_package(&machines, &names);
-    run(&machines, &names, manual::CLUSTER);
+    run(&machines, &names, &manual::list("cluster"));
     // "On every node". A count lacks those that take longer than a second.
     on_all(&packages::NODES, |name| machines.run(name, "systemctl enable --now logd cidr"));
     machines.wait("n1", "cidr add first 10.0.0.1; cidr count 10.0.0.1 in first last 30m");
-    run(&machines, &names, manual::DAEMONS);
+    run(&machines, &names, &manual::list("daemons"));
 
     // What the commands were for: every node follows the configuration, also that of the restored cluster.
     machines.wait("web1", "test \"$(cat /etc/eccluster/conf/default/motd/text)\" = 'Good night'");
@@ -127,7 +130,16 @@ fn documented_commands_work_in_their_order() {
     packages::live_through_crashes_reboots_and_removal(&mut machines);
     let members = ["n2", "web1", "laptop"];
     on_all(&members, |name| machines.run(name, "dpkg --purge eccluster"));
-    run(&machines, &members, manual::MEMBERS);
+    run(&machines, &members, &manual::list("members"));
+}
+
+#[test]
+#[ignore = "system tier"]
+fn guides_print_what_they_show() {
+    let names = ["n1", "n2", "web1", "laptop", "n3"];
+    let machines = Machines::boot(&names, PACKAGES);
+    place_package(&machines, &names);
+    run(&machines, &names, &manual::list("tasks"));
 }
 
 #[test]

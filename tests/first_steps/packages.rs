@@ -88,7 +88,7 @@ pub fn package() -> PathBuf {
         "packaging/debian/postrm",
     ];
     // Situations take samples from the installed pages.
-    let pages = std::fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let pages = super::manual::all_pages().into_iter().map(|name| root.join(name));
     let mut sources = sources.map(|name| root.join(name)).into_iter().chain([binary().into()]).chain(pages);
     if !sources.all(|source| changed(&source) < changed(&package)) {
         // Machines have the program there.
@@ -262,6 +262,16 @@ fn upgrade_from_second_release_loses_nothing() {
     let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
     install(&machines, &SERVERS, &former_package(released::SECOND, "usr", "usr/lib/systemd/system", dir.path()));
     upgrade_under_load(&machines, "");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgrade_guide_leads_forth_and_back() {
+    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
+    install(&machines, &SERVERS, &former_package(released::SECOND, "usr", "usr/lib/systemd/system", dir.path()));
+    configure_former(&machines);
+    super::place_package(&machines, &SERVERS);
+    super::run(&machines, &SERVERS, &super::manual::list("upgrade"));
 }
 
 /// Commits, log lines and the virtual address survive. Each machine runs the script `before` its upgrade.
