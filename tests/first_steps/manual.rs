@@ -224,8 +224,7 @@ fn is_variable(word: &str) -> bool {
 
 #[test]
 fn every_command_is_played() {
-    let lists =
-        ["web", "cluster", "daemons", "members", "tasks", "upgrade", "other_tests", "elsewhere"].map(list).concat();
+    let lists: Vec<String> = register().keys().filter(|key| *key != "not_played").flat_map(|key| list(key)).collect();
     let elsewhere = list("elsewhere");
     let not_played: Vec<String> = register()["not_played"].as_table().unwrap().keys().cloned().collect();
     let (mut played, mut sampled) = (Vec::new(), Vec::new());

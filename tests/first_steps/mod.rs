@@ -79,7 +79,7 @@ fn managed_machines_get_packages_units_and_addresses() {
     let machines = Machines::boot_images(&names.map(|name| (name, &image)));
     place_package(&machines, &names);
     on_all(&names, |name| machines.run(name, "dpkg --install eccluster/*.deb"));
-    run(&machines, &names, manual::MANAGED);
+    run(&machines, &names, &manual::list("managed"));
 }
 
 #[test]
