@@ -89,6 +89,9 @@ pub fn package() -> PathBuf {
     ];
     // Situations take samples from the installed pages.
     let pages = super::manual::all_pages().into_iter().map(|name| root.join(name));
+    // Guides copy the installed examples.
+    let examples = lab::ok(Command::new("find").arg(root.join("examples")));
+    let pages = pages.chain(examples.lines().map(PathBuf::from));
     let mut sources = sources.map(|name| root.join(name)).into_iter().chain([binary().into()]).chain(pages);
     if !sources.all(|source| changed(&source) < changed(&package)) {
         // Machines have the program there.

@@ -1,0 +1,195 @@
+# What surrounds the guides on the machine admin, and what has to hold between their sections.
+#
+# mail.py keeps three lists in the current directory:
+#   accepted   SUBJECT ADDRESS RELAY CERTIFICATE QUEUE-ID
+#   failed     TIME ADDRESS REASON
+#   received   SUBJECT signed|unsigned RECIPIENT
+A=10.78.0.101 B=10.78.0.102 RELAYS='mx1 mx2 mx3'
+
+# certify FILE NAME: FILE.key, and a FILE.crt of the test's CA.
+certify() {
+  openssl req -x509 -newkey rsa:2048 -noenc -keyout "$1.key" -out "$1.crt" -days 90 -subj "/CN=$2" \
+    -CA ca.crt -CAkey ca.key -addext "subjectAltName=DNS:$2" -addext basicConstraints=CA:FALSE 2> /dev/null
+}
+
+# Starts the provider, and makes the files that the guide expects. Prints the script that gives a new machine
+# what DNS and a public CA would.
+prepare() {
+  mkdir -m 700 ~/secrets
+  openssl req -x509 -newkey rsa:2048 -noenc -keyout ca.key -out ca.crt -subj /CN=CA 2> /dev/null
+  certify ~/secrets/tls mail.example.com
+  certify ~/secrets/new mail.example.com
+  certify provider smtp.provider.example
+  openssl rand -hex 16 > ~/secrets/provider
+  tee trusted.pem < ca.crt >> /etc/ssl/certs/ca-certificates.crt
+  printf '%s mail.example.com\n' $A $B >> /etc/hosts
+  touch accepted failed received
+  systemd-run --quiet --same-dir --unit=provider python3 mail.py provide
+  eventually 'ss -Hltn sport 587 | grep .'
+  echo "echo '10.78.0.4 smtp.provider.example' >> /etc/hosts"
+  echo "echo '$(cat ca.crt)' > /etc/ssl/certs/$(openssl x509 -hash -noout -in ca.crt).0"
+}
+
+start_stream() { systemd-run --quiet --same-dir --unit="stream-$1" python3 mail.py stream "$1"; }
+
+# The session that is open ends first.
+stop_stream() { systemctl stop "stream-$1"; }
+
+# serves ADDRESS RELAY: waits until the stream has a further mail accepted there.
+serves() { eventually "tail -n +$(($(wc -l < accepted) + 1)) accepted | grep ' $1 $2 '"; }
+
+# owns ADDRESS RELAY
+owns() { eventually "eccfg unicast mx1 duravip show | grep '$1 .* $2 .*safe' || ! sleep 0.5"; }
+
+# arrives RELAY RECIPIENT FINAL-RECIPIENT
+arrives() {
+  local subject
+  subject=$(python3 mail.py send "$1" "$2")
+  eventually "grep $subject received"
+  grep -x "$subject signed $3" received
+}
+
+# presents RELAY CERTIFICATE
+presents() {
+  local subject
+  subject=$(python3 mail.py send "$1" carol@example.net)
+  grep "$subject .* $(openssl x509 -in "$2" -outform DER | sha256sum | cut -c -64) " accepted
+}
+
+# Both streams go on, and have never had an error.
+no_mail_failed() {
+  serves $A mx2
+  serves $B mx3
+  diff /dev/null failed
+}
+
+# lacking LIST: fails with the lines of this file that standard input does not have.
+lacking() { sort -u | comm -13 - <(sort -u "$1") | diff /dev/null -; }
+
+# Each mail that was accepted so far has arrived with a valid signature, and the central log says that it has
+# left its queue.
+no_mail_lost() {
+  awk '{ print $1, "signed" > "subjects"; print $5 ": removed" > "removals" }' accepted
+  eventually "cut -d' ' -f1,2 received | lacking subjects"
+  eventually "logd grep -o '\w+: removed' system | lacking removals"
+}
+
+addresses_have_owners() {
+  owns $A mx2
+  owns $B mx3
+  start_stream $A
+  start_stream $B
+  no_mail_failed
+}
+
+only_accounts_may_send() {
+  local mail=(curl --silent --show-error --ssl-reqd --upload-file ~/hello.txt --mail-from app@example.com
+    --mail-rcpt carol@example.net)
+  fails "${mail[@]}" smtp://mail.example.com:25 | grep 'RCPT failed: 554'
+  fails "${mail[@]}" --user app@example.com:wrong smtp://mail.example.com:587 | grep 'Login denied'
+}
+
+# has_firewall RELAY: without one, a closed port would refuse the connection.
+has_firewall() { fails curl --silent --show-error --connect-timeout 1 "http://$1:8891" | grep -F '(28)'; }
+
+first_mail_has_arrived() {
+  eventually "grep -x 'Hello signed alice@example.net' received"
+  eventually "logd grep 'orig_to=<postmaster@example.com>.*status=sent' system"
+  only_accounts_may_send
+  for relay in $RELAYS; do
+    has_firewall $relay
+    presents $relay ~/secrets/tls.crt
+  done
+}
+
+table_is_changed() {
+  for relay in $RELAYS; do arrives $relay sales@example.com bob@example.net; done
+  no_mail_failed
+}
+
+certificate_is_rotated() {
+  for relay in $RELAYS; do presents $relay ~/secrets/new.crt; done
+  no_mail_failed
+}
+
+mistake_is_reverted() {
+  eventually 'eccfg log --repo default --limit 1 | grep Revert'
+  eventually 'eccfg wait --all-rings'
+  arrives mx1 carol@example.net carol@example.net
+  no_mail_failed
+  no_mail_lost
+  logd grep --node mx1 -F 127.0.0.1:8981 system
+  for relay in mx2 mx3; do test "$(logd grep -c --node $relay -F 127.0.0.1:8981 system)" = 0; done
+}
+
+# The other stream goes on.
+empty_queue_of_mx3() {
+  stop_stream $B
+  no_mail_lost
+  diff /dev/null failed
+}
+
+# The only time at which a mail may fail, and only at the address of the lost machine.
+address_is_taken_over() {
+  start_stream $B
+  serves $B 'mx[12]'
+  owns $B 'mx[12]'
+  fails grep -v " $B " failed
+  : > failed
+}
+
+replacement_serves() {
+  no_mail_failed
+  arrives mx3 sales@example.com bob@example.net
+  presents mx3 ~/secrets/new.crt
+  has_firewall mx3
+}
+
+all_mail_has_arrived() {
+  stop_stream $A
+  stop_stream $B
+  diff /dev/null failed
+  no_mail_lost
+}
+
+# Into the directory answers, where the search for secrets finds them.
+collect_answers() {
+  mkdir answers
+  python3 answers.py > answers/http
+  cd ~/conf
+  for relay in $RELAYS; do
+    eccfg status --node $relay
+    for file in postfix/tls.pem postfix/sasl_passwd; do eccfg render $file --node $relay; done
+  done > "$OLDPWD/answers/commands" 2>&1
+}
+
+# The CA validates each order anew, and rejects no nonce on purpose.
+start_pebble() {
+  apt install pebble
+  certify pebble localhost
+  echo '{ "pebble": { "listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
+    "certificate": "pebble.crt", "privateKey": "pebble.key", "httpPort": 80, "tlsPort": 443 } }' > pebble.json
+  systemd-run --quiet --same-dir --unit=test-ca env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0 \
+    pebble -config pebble.json
+  eventually 'curl --silent --show-error --fail --output root.pem https://localhost:15000/roots/0'
+  cat ca.crt root.pem > both.pem
+  mv both.pem trusted.pem
+  printf '\nserver = https://localhost:14000/dir\n' >> /etc/letsencrypt/cli.ini
+  systemctl stop certbot.timer
+}
+
+# issued NUMBER: all relays present certbot's certificate of this number.
+issued() {
+  for relay in $RELAYS; do presents $relay "/etc/letsencrypt/archive/mail.example.com/cert$1.pem"; done
+  no_mail_failed
+}
+
+tokens_are_limited() {
+  local before
+  before=$(revision)
+  for token in /etc/letsencrypt/{challenges,certificate}.token; do
+    fails eccfg --token-file "$token" put ~/hello.txt relays/postfix/virtual
+    fails eccfg --token-file "$token" secret set app-password=/root/hello.txt
+  done
+  test "$(revision)" = "$before"
+}
