@@ -29,6 +29,7 @@ pub(super) enum Section {
     Nodes,
     Services,
     Configuration,
+    Secrets,
     Rollouts,
     Addresses,
     Logs,
@@ -40,11 +41,12 @@ pub(super) enum Section {
 }
 
 impl Section {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Overview,
         Self::Nodes,
         Self::Services,
         Self::Configuration,
+Self::Secrets,
         Self::Rollouts,
         Self::Addresses,
         Self::Logs,
@@ -68,6 +70,7 @@ impl Section {
             Self::Nodes => "Nodes",
             Self::Services => "Services",
             Self::Configuration => "Configuration",
+Self::Secrets => "Secrets",
             Self::Rollouts => "Rollouts",
             Self::Addresses => "Addresses",
             Self::Logs => "Logs",
@@ -85,6 +88,7 @@ impl Section {
             Self::Nodes => "/nodes",
             Self::Services => "/services",
             Self::Configuration => "/configuration",
+Self::Secrets => "/secrets",
             Self::Rollouts => "/rollouts",
             Self::Addresses => "/addresses",
             Self::Logs => "/logs",
@@ -100,7 +104,7 @@ impl Section {
     fn is_for(self, visit: &Visit) -> bool {
         let may = |action| authorize(&visit.caller, action).is_ok();
         match self {
-            Self::Overview | Self::Nodes | Self::Services | Self::Configuration | Self::Rollouts => true,
+            Self::Overview | Self::Nodes | Self::Services | Self::Configuration | Self::Secrets | Self::Rollouts => true,
             Self::Addresses | Self::Logs | Self::Counters | Self::Blocks | Self::Commands => {
                 may(Action::Command(AccountRole::Reader))
             }

@@ -43,6 +43,7 @@ mod paging;
 mod parts;
 mod question;
 mod rollouts;
+mod secrets;
 mod services;
 mod submission;
 mod visit;
@@ -116,7 +117,9 @@ fn routes(console: &Arc<Console>) -> Router<Arc<App>> {
         .route("/logout", post(login::log_out))
         .route("/live", get(live::events))
         .route("/nodes", get(nodes::page))
-        .route("/services", get(services::page))
+        .route("/secrets", get(secrets::page))
+.route("/secrets/{repo}/{name}", get(secrets::one))
+.route("/services", get(services::page))
         .route("/examination", get(examination::page))
         .route("/nodes/{node}", get(node::page))
         .route("/nodes/{node}/retry", post(node::retry))
