@@ -19,7 +19,7 @@ const ROUNDS: usize = 15;
 /// Longer than pages share an answer.
 const SHARED: Duration = Duration::from_secs(5);
 
-const PAGES: [&str; 17] = [
+const PAGES: [&str; 20] = [
     "/",
     "/nodes",
     "/nodes/agent7",
@@ -33,6 +33,9 @@ const PAGES: [&str; 17] = [
     "/configuration/default/history?path=default/site7/file7.toml",
     "/configuration/default/commit/4000",
     "/rollouts",
+    "/rollouts/default",
+    "/services",
+    "/secrets",
     "/commands",
     "/accounts",
     "/examination",
@@ -42,8 +45,15 @@ const PAGES: [&str; 17] = [
 /// Requests of the web service of `up`, which are the lines of its log and the events of its series.
 const VISITS: usize = 1_000;
 
-const DAEMON_PAGES: [&str; 6] =
-    ["/addresses", "/addresses/10.0.0.100", "/logs", "/logs/web", "/logs/web?find=GET&around=3", "/counters"];
+const DAEMON_PAGES: [&str; 7] = [
+    "/addresses",
+    "/addresses/10.0.0.100",
+    "/logs",
+    "/logs/web",
+    "/logs/web?find=GET&around=3",
+    "/counters",
+    "/blocks",
+];
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

@@ -1,5 +1,7 @@
 //! The console as a browser without scripts uses it: pages, forms, and what they refuse.
 
+mod operations;
+
 use ecconfigd_replica::actor::Actor;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response, StatusCode};

@@ -193,6 +193,22 @@ impl Browser {
         self.press(ENTER);
     }
 
+    /// Answers the question before an action. Its button repeats its heading.
+    #[track_caller]
+    pub fn agree(&self) {
+        self.wait_for("What will change");
+        let heading = self.run("return document.querySelector('h1').innerText", &[]);
+        self.choose(heading.as_str().unwrap().trim_end_matches('?'));
+    }
+
+    /// Moves the mouse to the middle of an element.
+    pub fn hover(&self, selector: &str) {
+        let middle = "const e = document.querySelector(arguments[0]); e.scrollIntoView({ block: 'center' }); \
+            const box = e.getBoundingClientRect(); \
+            return { type: 'mouseMoved', x: box.x + box.width / 2, y: box.y + box.height / 2 }";
+        self.devtools("Input.dispatchMouseEvent", &self.run(middle, &[json!(selector)]));
+    }
+
     /// What the browser has complained about since the last call, without answers that nodes did not give in
     /// time.
     pub fn complaints(&self) -> Vec<String> {

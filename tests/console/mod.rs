@@ -5,4 +5,5 @@
 //! host.
 
 mod browser;
+mod operations;
 mod tour;

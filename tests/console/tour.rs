@@ -10,7 +10,7 @@ use serde_json::json;
 use super::browser::{Browser, DESK, PHONE, Screen};
 
 /// Pages that show a cluster after its first commits.
-const PAGES: [&str; 23] = [
+const PAGES: [&str; 27] = [
     "/",
     "/nodes",
     "/nodes/n1",
@@ -24,7 +24,11 @@ const PAGES: [&str; 23] = [
     "/configuration/default/commit/2",
     "/configuration/default/compare?from=1&to=2",
     "/examination",
+    "/services",
+    "/secrets",
+    "/blocks",
     "/rollouts",
+    "/rollouts/default",
     "/addresses",
     "/addresses/10.0.0.100",
     "/logs",
@@ -37,7 +41,7 @@ const PAGES: [&str; 23] = [
 ];
 
 /// Runs axe-core on the page. Its file is that of the npm package.
-fn check_accessibility(browser: &Browser, screen: Screen) {
+pub(super) fn check_accessibility(browser: &Browser, screen: Screen) {
     let axe = lab::node_modules().join("axe-core/axe.min.js");
     browser.run(&std::fs::read_to_string(axe).unwrap(), &[]);
     let found = browser.run(
@@ -48,8 +52,9 @@ fn check_accessibility(browser: &Browser, screen: Screen) {
 }
 
 /// A page that is wider than the screen has to be moved to be read.
-fn check_width(browser: &Browser, screen: Screen) {
-    let excess = browser.run("return document.documentElement.scrollWidth - innerWidth", &[]);
+pub(super) fn check_width(browser: &Browser, screen: Screen) {
+    // On a phone, `innerWidth` grows with the page.
+    let excess = browser.run("return document.documentElement.scrollWidth - arguments[0]", &[json!(screen.width)]);
     assert!(excess.as_i64().unwrap() <= 0, "{screen:?} {}: {excess} pixels too wide", browser.address());
 }
 
@@ -90,7 +95,8 @@ fn tour_by_keyboard_on_a_cluster() {
         // The virtual address: moved, used, and its users logged and counted.
         browser.choose("Addresses");
         browser.wait_for("10.0.0.100");
-        browser.choose("Move");
+        browser.choose("Move…");
+        browser.agree();
         browser.wait_for("moved there by an operator");
         [("/", 200), ("/nowhere", 404), ("/", 200)].iter().for_each(|(path, status)| cluster.visit_web(path, *status));
         browser.choose("Logs");
@@ -102,6 +108,8 @@ fn tour_by_keyboard_on_a_cluster() {
             browser.open(&log);
             (browser.text().matches("GET / ").count() > 1).then_some(())
         });
+        browser.tab_to("as");
+        browser.press("r");
         browser.tab_to("Find");
         browser.press("get / .* 40[0-9]\n");
         browser.wait_for("No line matches");
@@ -141,13 +149,13 @@ fn tour_by_keyboard_on_a_cluster() {
         let counters = format!("{console}counters");
         eventually("the clients are counted", || {
             browser.open(&counters);
-            browser.text().contains("10.0.0.0/8").then_some(())
+            browser.text().contains("10.0.0.254").then_some(())
         });
         check_accessibility(&browser, DESK);
-        for block in ["10.0.0.0/8", "10.0.0.0/16", "10.0.0.0/24", "10.0.0.254"] {
+        for block in ["Networks", "10.0.0.0/8", "10.0.0.0/16", "10.0.0.0/24", "10.0.0.254"] {
             browser.choose(block);
         }
-        browser.wait_for("No list has it.");
+        browser.wait_for("The address is on no list.");
         check_accessibility(&browser, PHONE);
         assert_eq!(browser.complaints(), [] as [&str; 0]);
 
@@ -184,7 +192,8 @@ fn take_screenshots_of_readme(cluster: &Cluster, browser: &Browser, directory: &
     browser.wait_for("3 of 3 run it");
     browser.choose("Addresses");
     browser.wait_for("10.0.0.100");
-    browser.choose("Move");
+    browser.choose("Move…");
+    browser.agree();
     browser.wait_for("moved there by an operator");
     browser.open(&console);
     browser.wait_for("up to date");

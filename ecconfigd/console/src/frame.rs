@@ -46,7 +46,7 @@ impl Section {
         Self::Nodes,
         Self::Services,
         Self::Configuration,
-Self::Secrets,
+        Self::Secrets,
         Self::Rollouts,
         Self::Addresses,
         Self::Logs,
@@ -70,7 +70,7 @@ Self::Secrets,
             Self::Nodes => "Nodes",
             Self::Services => "Services",
             Self::Configuration => "Configuration",
-Self::Secrets => "Secrets",
+            Self::Secrets => "Secrets",
             Self::Rollouts => "Rollouts",
             Self::Addresses => "Addresses",
             Self::Logs => "Logs",
@@ -88,7 +88,7 @@ Self::Secrets => "Secrets",
             Self::Nodes => "/nodes",
             Self::Services => "/services",
             Self::Configuration => "/configuration",
-Self::Secrets => "/secrets",
+            Self::Secrets => "/secrets",
             Self::Rollouts => "/rollouts",
             Self::Addresses => "/addresses",
             Self::Logs => "/logs",
@@ -104,7 +104,9 @@ Self::Secrets => "/secrets",
     fn is_for(self, visit: &Visit) -> bool {
         let may = |action| authorize(&visit.caller, action).is_ok();
         match self {
-            Self::Overview | Self::Nodes | Self::Services | Self::Configuration | Self::Secrets | Self::Rollouts => true,
+            Self::Overview | Self::Nodes | Self::Services | Self::Configuration | Self::Secrets | Self::Rollouts => {
+                true
+            }
             Self::Addresses | Self::Logs | Self::Counters | Self::Blocks | Self::Commands => {
                 may(Action::Command(AccountRole::Reader))
             }

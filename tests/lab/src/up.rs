@@ -20,7 +20,7 @@ pub struct Cluster {
     child: Child,
     output: Arc<Mutex<String>>,
     /// Removed at the end.
-    _home: TempDir,
+    home: TempDir,
 }
 
 impl Cluster {
@@ -41,7 +41,7 @@ impl Cluster {
         std::thread::spawn(move || {
             lines.map_while(Result::ok).for_each(|line| received.lock().unwrap().push_str(&format!("{line}\n")));
         });
-        let cluster = Cluster { child, output, _home: home };
+        let cluster = Cluster { child, output, home };
         eventually("`up` is ready", || cluster.output().contains("Commits appear below").then_some(()));
         cluster
     }
@@ -77,6 +77,17 @@ impl Cluster {
             stream.read_to_string(&mut answer).ok()?;
             answer.starts_with(&format!("HTTP/1.1 {status}")).then_some(())
         });
+    }
+
+    /// Runs commands as the administrator on the first node, and returns their output.
+    pub fn shell(&self, commands: &str) -> String {
+        let environment = self.printed(". ");
+        let (environment, _) = environment.split_once(';').unwrap();
+        let mut bash = Command::new("bash");
+        clean(&mut bash, self.home.path());
+        let output = bash.arg("-ec").arg(format!(". {environment}; {commands}")).output().unwrap();
+        assert!(output.status.success(), "{commands}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Kills a server until the end of the test: `up`, which would start it again, is stopped.

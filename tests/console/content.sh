@@ -1,0 +1,56 @@
+# What happens in the cluster of `eccluster up` while the browser looks at it. Each function is one step of a tour.
+
+cd "$ECCLUSTER_CONFIG/../.."
+
+# Runs a command on the machine of a node.
+on() { ECCLUSTER_CONFIG=$PWD/$1/etc ECCLUSTER_RUN=$PWD/$1/run "${@:2}"; }
+
+# Commits standard input as a file, with a message.
+put() {
+  export GIT_SSL_CAINFO=$ECCFG_CA
+  local git=(git -c credential.helper="store --file $PWD/git-credentials" -c user.name=admin -c user.email=admin@eccluster)
+  rm -rf tour
+  "${git[@]}" clone -q "${ECCFG_SERVER%%,*}/default.git" tour
+  cat > "tour/$1"
+  "${git[@]}" -C tour add .
+  "${git[@]}" -C tour commit -qm "$2"
+  "${git[@]}" -C tour push -q
+}
+
+# One mail passes n2 and n3, and another mail only n2.
+relay_mail() {
+  on n2 logd send web <<'END'
+postfix/qmgr[811]: 4F1A2B3C: from=<ada@example.org>, size=2048, nrcpt=1 (queue active)
+postfix/qmgr[811]: 77E0D9A1: from=<other@example.org>, size=512, nrcpt=1 (queue active)
+postfix/smtp[902]: 4F1A2B3C: to=<bob@example.net>, relay=n3[10.0.0.3]:25, status=sent (250 2.0.0 Ok: queued as 9D8C7B6A)
+END
+  on n3 logd send web <<<'postfix/local[455]: 9D8C7B6A: to=<bob@example.net>, status=sent (delivered to mailbox)'
+}
+
+log_line() { on n2 logd send web <<<"$*"; }
+
+# `up` starts it again.
+kill_logd() { kill -KILL "$(eccfg unicast n1 logd info | sed -n 's/^ *pid: //p')"; }
+
+count_clients() { printf 'web 203.0.113.7 1234\nweb 198.51.100.23 310\nweb 2001:db8::5 42\n' | cidr add -; }
+
+rotate_secret() {
+  eccfg secret set api-key --service web --group all <<<'first-value-of-the-key'
+  eccfg secret set api-key <<<'second-value-of-the-key'
+}
+
+begin_rollout() {
+  put .rollout.toml 'Roll out in rings' <<'END'
+[[ring]]
+name = "canary"
+nodes = ["n1"]
+hold = "1h"
+
+[[ring]]
+name = "second"
+nodes = ["n2"]
+hold = "2h"
+END
+  eccfg wait --all-rings
+  put default/web/site.toml 'Announce the maintenance' <<<$'title = "eccluster"\nmessage = "Closed on Sunday"'
+}
