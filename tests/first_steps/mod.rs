@@ -43,6 +43,9 @@ fn run(machines: &Machines, names: &[&str], pages: &[String]) -> String {
         let commands = block.commands.replace("TOKEN", token);
         printed = if block.machine == "every machine" {
             on_all(names, |name| machines.run(name, &format!("{}cd /root/eccluster\n{commands}", preamble(name))))
+        } else if block.machine == "every node" {
+            let nodes: Vec<&str> = names.iter().copied().filter(|name| *name != "laptop").collect();
+            on_all(&nodes, |name| machines.run(name, &format!("{}{commands}", preamble(name))))
         } else {
             machines.run(&block.machine, &format!("{}{commands}", preamble(&block.machine)))
         };
