@@ -22,10 +22,11 @@ put default/app/parsed.j2 mended --wait
 for text in "${ONE:3:9}" "${ENCODED:3:9}"; do nowhere "$text" "$PRIVATE"; done
 nowhere "$(sha256sum <web/app/pw | cut -c 1-64)" /web/agent/
 
-# A trial run fetches nothing.
+# A trial run fetches nothing, and tries no filter on a value.
 eccfg secret set unused --generate --service app --node web
 eccfg bootstrap --clustername default --wc copy
 echo '{{ secret("unused") }}' >copy/default/app/unused.j2
+echo '{{ secret("pw") | from_json }}' >copy/default/app/pw.j2
 says web eccfg try --wc copy --add-all
 [ "$(eccfg audit list | grep -c 'secret.fetch')" = 1 ]
 

@@ -232,7 +232,8 @@ impl<'a> Decision<'a> {
             self.plan.earlier.files.insert(path.to_owned(), installed.clone());
             self.plan.inventory.files.insert(path.to_owned(), entry);
         }
-        if !is_accepted {
+        // Another version is another plan, even with the same value.
+        if !is_accepted || installed.secrets != file.secrets {
             self.note(target, path);
         }
         // `None` is an obstacle, which is an edit, too.

@@ -31,13 +31,13 @@ pub(crate) struct Placeholders {
 }
 
 /// A file of the store. It has either a value, or the forms and paths of a set of values.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Held {
     value: String,
     /// What filters have made of it.
     forms: BTreeSet<String>,
-    /// The files of the machine that have had it.
-    paths: BTreeSet<String>,
+    /// The files of the machine that have had it, each with the placeholders that were replaced there.
+    paths: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Held {
@@ -86,7 +86,8 @@ impl Store {
         files::write_atomic(&self.directory.join(key), &serde_json::to_vec(held).expect("texts are JSON"), 0o600)
     }
 
-    /// Replaces the placeholders of a plan. A trial run keeps those of a file with a value that the node lacks.
+    /// Replaces the placeholders of a plan. A trial run evaluates only expressions that a target has had in the same
+    /// file: any committer can start one, and could learn a value from which filters fail on it.
     pub(super) fn reveal(
         &self,
         planner: &mut Planner<'_>,
@@ -109,7 +110,7 @@ impl Store {
                     missing.insert(secret.name.clone(), fetch);
                 }
             }
-            if values.len() == secrets.len() {
+            if values.len() == secrets.len() && (!is_trial || self.has_evaluated(path, file)) {
                 let revealed = planner.reveal(&template, values).map_err(|error| failure(planner, error))?;
                 self.remember(path, file, &revealed.forms)
                     .map_err(|error| WantedError::Later(Box::new(error.into())))?;
@@ -129,10 +130,22 @@ impl Store {
     fn remember(&self, path: &str, file: &WantedFile, forms: &[String]) -> Result<(), FileError> {
         let key = forms_key(&file.secrets);
         let mut held = self.read(&key).unwrap_or_default();
-        let known = held.forms.len();
+        let known = held.clone();
         held.forms.extend(forms.iter().cloned());
-        if held.paths.insert(path.to_owned()) || held.forms.len() > known { self.write(&key, &held) } else { Ok(()) }
+        held.paths.entry(path.to_owned()).or_default().extend(placeholders_in(file));
+        if held == known { Ok(()) } else { self.write(&key, &held) }
     }
+
+    fn has_evaluated(&self, path: &str, file: &WantedFile) -> bool {
+        let known = self.read(&forms_key(&file.secrets)).and_then(|mut held| held.paths.remove(path));
+        known.is_some_and(|known| placeholders_in(file).is_subset(&known))
+    }
+}
+
+/// What is between the brackets of each `<secret …>`.
+fn placeholders_in(file: &WantedFile) -> BTreeSet<String> {
+    let text = String::from_utf8_lossy(&file.data);
+    text.split("<secret ").skip(1).filter_map(|rest| rest.split('>').next()).map(str::to_owned).collect()
 }
 
 /// Forms have to leave the node with the first of their secrets, so each set of versions has a file for them.
@@ -192,7 +205,7 @@ impl Installer {
     fn remove_saved_copies(&self, held: &Held) -> Result<(), FileError> {
         let originals: BTreeSet<&str> =
             self.inventory.former.values().filter_map(|former| content_of(&former.state.kind)).collect();
-        for copy in held.paths.iter().flat_map(|path| Saved::new(&self.data).copies(path)) {
+        for copy in held.paths.keys().flat_map(|path| Saved::new(&self.data).copies(path)) {
             if std::fs::read(&copy).is_ok_and(|data| held.is_in(&data) && !originals.contains(hash(&data).as_str())) {
                 files::remove(&copy)?;
             }

@@ -58,7 +58,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         secrets.push((name, Some(Reference { name: name.to_owned(), is_global: false, version, grant })));
     }
     let committed = repo.commit("Set", &secrets, &args.commit, cx).await;
-    if matches!(committed, Err(CommandError::Refused { .. })) {
+    if matches!(committed, Err(CommandError::Refused { .. } | CommandError::Conflict { .. })) {
         for secret in secrets.iter().filter_map(|(_, secret)| secret.as_ref()) {
             // Otherwise it stays as a version that nothing uses.
             let _ = repo.destroy(&secret.name, &secret.version).await;
