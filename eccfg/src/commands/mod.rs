@@ -166,7 +166,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Validate(args) => validate::run(&args, cx).await,
         Command::Watch(args) => watch::run(&args, cx).await,
         Command::Doctor(args) => doctor::run(&args, cx).await,
-        Command::Service(args) => service::run(args, cx).await,
+        Command::Service(args) => service::run(&args, cx).await,
         Command::Silence(args) => silence::run(args, cx).await,
         Command::Backup(args) => backup::run(&args, cx).await,
         Command::Cluster(args) => cluster_commands::run(&args, cx).await,
