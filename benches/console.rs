@@ -19,7 +19,7 @@ const ROUNDS: usize = 15;
 /// Longer than pages share an answer.
 const SHARED: Duration = Duration::from_secs(5);
 
-const PAGES: [&str; 20] = [
+const PAGES: [&str; 23] = [
     "/",
     "/nodes",
     "/nodes/agent7",
@@ -32,6 +32,9 @@ const PAGES: [&str; 20] = [
     "/configuration/default/history",
     "/configuration/default/history?path=default/site7/file7.toml",
     "/configuration/default/commit/4000",
+    "/configuration/default/commit/4000?view=rendered",
+    "/configuration/default/rollback?revert=4000",
+    "/configuration/default/change",
     "/rollouts",
     "/rollouts/default",
     "/services",

@@ -2,6 +2,8 @@
 
 mod operations;
 
+mod files;
+
 use ecconfigd_replica::actor::Actor;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response, StatusCode};
@@ -208,7 +210,7 @@ async fn login_link_works_once() {
 }
 
 #[tokio::test]
-async fn file_is_edited_compared_and_rolled_back() {
+async fn file_is_checked_committed_and_compared() {
     let server = TestServer::start().await;
     let mut browser = Browser::logged_in(&server).await;
     let edit = "/configuration/default/edit";
@@ -225,7 +227,7 @@ async fn file_is_edited_compared_and_rolled_back() {
     refused.has(200, &["This would be refused", "data-line=\"2\"", "a = 1\nb = \n</textarea>"]);
     send(&mut browser, &base, "", file("a = 1\r\nb = \r\n", "commit")).await.has(422, &["This would be refused"]);
     let good = send(&mut browser, &base, "", file("a = 1\r\n", "check")).await;
-    good.has(200, &["This can be committed", "<ins>+a = 1\n</ins>", "default/vars.toml:1", "vars.toml on n1"]);
+    good.has(200, &["This can be committed", "<ins>a = 1</ins>", "default/vars.toml:1", "vars.toml on n1"]);
     assert_eq!(server.head("default").await, 1, "a check commits nothing");
 
     let done = send(&mut browser, &base, "", file("a = 1\r\n", "commit")).await;
@@ -236,25 +238,9 @@ async fn file_is_edited_compared_and_rolled_back() {
     browser.get("/configuration/default/file/default/vars.toml").await.has(200, &["id=\"L2\"", "Edit"]);
     browser.get("/configuration/default/history?path=default/vars.toml").await.has(200, &["r2", "r3"]);
     browser.get("/configuration/default/blame/default/vars.toml").await.has(200, &["commit/r2", "commit/r3"]);
-    browser.get("/configuration/default/compare?from=2&to=3").await.has(200, &["<ins>+b = 2\n</ins>"]);
+    browser.get("/configuration/default/compare?from=2&to=3").await.has(200, &["<ins>b = 2</ins>"]);
     browser.get("/nodes/n1/documents/vars.toml").await.has(200, &["/configuration/default/file/default/vars.toml#L1"]);
     browser.get("/configuration/default?find=vars").await.has(200, &["default/vars.toml"]);
-
-    // Others have changed the same line meanwhile: both texts are shown, and the own one is kept.
-    server.commit("default", &[(path, "a = 3\nb = 2\n")]).await;
-    let conflict = send(&mut browser, "3", path, file("a = 4\r\nb = 2\r\n", "commit")).await;
-    conflict.has(409, &["Others have changed the same lines", "<ins>+a = 3\n</ins>", "a = 4\nb = 2\n</textarea>"]);
-    let rebased = send(&mut browser, "3", path, file("a = 4\r\nb = 2\r\n", "rebase")).await;
-    rebased.has(200, &["<del>-a = 3\n</del>", "<ins>+a = 4\n</ins>"]);
-    assert_eq!(rebased.value("base"), "4");
-
-    let back = "/configuration/default/rollback";
-    let rolled = browser.submit("/configuration/default/history", back, &[("to", "2"), ("path", "")]).await;
-    assert_eq!(rolled.location.as_deref(), Some("/configuration/default/commit/5"), "{}", rolled.text);
-    assert_eq!(server.get("/api/v1/repos/default/files/default/vars.toml").await.text().await.unwrap(), "a = 1\n");
-    browser.submit("/", back, &[("to", "2")]).await.has(409, &["nothing to roll back"]);
-    send(&mut browser, "5", path, file("", "delete")).await.has(303, &[]);
-    browser.get("/configuration/default/file/default/vars.toml").await.has(404, &["there is no file"]);
 }
 
 #[tokio::test]
@@ -262,7 +248,8 @@ async fn rollback_keeps_the_hold_of_the_version() {
     let server = TestServer::start().await;
     let mut browser = Browser::logged_in(&server).await;
     server.commit("global", &[(".version.toml", "hold = true\n"), ("motd", "new\n")]).await;
-    browser.submit("/", "/configuration/global/rollback", &[("to", "1"), ("path", "")]).await.has(303, &[]);
+    let head = browser.get("/configuration/global/rollback?to=1").await.value("head");
+    browser.submit("/", "/configuration/global/rollback", &[("to", "1"), ("head", &head), ("step", "commit")]).await.has(303, &[]);
     assert_eq!(server.get("/api/v1/repos/global/files/motd").await.status(), 404);
     assert_eq!(server.get("/api/v1/repos/global/files/.version.toml").await.status(), 200);
 }
@@ -314,6 +301,9 @@ async fn text_from_everywhere_stays_text() {
         format!("/configuration/default/file/{escaped}"),
         format!("/configuration/default/edit/{escaped}"),
         format!("/configuration/default/blame/{escaped}"),
+        format!("/configuration/default/delete/{escaped}"),
+        format!("/configuration/default/rename/{escaped}"),
+        "/configuration/default/rollback?revert=2".to_owned(),
         format!("/configuration/default/history?path={escaped}"),
         "/configuration/default/commit/2".to_owned(),
         "/configuration/default/compare?from=1&to=2".to_owned(),
@@ -402,7 +392,7 @@ async fn reader_sees_no_button_that_is_refused() {
     {
         let page = browser.get(address).await;
         page.has(200, &[]);
-        for word in ["Edit", "New file", "Roll back", "href=\"/audit\""] {
+        for word in ["Edit", "New file", "Upload", "Rename", "Delete", "Your change", "Roll back", "href=\"/audit\""] {
             assert!(!page.text.contains(word), "{address} has {word}");
         }
     }

@@ -19,6 +19,7 @@ const PORT: u16 = 9515;
 /// The keys of the protocol.
 pub const TAB: &str = "\u{e004}";
 pub const ENTER: &str = "\u{e007}";
+pub const ESCAPE: &str = "\u{e00c}";
 pub const CONTROL: &str = "\u{e009}";
 
 /// How a page is shown.

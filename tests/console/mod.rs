@@ -6,4 +6,5 @@
 
 mod browser;
 mod operations;
+mod editing;
 mod tour;

@@ -7,7 +7,7 @@ use lab::network::in_own_network;
 use lab::up::Cluster;
 use serde_json::json;
 
-use super::browser::{Browser, DESK, PHONE, Screen};
+use super::browser::{Browser, DESK, ESCAPE, PHONE, Screen};
 
 /// Pages that show a cluster after its first commits.
 const PAGES: [&str; 27] = [
@@ -83,14 +83,16 @@ fn tour_by_keyboard_on_a_cluster() {
         browser.press_with_control('a');
         browser.press("title = \"Typed\"\nmessage = \"by hand\"\n");
         browser.wait_for("This can be committed");
-        browser.tab_to("Message");
+        browser.press(ESCAPE);
+browser.tab_to("Message");
         browser.press("Greet from the keyboard");
         browser.choose("Commit");
         browser.wait_for("3 of 3 run it");
         browser.wait_for("Greet from the keyboard");
-        browser.choose("Undo: roll back to r2");
-        browser.wait_for("Roll back to r2");
-        browser.wait_for("3 of 3 run it");
+        browser.choose("Revert this commit…");
+browser.wait_for("It changes 1 file.");
+browser.choose("Revert and commit");
+browser.wait_for("3 of 3 run it");
 
         // The virtual address: moved, used, and its users logged and counted.
         browser.choose("Addresses");
@@ -183,10 +185,8 @@ fn take_screenshots_of_readme(cluster: &Cluster, browser: &Browser, directory: &
     browser.press_with_control('a');
     browser.press("title = \"eccluster\"\nmessage = \"Hello from the console\"\ncolor = \"steelblue\"\n");
     browser.wait_for("This can be committed");
-    browser.tab_to("Preview for");
-    browser.press("n1");
-    browser.wait_for("web/site.toml on n1");
-    browser.run("scrollTo(0, 0)", &[]);
+    browser.press(ESCAPE);
+browser.run("scrollTo(0, 0)", &[]);
     save(browser, directory, "editor");
     browser.choose("Commit");
     browser.wait_for("3 of 3 run it");

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! * The server makes the pages. Scripts refresh them, check what is typed, and find another server when this
-//!   one ends; without scripts everything can be read and done.
+//!   one ends; without scripts everything can be read and done, except drafts and uploads.
 //! * Text is escaped by `maud`, also that of administrators. The content policy allows the server's own files
 //!   and nothing inline.
 //! * A form that changes something is refused without the session's token ([`submission`]).

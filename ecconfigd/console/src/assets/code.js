@@ -3,6 +3,10 @@
 // The text area stays the browser's own, with its undo, search and input methods. Numbers and findings lie behind it.
 'use strict';
 
+const INVISIBLE = /(?![ \t])[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
+// The lines that get a mark for such a character.
+const INVISIBLE_LINES = 200;
+
 class CodeArea {
   constructor(text) {
     this.text = text;
@@ -42,13 +46,21 @@ class CodeArea {
   mark(links) {
     const lines = this.text.value.split('\n');
     const rows = new Map();
-    for (const link of links) {
-      const index = Math.min(link.dataset.line, lines.length) - 1;
-      if (rows.has(index)) continue;
-      const className = link.closest('.problem') ? 'is-error' : 'is-warning';
-      const row = make('div', { className }, make('span', {}, lines[index]), link.dataset.message.split('\n')[0]);
+    const add = (index, className, message) => {
+      if (rows.has(index)) return;
+      const row = make('div', { className }, make('span', {}, lines[index]), message);
       row.style.setProperty('--line', index);
       rows.set(index, row);
+    };
+    for (const link of links) {
+      const { line, message } = link.dataset;
+      add(Math.min(line, lines.length) - 1, link.closest('.problem') ? 'is-error' : 'is-warning', message.split('\n')[0]);
+    }
+    for (const [index, line] of lines.entries()) {
+      const found = rows.size < INVISIBLE_LINES && INVISIBLE.exec(line);
+      if (!found) continue;
+      const code = found[0].codePointAt(0).toString(16).toUpperCase().padStart(4, '0');
+      add(index, 'is-warning', `invisible character U+${code} in column ${found.index + 1}`);
     }
     this.findings.replaceChildren(...rows.values());
   }

@@ -1,7 +1,8 @@
 //! One file.
 
 use axum::response::Response;
-use cluster::client::escape_path;
+use cluster::api::LogEntry;
+use cluster::client::{escape, escape_path};
 use cluster::units::HumanSize;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{At, api_address, drafts_notice, rename_and_delete};
 use crate::frame::{Page, Section};
-use crate::parts::{Excerpt, Syntax, breadcrumbs, counted, file_address, lines, repo_address, revealed};
+use crate::parts::{Excerpt, Syntax, ago, authorship, commit_link, subject, breadcrumbs, counted, file_address, lines, repo_address, revealed};
 use crate::visit::Visit;
 
 /// The editor sends its whole text with each check, and a browser's text area is slow with more.
@@ -78,6 +79,7 @@ impl Content {
 struct File {
     #[serde(flatten)]
     content: Content,
+    last_commit: Option<LogEntry>,
     #[serde(skip)]
     repo: RepoName,
     #[serde(skip)]
@@ -96,7 +98,9 @@ pub(crate) async fn page(
 ) -> Result<Response, ApiError> {
     let content = Content::read(&visit, &repo, &path, &at).await?;
     let may_commit = at.revision.is_empty() && visit.may(Action::WritePath(&repo, path.as_bytes()));
-    Ok(visit.show(&File { content, repo, at, from, may_commit }))
+    let log = format!("log{}", at.with(&format!("limit=1&path={}", escape(&path))));
+    let last_commit = visit.get::<Vec<LogEntry>>(&api_address(&repo, &log)).await?.pop();
+    Ok(visit.show(&File { content, last_commit, repo, at, from, may_commit }))
 }
 
 impl Page for File {
@@ -116,6 +120,9 @@ impl Page for File {
             (breadcrumbs(repo, path, &self.at.query()))
             h1 { (revealed(path.rsplit('/').next().unwrap_or(path))) }
             (drafts_notice(visit, &self.repo))
+            @if let Some(commit) = &self.last_commit {
+                p.reason { (commit_link(repo, commit)) " " (revealed(subject(&commit.message))) " · " (authorship(commit)) ", " (ago(&commit.time)) }
+            }
             p.actions {
                 @if self.may_commit && obstacle.is_none() { a.button.primary href=(file_address(repo, "edit", path)) { "Edit" } " " }
                 a.button href={ (repo_address(repo, "history")) "?path=" (escape_path(path.as_bytes())) } { "History" } " "
