@@ -249,7 +249,10 @@ async fn rollback_keeps_the_hold_of_the_version() {
     let mut browser = Browser::logged_in(&server).await;
     server.commit("global", &[(".version.toml", "hold = true\n"), ("motd", "new\n")]).await;
     let head = browser.get("/configuration/global/rollback?to=1").await.value("head");
-    browser.submit("/", "/configuration/global/rollback", &[("to", "1"), ("head", &head), ("step", "commit")]).await.has(303, &[]);
+    browser
+        .submit("/", "/configuration/global/rollback", &[("to", "1"), ("head", &head), ("step", "commit")])
+        .await
+        .has(303, &[]);
     assert_eq!(server.get("/api/v1/repos/global/files/motd").await.status(), 404);
     assert_eq!(server.get("/api/v1/repos/global/files/.version.toml").await.status(), 200);
 }

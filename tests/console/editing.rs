@@ -94,7 +94,9 @@ impl Author {
         self.browser.wait_for("Renamed from notes");
         assert_eq!(self.file("moved"), None);
         self.commit();
-        for (page, words) in [("?find=THEIRS", "moved"), ("/rollback?to=2", "It deletes"), ("/commit/2?view=rendered", "n1")] {
+        for (page, words) in
+            [("?find=THEIRS", "moved"), ("/rollback?to=2", "It deletes"), ("/commit/2?view=rendered", "n1")]
+        {
             self.open(page);
             self.browser.wait_for(words);
             self.check_page();
@@ -140,7 +142,8 @@ impl Author {
     }
 
     fn file(&self, path: &str) -> Option<String> {
-        let script = "return fetch('/api/v1/repos/default/files/' + arguments[0]).then(got => got.ok ? got.text() : null)";
+        let script =
+            "return fetch('/api/v1/repos/default/files/' + arguments[0]).then(got => got.ok ? got.text() : null)";
         self.browser.run(script, &[json!(path)]).as_str().map(str::to_owned)
     }
 

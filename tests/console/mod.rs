@@ -5,6 +5,6 @@
 //! host.
 
 mod browser;
-mod operations;
 mod editing;
+mod operations;
 mod tour;

@@ -84,15 +84,15 @@ fn tour_by_keyboard_on_a_cluster() {
         browser.press("title = \"Typed\"\nmessage = \"by hand\"\n");
         browser.wait_for("This can be committed");
         browser.press(ESCAPE);
-browser.tab_to("Message");
+        browser.tab_to("Message");
         browser.press("Greet from the keyboard");
         browser.choose("Commit");
         browser.wait_for("3 of 3 run it");
         browser.wait_for("Greet from the keyboard");
         browser.choose("Revert this commit…");
-browser.wait_for("It changes 1 file.");
-browser.choose("Revert and commit");
-browser.wait_for("3 of 3 run it");
+        browser.wait_for("It changes 1 file.");
+        browser.choose("Revert and commit");
+        browser.wait_for("3 of 3 run it");
 
         // The virtual address: moved, used, and its users logged and counted.
         browser.choose("Addresses");
@@ -186,7 +186,7 @@ fn take_screenshots_of_readme(cluster: &Cluster, browser: &Browser, directory: &
     browser.press("title = \"eccluster\"\nmessage = \"Hello from the console\"\ncolor = \"steelblue\"\n");
     browser.wait_for("This can be committed");
     browser.press(ESCAPE);
-browser.run("scrollTo(0, 0)", &[]);
+    browser.run("scrollTo(0, 0)", &[]);
     save(browser, directory, "editor");
     browser.choose("Commit");
     browser.wait_for("3 of 3 run it");

@@ -13,7 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{At, api_address, drafts_notice, rename_and_delete};
 use crate::frame::{Page, Section};
-use crate::parts::{Excerpt, Syntax, ago, authorship, commit_link, subject, breadcrumbs, counted, file_address, lines, repo_address, revealed};
+use crate::parts::{
+    Excerpt, Syntax, ago, authorship, breadcrumbs, commit_link, counted, file_address, lines, repo_address, revealed,
+    subject,
+};
 use crate::visit::Visit;
 
 /// The editor sends its whole text with each check, and a browser's text area is slow with more.

@@ -7,6 +7,7 @@ use cluster::api::ServiceDeclaration;
 use cluster::documents::{ConfError, DocumentKind, FileKind, Files};
 use cluster::plan::node::{CLUSTER_FILE, Difference};
 use cluster::plan::rights::Patterns;
+use cluster::plan::services::Catalog;
 use cluster::plan::templates::{LayerFile, Renderer};
 use repos::{PatchOptions, Reader};
 use sha2::{Digest as _, Sha256};
@@ -23,6 +24,8 @@ pub(super) struct Plans<'a> {
     before: Renderer<'a>,
     after: Renderer<'a>,
     changed: &'a BTreeSet<String>,
+    /// The services of managed nodes, before and after.
+    catalogs: [Catalog<'a>; 2],
     patterns: Patterns,
 }
 
@@ -44,6 +47,7 @@ impl<'a> Plans<'a> {
             before: Renderer::new(before, "", None)?,
             after: Renderer::new(after, "", None)?,
             changed,
+            catalogs: [Catalog::new(before), Catalog::new(after)],
             patterns: Patterns::default(),
         })
     }
@@ -55,9 +59,12 @@ impl<'a> Plans<'a> {
         let mut after = self.after.for_node(node, subcluster);
         let mut patches = BTreeMap::new();
         let mut problems = Vec::new();
-        for service in services.iter().filter(|service| affected.contains(&service.name)) {
+        let former = self.catalogs[0].declarations(node, services);
+        let declared = self.catalogs[1].declarations(node, services);
+        for service in declared.iter().filter(|service| affected.contains(&service.name)) {
             for from in &service.installs {
-                match self.directory(service, from, &mut before, &mut after) {
+                let is_new = !former.iter().any(|service| service.installs.contains(from));
+                match self.directory(service, from, is_new, &mut before, &mut after) {
                     Ok(found) => patches.extend(found),
                     Err(error) => problems.push(error.to_string()),
                 }
@@ -82,14 +89,16 @@ impl<'a> Plans<'a> {
     }
 
     /// The patches of the files that a service installs from a directory, by name.
+    /// `is_new`: no service has installed it before.
     fn directory(
         &self,
         service: &ServiceDeclaration,
         from: &str,
+        is_new: bool,
         before: &mut Renderer<'_>,
         after: &mut Renderer<'_>,
     ) -> Result<Vec<(String, String)>, ConfError> {
-        let was = before.install_set(from)?;
+        let was = if is_new { BTreeMap::new() } else { before.install_set(from)? };
         let is = after.install_set(from)?;
         let names: BTreeSet<&String> = was.keys().chain(is.keys()).collect();
         let mut patches = Vec::new();
