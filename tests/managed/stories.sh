@@ -82,6 +82,8 @@ failures_and_reverts_restore_declarations() {
   reloaded a two one
   test ! -e a/moved/app/conf
   revert "$(revision)"
+  fails put a/services.toml "[service.app]\n$(keys misspelt a one)" --wait | has 'without any file'
+  revert "$(revision)"
 
   revert "$first"
   has original < a/app/conf

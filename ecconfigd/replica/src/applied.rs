@@ -255,6 +255,7 @@ fn progress(report: &NodeReport) -> (NodeHealth, Option<String>) {
     match report.state {
         ReportState::Healthy => (NodeHealth::Healthy, None),
         ReportState::Failed | ReportState::Refused => (NodeHealth::Failed, failure(report)),
+        ReportState::Fetched if !report.detail.is_empty() => (NodeHealth::Pending, Some(first_line(&report.detail))),
         ReportState::Fetched => (NodeHealth::Pending, Some("it checks the revision".into())),
         ReportState::Checked => (NodeHealth::Pending, Some("it puts the revision in place".into())),
         ReportState::Applied => (NodeHealth::Pending, Some("its services load the revision".into())),

@@ -60,6 +60,9 @@ impl Updater {
             Ok(desired) => desired,
             Err(error) => return Ok(Err(Chain(&error).to_string())),
         };
+        if let Some(name) = self.emptied(&accepted, &desired) {
+            return Ok(Err(format!("{name} would be left without any file")));
+        }
         if let Some(Err(why)) = self.clear(heads, &accepted, &desired).await? {
             return Ok(Err(why));
         }
@@ -80,6 +83,12 @@ impl Updater {
             Err(error @ ConfError::Files(_)) => return Err(crate::agent::install::InstallError::Template(error).into()),
             Err(error) => return Ok(Some(Verdict::Refused(failure(error.to_string(), FailureCause::Change.into())))),
         };
+        if let Some(name) = self.emptied(&accepted, &desired).filter(|_| update.reverted.paths.is_empty()) {
+            let why =
+                format!("{name} would be left without any file; remove it from services.toml to keep what is there");
+            let cause = NodeFailure { service: Some(name), ..FailureCause::Change.into() };
+            return Ok(Some(Verdict::Refused(failure(why, cause))));
+        }
         if !self.managed.state.get().is_active {
             // From this report the servers learn that the node is managed.
             self.report(target, ReportState::Fetched, String::new(), Vec::new());
@@ -107,6 +116,12 @@ impl Updater {
         self.switch(&accepted, &desired, &|_| withdraws);
         self.managed.is_prepared = true;
         Ok(None)
+    }
+
+    /// A running service that would have no file, as after a misspelt `from`. Only a revert may stop it.
+    fn emptied(&self, accepted: &Declared, desired: &Declared) -> Option<String> {
+        let mut running = accepted.services.iter().filter(|old| !old.is_idle && !self.managed.is_replaced(&old.name));
+        running.find(|old| desired.get(&old.name).is_some_and(|new| new.is_idle)).map(|old| old.name.clone())
     }
 
     /// Gives a new node its tree before its services have accepted it, so that DuraVIP votes and logs are kept
