@@ -209,7 +209,7 @@ fn forgotten_confirmation_is_paused_before_the_epoch() {
     web.start_agent(&lab);
     let file = lab.path("f.txt");
     fs::write(&file, "kept").unwrap();
-    lab.eccfg_ok(&["put", file.to_str().unwrap(), "default/f.txt", "--repo", "default", "--confirm", "10m"]);
+    lab.eccfg_ok(&["put", file.to_str().unwrap(), "default/f.txt", "-m", "kept", "--confirm", "10m"]);
     web.wait_for(&lab, "kept");
     take_snapshot(&lab, "n1");
     lab.eccfg_ok(&["confirm"]);
