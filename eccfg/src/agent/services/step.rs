@@ -28,6 +28,8 @@ use crate::agent::stop::Stop;
 pub(crate) const OUTPUT_LIMIT_BYTES: usize = 16 * 1024;
 /// How long a command has between SIGTERM and SIGKILL.
 pub(crate) const TERM_GRACE: Duration = Duration::from_secs(2);
+/// Begins the line that the agent puts before the output of a failed `verify`.
+pub(super) const NOT_HELD: &str = "did not hold";
 
 /// When a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,7 +201,8 @@ fn reason_in(report: &StepReport) -> Option<&str> {
     const WORDS: [&str; 8] = ["error", "emerg", "alert", "fatal", "fail", "invalid", "unknown", "bad "];
     let has_reason = |line: &&str| WORDS.iter().any(|word| line.to_ascii_lowercase().contains(word));
     // A command that was ended has the agent's remark at the end.
-    let found = report.output.lines().find(has_reason).filter(|_| report.exit.is_some());
+    let mut own_lines = report.output.lines().filter(|line| !line.starts_with(NOT_HELD));
+    let found = own_lines.find(has_reason).filter(|_| report.exit.is_some());
     found.or_else(|| report.output.lines().next_back())
 }
 

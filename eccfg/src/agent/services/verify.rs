@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use cluster::api::StepReport;
 
 use super::running::{Event, Units};
-use super::step::Step;
+use super::step::{NOT_HELD, Step};
 use crate::agent::stop::Stop;
 
 /// The bounds of the pause between two runs; it is a tenth of `settle`.
@@ -106,7 +106,7 @@ fn not_held(report: StepReport, settle: Duration, timeout: Duration) -> StepRepo
         _ => String::new(),
     };
     // The command's own last line stays the last one: it becomes the reason in the node's report.
-    let output = format!("did not hold for {settle:?} within {timeout:?}{reason}\n{}", report.output);
+    let output = format!("{NOT_HELD} for {settle:?} within {timeout:?}{reason}\n{}", report.output);
     let output = output.trim_end().to_owned();
     StepReport { ok: false, output, ..report }
 }
