@@ -203,7 +203,7 @@ fn search(
     let every: Vec<Target> = targets.iter().cloned().chain(others).collect();
     let wanted = wanted_files(&CommittedFiles::open(wc)?, node, subcluster, &every)
         .map_err(|error| CommandError::failed(Chain(&error).to_string()))?;
-    let mut found = Found { deleted: deleted(selection, targets, &wanted), ..Found::default() };
+    let mut found = Found::of_deleted(deleted(selection, targets, &wanted), &wanted);
     for target in targets {
         let inner =
             find(target, &wanted, selection).map_err(|error| CommandError::failed(Chain(&error).to_string()))?;

@@ -138,6 +138,20 @@ pub(crate) struct Found {
     pub(crate) misses_edit: bool,
 }
 
+impl Found {
+    /// Begins with the deleted files. A template stays: other files and other nodes are made from it, too.
+    pub(crate) fn of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<String, WantedFile>) -> Found {
+        let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) =
+            deleted.into_iter().partition(|file| wanted.get(&file.path).is_some_and(|wanted| wanted.is_template));
+        let left_out = rendered.iter().map(|file| (file.path.clone(), from_template(&file.layer))).collect();
+        Found { files: Vec::new(), deleted, left_out, misses_edit: !rendered.is_empty() }
+    }
+}
+
+fn from_template(template: &str) -> String {
+    format!("{template} is a template; change it there")
+}
+
 /// Compares the directory of a target with what the layers give, `wanted`.
 pub(crate) fn find(
     target: &Target,
@@ -276,8 +290,12 @@ impl Search<'_> {
         let template = wanted.filter(|wanted| wanted.is_template && !is_same(path, &wanted.state, &state));
         match (self.origin(path, wanted, &state, is_open), template) {
             (Origin::Repository, _) => return Ok(()),
+            _ if self.has_secret(path) => {
+                self.leave_out(path, "it has a secret; change its template, or run `eccfg secret set`");
+                return Ok(());
+            }
             (_, Some(template)) => {
-                self.leave_out(path, format!("{} is a template; change it there", template.layer));
+                self.leave_out(path, from_template(&template.layer));
                 return Ok(());
             }
             (Origin::ByHand, None) => {}
@@ -292,10 +310,6 @@ impl Search<'_> {
                 return Ok(());
             }
             Kind::Link { target } => Content::Link(target.clone().into_bytes()),
-            Kind::File { .. } if self.selection.known.as_ref().is_some_and(|known| known.secret.contains(path)) => {
-                self.leave_out(path, "it has a secret; change its template, or run `eccfg secret set`");
-                return Ok(());
-            }
             Kind::File { .. } if has_private_key(&data) => {
                 self.leave_out(path, "it has a private key");
                 return Ok(());
@@ -314,6 +328,13 @@ impl Search<'_> {
         };
         self.found.files.push(AdoptedFile { path: path.to_owned(), layer, content });
         Ok(())
+    }
+
+    /// True also for what was made of a file with a secret, such as `passwords.db` of `passwords`.
+    fn has_secret(&self, path: &str) -> bool {
+        let is_secret = |path: &str| self.selection.known.as_ref().is_some_and(|known| known.secret.contains(path));
+        let source = path.rsplit_once('.').filter(|(_, ending)| !ending.contains('/') && !self.wanted.contains_key(path));
+        is_secret(path) || source.is_some_and(|(source, _)| is_secret(source))
     }
 
     /// Where the content of a file comes from.
