@@ -16,6 +16,7 @@ mkdir -p opendkim/opendkim; echo 'page.example key' > opendkim/opendkim/senders
 echo 'key page.example:two:/etc/dkimkeys/one' > opendkim/opendkim/keys; accept
 signs s=two
 [ "$(start_of opendkim)" = "$start" ]
+sed -i 3,9d dkimkeys/one; refuse 'invalid private key'
 sed -i s/one/none/ opendkim/opendkim/keys; refuse 'cannot read /etc/dkimkeys/none'
 
 sed -i 's,^Socket.*,Socket local:/run/opendkim/opendkim.sock,' opendkim/opendkim.conf; accept

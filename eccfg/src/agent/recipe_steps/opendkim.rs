@@ -2,9 +2,10 @@
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use super::error::{Error, Result, fail};
-use super::machine::program::{Output, print, run};
+use super::machine::program::{Output, attempt, print, run};
 use super::machine::{files, sockets};
 use super::probe::{Daemon, PATIENCE, connect};
 use super::startup::Startup;
@@ -24,11 +25,30 @@ pub(super) fn check(step: &Step) -> Result {
     let table = table.trim_start_matches("refile:").trim_start_matches("file:");
     for (number, line) in (1_u32..).zip(files::text(table).lines()) {
         let key = line.split('#').next().unwrap_or_default().splitn(3, ':').nth(2).unwrap_or_default().trim();
-        if key.starts_with('/') && !key.contains('%') && as_daemon(&["test", "-r", key]).is_err() {
+        let is_changed = [CONFIG, table, key].iter().any(|file| step.changes(Path::new(file)));
+        if !is_changed || !key.starts_with('/') || key.contains('%') {
+            continue;
+        }
+        if as_daemon(&["test", "-r", key]).is_err() {
             return fail(format!("{table}:{number}: OpenDKIM's user cannot read {key}"));
         }
+        check_key(key)?;
     }
-    Ok(())
+    setting("KeyFile").map_or(Ok(()), |key| check_key(&key))
+}
+
+/// OpenDKIM starts with any content, and then defers each mail that it should sign.
+fn check_key(path: &str) -> Result {
+    let text = files::text(path);
+    let is_key = if text.starts_with("-----") {
+        // The machine may have no openssl.
+        let tested = attempt(&["openssl", "pkey", "-noout", "-passin", "pass:", "-in", path]);
+        tested.map_or_else(|_| text.contains("PRIVATE KEY"), |output| output.is_success)
+    } else {
+        // DER, its base64, or the placeholder of a trial run.
+        text.starts_with(['0', 'M']) || text.contains("<secret ")
+    };
+    if is_key { Ok(()) } else { fail(format!("{path}: invalid private key")) }
 }
 
 pub(super) fn reload(step: &Step) -> Result {
