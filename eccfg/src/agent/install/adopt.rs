@@ -333,7 +333,8 @@ impl Search<'_> {
     /// True also for what was made of a file with a secret, such as `passwords.db` of `passwords`.
     fn has_secret(&self, path: &str) -> bool {
         let is_secret = |path: &str| self.selection.known.as_ref().is_some_and(|known| known.secret.contains(path));
-        let source = path.rsplit_once('.').filter(|(_, ending)| !ending.contains('/') && !self.wanted.contains_key(path));
+        let source =
+            path.rsplit_once('.').filter(|(_, ending)| !ending.contains('/') && !self.wanted.contains_key(path));
         is_secret(path) || source.is_some_and(|(source, _)| is_secret(source))
     }
 

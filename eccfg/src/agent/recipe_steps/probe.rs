@@ -14,6 +14,8 @@ use super::step::{Kind, Step};
 
 /// Longer than the 6 s for which postscreen delays a greeting, and shorter than the default `health_timeout`.
 pub(super) const PATIENCE: Duration = Duration::from_secs(8);
+/// The note with the last dialogue. Without it, the next one is due.
+pub(super) const DIALOGUE: &str = "dialogue";
 /// Between two dialogues of `health` that succeed.
 const HEALTH_PAUSE: Duration = Duration::from_secs(300);
 /// Between two dialogues of `verify`, and after one of `health` that fails.
@@ -81,7 +83,7 @@ impl Daemon {
 
     /// Has a dialogue that the daemon logs, unless the result of the last one still counts.
     pub(super) fn when_due(&self, step: &Step, talk: impl FnOnce() -> Result) -> Result {
-        let (note, begun) = (step.note("dialogue"), uptime());
+        let (note, begun) = (step.note(DIALOGUE), uptime());
         let loaded = self.processes[0].started.max(step.reloaded.unwrap_or_default());
         let may_hang = self.listeners.iter().any(|listener| listener.has_backlog)
             || self.processes.iter().any(|process| process.is_stopped);

@@ -5,15 +5,17 @@ mod listeners;
 mod tables;
 
 use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::error::{Error, Result, fail_on};
 use super::machine::program::{print, run, run_on_terminal};
 use super::machine::{files, processes};
-use super::probe::Daemon;
+use super::probe::{DIALOGUE, Daemon};
 use super::smtp;
 use super::step::{Kind, Step};
 use config::Config;
 
+const CONFIG_FILES: [&str; 2] = ["main.cf", "master.cf"];
 /// A note that the last `verify` got no answer. After one of its daemons has died at its start, Postfix does not start
 /// that one again for a minute, not even after a reload.
 const THROTTLED: &str = "throttled";
@@ -23,10 +25,14 @@ const CHROOT_SCRIPT: &str = "/usr/lib/postfix/configure-instance.sh";
 pub(super) fn check(step: &Step) -> Result {
     let config = Config::read()?;
     let warnings = run_on_terminal(&["postfix", "check"])?;
-    if step.listed().any(|file| matches!(files::name(file), "main.cf" | "master.cf")) {
+    let is_reconfigured = step.listed().any(|file| CONFIG_FILES.contains(&files::name(file)));
+    if is_reconfigured {
         check_restrictions(&config)?;
     }
-    tables::named_in(&config).iter().try_for_each(|table| table.check(step))?;
+    tables::named_in(&config)
+        .iter()
+        .filter(|table| is_reconfigured || table.is_changed(step))
+        .try_for_each(|table| table.check(step))?;
     print(&warnings);
     Ok(())
 }
@@ -47,8 +53,20 @@ pub(super) fn reload(step: &Step) -> Result {
 
 pub(super) fn probe(step: &Step) -> Result {
     let config = Config::read()?;
+    notice_edits(&config, step);
     let result = master(&config).and_then(|master| master.when_due(step, || talk(&config, &master, step)));
     step.explained("postfix*", result)
+}
+
+/// Each new daemon of Postfix reads the files, so an edit or a deleted table counts without a reload.
+fn notice_edits(config: &Config, step: &Step) {
+    let paths = files::entries(config.get("config_directory"));
+    let times: Vec<SystemTime> = paths.iter().filter_map(|path| files::modified(path)).collect();
+    let (note, state) = (step.note("files"), (times.len(), times.iter().copied().fold(UNIX_EPOCH, Ord::max)));
+    if note.read::<(usize, SystemTime)>() != Some(state) {
+        note.write(&state);
+        step.note(DIALOGUE).remove();
+    }
 }
 
 fn talk(config: &Config, master: &Daemon, step: &Step) -> Result {

@@ -74,6 +74,10 @@ pub(super) fn remove_orphans(step: &Step) -> Result {
 }
 
 impl Table {
+    pub(super) fn is_changed(&self, step: &Step) -> bool {
+        step.changes(&self.source) || self.format == Format::Files
+    }
+
     pub(super) fn check(&self, step: &Step) -> Result {
         let messages = match self.ending() {
             None => attempt(&["postmap", "-q", "127.0.0.1", &self.name(&self.source)])?.stderr,
@@ -115,9 +119,7 @@ impl Table {
     fn is_due(&self, ending: &str, step: &Step) -> bool {
         let built = with_ending(&self.source, ending);
         let is_committed = step.lists(&built) && built.exists();
-        let is_stale = step.changes(&self.source)
-            || files::modified(&built) < files::modified(&self.source)
-            || self.format == Format::Files;
+        let is_stale = self.is_changed(step) || files::modified(&built) < files::modified(&self.source);
         self.source.exists() && !is_committed && (is_stale || !self.opens())
     }
 
