@@ -40,14 +40,16 @@ eventually() {
 revision() { eccfg log --repo default --limit 1 | sed -n 's/^\(r[0-9]*\) .*/\1/p'; }
 
 # has_lines SHOWN: standard input has each of these lines. Their order does not count, because nodes answer
-# concurrently. Neither do times, durations, sizes, revisions, ids and the width of columns. … stands for anything.
+# concurrently. Neither do times, durations, sizes, revisions, ids, the width of columns, and which server leads.
+# … stands for anything.
 has_lines() {
   SHOWN=$1 perl -e '
     sub plain {
       local $_ = shift;
       s/\d{4}-\d\d-\d\d[T ][\d:.]+(Z| UTC| ?[+-][\d:]+)?/TIME/g;
       s/\b[0-9a-f]{7,}\b/ID/g;
-      s/(\br|\b[Rr]evision"?:? ?)\d+\b/$1N/g;
+      s/(\br|\b(?:[Rr]evision|default|global)"?:? ?)\d+( to \d+)?\b/$1N/g;
+      s/ (leads|follows)$/ serves/;
       s/\b(\d[\d.]* ?(ms|s|min|m|h|d|days?|bytes|[KMG]?i?B)(?![a-z]) ?)+/AMOUNT /g;
       join " ", split;
     }
