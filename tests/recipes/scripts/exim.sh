@@ -6,5 +6,5 @@ sed -i s/page4/page5/ exim/exim4.conf.localmacros; accept
 [ "$(start_of exim4)" = "$start" ]
 
 # Exim opens a table only when a client names a recipient.
-echo 'MAIN_ACL_CHECK_RCPT = accept domains = lsearch;/nonexistent' >> exim/exim4.conf.localmacros; refuse 451
+echo 'MAIN_ACL_CHECK_RCPT = accept domains = lsearch;/nonexistent' >> exim/exim4.conf.localmacros; refuse 'fails RCPT'
 eventually health

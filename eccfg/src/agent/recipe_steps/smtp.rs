@@ -72,7 +72,9 @@ fn is_fault(command: &str, reply: &str) -> bool {
     // postscreen defers new clients with 4.3.2.
     let is_of_system = text.starts_with("4.3.") && !text.starts_with("4.3.2");
     let is_of_filter = reply.starts_with("451") && !command.starts_with("RCPT");
-    reply.starts_with('4') && (is_of_system || is_of_filter || text.contains("local problem"))
+    // Exim has no enhanced codes.
+    let says_so = text.contains("local problem") || text.starts_with("Unexpected failure");
+    reply.starts_with('4') && (is_of_system || is_of_filter || says_so)
 }
 
 #[cfg(test)]
