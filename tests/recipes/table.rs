@@ -189,7 +189,7 @@ pub const CASES: &[Case] = &[
     },
     Case {
         recipe: "postfix",
-        packages: &["postfix"],
+        packages: &["openssl", "postfix"],
         unit: "postfix",
         file: "/etc/postfix/main.cf",
         change: "mkdir -p default/postfix\n\

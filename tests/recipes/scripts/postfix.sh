@@ -42,7 +42,11 @@ has btree:/etc/postfix/virtual a@n1 root
 echo 'inet_interfaces = loopback-only' >> main.cf; accept
 prints 127.0.0.1:25 ss -ltn
 first=$(master)
-echo 'b@n1 root' >> virtual; accept
+# Neither more ports nor trusted certificates, which the chroot needs, take a restart.
+mkdir trusted; openssl req -x509 -nodes -subj /CN=ca -keyout /dev/null -out trusted/ca.pem; openssl rehash trusted
+echo 'smtp_tls_CApath = /etc/postfix/trusted' >> main.cf
+(cat /etc/postfix/master.cf; printf '26 inet n - y - 1 postscreen\nsmtpd pass - - y - - smtpd\n') > master.cf; accept
+ls /var/spool/postfix/etc/postfix/trusted/*.0
 [ "$(master)" = "$first" ]
 
 # A stopped Postfix finds its tables at its next start.

@@ -4,6 +4,7 @@ mod config;
 mod listeners;
 mod tables;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,7 +20,7 @@ const CONFIG_FILES: [&str; 2] = ["main.cf", "master.cf"];
 /// A note that the last `verify` got no answer. After one of its daemons has died at its start, Postfix does not start
 /// that one again for a minute, not even after a reload.
 const THROTTLED: &str = "throttled";
-/// On Debian 12, it fills the chroot. The unit runs it only at the start.
+/// On Debian, it fills the chroot. The unit runs it only at the start.
 const CHROOT_SCRIPT: &str = "/usr/lib/postfix/configure-instance.sh";
 
 pub(super) fn check(step: &Step) -> Result {
@@ -33,7 +34,8 @@ pub(super) fn check(step: &Step) -> Result {
         .iter()
         .filter(|table| is_reconfigured || table.is_changed(step))
         .try_for_each(|table| table.check(step))?;
-    print(&warnings);
+    // Each of the programs that it calls repeats them.
+    warnings.lines().collect::<BTreeSet<&str>>().into_iter().for_each(print);
     Ok(())
 }
 
@@ -116,7 +118,8 @@ fn update_chroot(config: &Config, step: &Step) -> Result {
     };
     let directories = [config.get("smtp_tls_CApath"), config.get("smtpd_tls_CApath")];
     if Path::new(CHROOT_SCRIPT).exists() && directories.into_iter().any(is_stale) {
-        run(&[CHROOT_SCRIPT, "-"])?;
+        // From Debian 13 on, only Postfix itself may call the script.
+        run(&[CHROOT_SCRIPT, "-"]).or_else(|_| run(&["postfix", "check"]))?;
     }
     Ok(())
 }
