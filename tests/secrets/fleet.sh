@@ -44,7 +44,7 @@ node() { enroll "$@"; configure "$1"; run_agent "$1"; eventually is_healthy "$1"
 # What the agent of NODE would ask for: NAME VERSION [SERVICE [SERVER]]. LOGIN replaces its certificate.
 fetch() {
     local identity=$W/$1/etc/identity
-    curl -s --cacert "$ECCFG_CA" ${LOGIN:---cert $identity/node.pem --key $identity/node.key} "${5:-$FIRST}/api/v1/nodes/$1/secret" \
+    curl -s --cacert "$ECCFG_CA" ${LOGIN:---cert $identity/cert.pem --key $identity/key.pem} "${5:-$FIRST}/api/v1/nodes/$1/secret" \
         --json "{\"name\": \"$2\", \"version\": \"$3\", \"service\": \"${4:-app}\", \"from\": \"app\"}"
 }
 join_group() {

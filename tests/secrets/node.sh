@@ -9,7 +9,7 @@ ENCODED=$(printf web:$ONE | base64)
 has web/app/pw $ONE
 has web/app/auth "$ENCODED"
 [ "$(stat -c %a web/app/pw web/app/plain web/agent/secrets | xargs)" = "600 644 700" ]
-says "<secret pw@$(version pw)>" eccfg render app/pw --node web
+says "<secret pw@$(version pw)>" eccfg render app/pw --node web --wc web/etc/conf
 says "web  *app .*default/app/pw.j2" eccfg secret list pw
 says "node:web.*secret.fetch.*default:pw@" eccfg audit list
 
