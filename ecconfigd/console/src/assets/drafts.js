@@ -96,6 +96,7 @@ class Drafts {
 // The page "Your change".
 function listDrafts(drafts, review) {
   const list = one('#draft-list');
+  const states = { edit: 'changed', upload: 'uploaded', rename: 'renamed', delete: 'deleted' };
 
   function row(draft) {
     const box = make('input', { type: 'checkbox', checked: Boolean(draft.included) });
@@ -108,7 +109,7 @@ function listDrafts(drafts, review) {
     const name = draft.path && draft.path !== draft.to ? `${draft.path} → ${draft.to}` : draft.to || '(no name)';
     return make('li', {},
       make('label', { className: 'subject' }, box, ' ', name),
-      make('span', { className: 'badge' }, draft.path ? draft.kind : 'new'),
+      make('span', { className: 'badge' }, draft.path ? states[draft.kind] : 'new'),
       draft.kind === 'edit' ? make('a', { href }, 'Edit') : '',
       drafts.discardButton(draft, show));
   }

@@ -110,7 +110,7 @@ impl Page for Commit {
             }
             @if !body.is_empty() { pre.message tabindex="0" { (body) } }
             p.actions {
-                a.button href={ "/configuration/" (self.repo.as_str()) "?revision=" (commit_name(commit)) } { "Browse files" }
+                a.button href={ "/configuration/" (self.repo.as_str()) @if !self.is_newest { "?revision=" (commit_name(commit)) } } { "Browse files" }
                 @if self.may_commit && may_revert && !commit.parents.is_empty() {
                     a.button href=(rollback::revert_address(&self.repo, &commit.commit)) { "Revert this commit…" }
                 }

@@ -9,6 +9,7 @@ mod view;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{CommandInfo, CommitRequest, CommitResponse, DryRun};
 use cluster::client::escape;
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::routes::ChangeEffect;
 use ecconfigd_api::terms::RepoName;
@@ -144,6 +145,7 @@ impl Review {
 
     /// `None` if there is a conflict.
     async fn rebase(&mut self, visit: &Visit, drafts: &[Draft]) -> Result<Option<CommitRequest>, ApiError> {
+        authorize(&visit.caller, Action::Commit(&self.repo))?;
         draft::check_distinct(drafts)?;
         let head = head_of(visit, &self.repo).await?;
         let mut changes = Vec::new();

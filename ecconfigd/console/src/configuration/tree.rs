@@ -125,7 +125,7 @@ impl Page for Tree {
             @if !self.at.revision.is_empty() {
                 p.hint { "This is revision " b { (self.at.revision) } ". " a href={ "/configuration/" (escape(repo)) } { "Go to the newest" } }
             }
-            form.filter role="search" action={ "/configuration/" (escape(repo)) } {
+            form.filter.search-files role="search" action={ "/configuration/" (escape(repo)) } {
                 span.field {
                     label for="find" { "Search" }
                     input #find name="find" type="search" value=(self.find) placeholder="name or text";

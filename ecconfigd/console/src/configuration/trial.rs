@@ -34,9 +34,13 @@ pub(super) async fn run(
 }
 
 pub(super) fn verdict(info: &CommandInfo) -> (Tone, String) {
-    let passed = info.nodes.len().saturating_sub(info.failed.len() + info.waiting.len());
-    let tone = if passed == info.nodes.len() { Tone::Good } else { Tone::Bad };
-    (tone, format!("The trial passed on {passed} of {}. Nothing was committed.", counted(info.nodes.len(), "node")))
+    let (tone, outcome, nodes) = match (info.failed.is_empty(), info.waiting.is_empty()) {
+        (true, true) => (Tone::Good, "passed", &info.nodes),
+        (true, false) => (Tone::Warn, "has not finished", &info.waiting),
+        (false, _) => (Tone::Bad, "failed", &info.failed),
+    };
+    let asked = counted(info.nodes.len(), "node");
+    (tone, format!("The trial {outcome} on {} of {asked}. Nothing was committed.", nodes.len()))
 }
 
 /// Nodes with the same answer are shown together, the failures first.

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use super::Review;
 use crate::configuration::draft::Draft;
 use crate::configuration::{effect, trial};
-use crate::parts::{Tone, counted, lines, patch, repo_address, source};
+use crate::parts::{Tone, counted, lines, patch, repo_address, source, with_code};
 use crate::visit::Visit;
 
 /// The choices for a commit that undoes itself: value and text.
@@ -142,7 +142,7 @@ fn findings(findings: &[Finding], open: Option<&Draft>) -> Markup {
                         code { (finding.file) @if finding.line > 0 { ":" (finding.line) } } ": "
                     }
                     (finding.message)
-                    @if let Some(hint) = &finding.hint { " " span.hint { (hint) } }
+                    @if let Some(hint) = &finding.hint { " " span.hint { (with_code(hint)) } }
                 }
             }
         }
