@@ -18,6 +18,10 @@ eccfg secret set own --generate --service app --group all
 eccfg subcluster copy default staging
 eventually prints "secret-missing" eccfg doctor
 says "staging  *(no value)" eccfg secret list
+eccfg secret set own --generate --repo staging
+eccfg subcluster delete staging --backup deleted --recipient "$(eccfg backup --new-key key | grep -o 'age1[0-9a-z]*')"
+eccfg subcluster create staging
+refuses "no secret own" eccfg secret list own --repo staging
 
 echo "a long passphrase" >phrase
 eccfg backup saved --passphrase-file phrase

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
-use cluster::api::{Problem, SecretFetch, SecretInfo, SecretValue, SecretVersion};
+use cluster::api::{NodeRole, Problem, SecretFetch, SecretInfo, SecretValue, SecretVersion};
 use cluster::documents::secrets::{name_error, path_of, version_error};
 use cluster::units::HumanSize;
 use ecconfigd_replica::entry::{GrantRecord, Limits, NodeName, RepoName, Role, SecretId};
@@ -13,7 +13,7 @@ use http::{HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::accounts::{Action, Caller, authorize};
+use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
@@ -126,7 +126,8 @@ async fn fetch(
     authorize(&caller, Action::FetchSecret(&node))?;
     refuse(name_error(&request.name))?;
     refuse(request.from.parse::<repos::RepoPath>().err().map(|error| format!("from: {error}")))?;
-    let value = app.core.secrets().fetch(&caller.actor(), node, request).await?;
+    let is_client = matches!(caller.principal, Principal::Node { role: NodeRole::Client, .. });
+    let value = app.core.secrets().fetch(&caller.actor(), node, is_client, request).await?;
     Ok(([(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))], JsonBody(value)).into_response())
 }
 

@@ -21,7 +21,7 @@ use x509_parser::pem::Pem;
 use self::key::Key;
 use super::Core;
 use crate::actor::Actor;
-use crate::entry::{AuditEvent, NodeName, NodeRecord, Op, RepoName, SecretChange, SecretId, SecretRecord};
+use crate::entry::{AuditEvent, NodeKind, NodeName, NodeRecord, Op, RepoName, SecretChange, SecretId, SecretRecord};
 use crate::environment::now_ms;
 use crate::error::{Error, Result};
 use crate::rollout;
@@ -89,18 +89,28 @@ impl Secrets<'_> {
             state.enrolment(&node.name)?.filter(|known| member.is_none_or(|member| member.token == known.token));
         Ok(member.is_some_and(|member| member.voter)
             || enrolment.is_some_and(|enrolment| enrolment.bound)
-            || state.approval(&node.name)? == Some(node.joined_time_ms))
+            || self.has_approval(node)?)
     }
 
-    /// A value for the node that asks.
-    pub async fn fetch(self, actor: &Actor, node: NodeName, request: SecretFetch) -> Result<SecretValue> {
+    fn has_approval(self, node: &NodeRecord) -> Result<bool> {
+        Ok(self.core.replicated().state().approval(&node.name)? == Some(node.joined_time_ms))
+    }
+
+    /// A value for the node that asks. `is_client` says that its certificate is not that of a server.
+    pub async fn fetch(
+        self,
+        actor: &Actor,
+        node: NodeName,
+        is_client: bool,
+        request: SecretFetch,
+    ) -> Result<SecretValue> {
         // A server that lags may not know that a grant has ended.
         self.core.catch_up().await?;
         let detail = format!("for {}", request.service);
         let (id, value) = self
             .off_thread(move |core| {
                 let key = Key::load(core.data_dir())?;
-                let id = core.secrets().permit(&node, &request)?;
+                let id = core.secrets().permit(&node, is_client, &request)?;
                 let missing =
                     || Error::NotPossible(format!("the servers have no value for {id}; set the secret again"));
                 let value = key.open(&id, core.replicated().state().sealed(&id)?.ok_or_else(missing)?)?;
@@ -112,10 +122,14 @@ impl Secrets<'_> {
     }
 
     /// The version that a node asks for, if it may have it. Blocks.
-    fn permit(self, node: &NodeName, request: &SecretFetch) -> Result<SecretId> {
+    fn permit(self, node: &NodeName, is_client: bool, request: &SecretFetch) -> Result<SecretId> {
         let SecretFetch { name, version, service, from } = request;
         let record = self.core.nodes().get(node)?;
-        if !self.is_approved(&record)? {
+        // A client keeps its certificate when a server joins under its name, but that join does not vouch for it.
+        let is_of_earlier_enrolment = is_client && record.kind == NodeKind::Server;
+        let is_approved =
+            if is_of_earlier_enrolment { self.has_approval(&record)? } else { self.is_approved(&record)? };
+        if !is_approved {
             return Err(Error::Forbidden(format!(
                 "{node} was not enrolled with a token for its name, and gets no secrets until an administrator runs \
                  `eccfg node approve {node}`"
