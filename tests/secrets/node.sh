@@ -11,6 +11,8 @@ has web/app/auth "$ENCODED"
 [ "$(stat -c %a web/app/pw web/app/plain web/agent/secrets | xargs)" = "600 644 700" ]
 says "<secret pw@$(version pw)>" eccfg render app/pw --node web --wc web/etc/conf
 says "web  *app .*default/app/pw.j2" eccfg secret list pw
+# The worker that has rendered the values is gone.
+refuses '^0$' pgrep -c -P "${PIDS[web]}" -f render-templates
 says "node:web.*secret.fetch.*default:pw@" eccfg audit list
 
 # The check prints whole values and parts of them. A filter's error would quote its input.
@@ -35,7 +37,7 @@ echo edit >>web/app/pw
 ECCLUSTER_CONFIG=$W/web/etc ECCLUSTER_RUN=$W/web/run refuses "it has a secret" eccfg adopt app "$W/web/app/pw" --wc web/etc/conf
 eccfg node discard web
 grep -rq $ONE web/agent/saved
-store pw $TWO --wait
+store pw $'\xef\xbb\xbf'$TWO$'\r\n' --wait
 has web/app/pw $TWO
 eventually nowhere $ONE
 eventually nowhere "$ENCODED"

@@ -35,4 +35,4 @@ VIA=$ECCFG_SERVER
 stop web
 rm -r web
 node web --node web
-has web/app/pw $VALUE
+eventually has web/app/pw $VALUE

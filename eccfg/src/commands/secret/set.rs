@@ -96,14 +96,17 @@ fn read(name: &str, file: Option<&str>, cx: &mut Context<'_>) -> Result<String, 
         CommandError::caused_by(format!("cannot read the value of {name}"), error)
             .or_hint("what follows the `=` is the name of a file; without it, the value is read from standard input")
     })?;
-    let mut text = String::from_utf8(data).map_err(|_| {
+    let text = String::from_utf8(data).map_err(|_| {
         CommandError::failed(format!("the value of {name} is not UTF-8 text"))
             .or_hint("use a text format, such as PEM for a key")
     })?;
-    if text.lines().count() == 1 {
-        text.truncate(text.trim_end_matches(['\r', '\n']).len());
+    // What an editor adds would become part of a password, where no command can show it.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let line = text.trim_end_matches(['\r', '\n']);
+    if line.trim().is_empty() {
+        return Err(CommandError::failed(format!("the value of {name} is empty")));
     }
-    if text.trim().is_empty() { Err(CommandError::failed(format!("the value of {name} is empty"))) } else { Ok(text) }
+    Ok(if line.contains('\n') { text } else { line }.to_owned())
 }
 
 fn read_limited(input: impl Read) -> io::Result<Vec<u8>> {
