@@ -23,8 +23,10 @@ pub mod transport;
 pub mod web;
 
 /// Names and values of the replica that appear in requests and answers.
+/// `text` compares and merges strings as commits do, and opens no repository.
 pub mod terms {
     pub use ecconfigd_replica::applied::{AGENT, coarse};
     pub use ecconfigd_replica::delegation::OF_PAGE;
     pub use ecconfigd_replica::entry::{NodeName, RepoName};
+    pub use repos::{RepoPath, text};
 }

@@ -4,8 +4,8 @@ use cluster::api::LogEntry;
 use cluster::client::escape;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
+use ecconfigd_api::terms::text::Chunk;
 use maud::{Markup, html};
-use repos::text::Chunk;
 use serde::Serialize;
 
 use super::draft::{Draft, Overlap, Rebased};

@@ -14,7 +14,7 @@ use cluster::client::{escape, escape_path};
 use ecconfigd_api::extract::work_on;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
-use repos::text::{Chunk, merge};
+use ecconfigd_api::terms::text::{Chunk, merge};
 use serde::{Deserialize, Serialize};
 
 use super::file::Content;

@@ -1,7 +1,7 @@
 //! Line ends on their way through a form. A browser makes all of them alike, so the file's own are restored from the
 //! revision that the text was made on.
 
-use repos::text::differences;
+use ecconfigd_api::terms::text::differences;
 
 /// The text as a text area has it.
 pub(super) fn plain(text: &str) -> String {

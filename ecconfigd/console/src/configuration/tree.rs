@@ -98,6 +98,10 @@ async fn show(visit: Visit, repo: RepoName, path: String, at: At, listing: Listi
     let may_commit = at.revision.is_empty() && visit.may(Action::Commit(&repo));
     let last = LastCommits::default();
     let mut tree = Tree { entries, repo, path, at, find, has_more, may_commit, last, older: None, found: None };
+    // Programs get the entries only.
+    if visit.wants_json() {
+        return Ok(visit.show(&tree));
+    }
     if tree.find.is_empty() {
         tree.read_last_commits(&visit, &listing).await?;
     } else {

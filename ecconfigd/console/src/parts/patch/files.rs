@@ -1,6 +1,6 @@
 //! Splits a patch in git's format into its files.
 
-use repos::RepoPath;
+use ecconfigd_api::terms::RepoPath;
 
 /// A file of a patch.
 #[derive(Default)]

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use ecconfigd_api::terms::text::differences;
 use maud::{Markup, html};
-use repos::text::differences;
 
 use crate::parts::revealed;
 
