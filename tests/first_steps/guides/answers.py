@@ -30,7 +30,7 @@ values = {
     "node": ["admin", "mx1", "mx2", "mx3"],
     "revision": range(1, head + 1),
     "file": FILES + ["services.toml"],
-    "path": [f"relays/{file}.j2" for file in FILES] + [f".secrets/{name}.toml" for name in SECRETS],
+    "path": [f"relays/{file}.j2" for file in FILES] + [f".secrets/{name}.ref.toml" for name in SECRETS],
     "name": SECRETS + ["admin"],
 }
 answered = set()

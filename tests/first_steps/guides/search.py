@@ -4,10 +4,13 @@ It finds them as text, in hex and in base64, also within git's objects and the s
 """
 
 import base64
+import contextlib
 import os
+import shutil
 import stat
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 # Where a machine writes.
@@ -40,7 +43,18 @@ def contents(directory, names):
 
 
 def output(directory, command):
-    return subprocess.check_output(command.split(), cwd=directory)
+    """Runs in a copy, because the directory has no real path outside of its machine."""
+    with tempfile.TemporaryDirectory() as copy:
+        shutil.copytree(directory, copy, symlinks=True, copy_function=copy_file, dirs_exist_ok=True)
+        return subprocess.check_output(command.split(), cwd=copy)
+
+
+def copy_file(source, target):
+    # The objects that a repository borrows are searched where they are.
+    if source.endswith("objects/info/alternates"):
+        return
+    with contextlib.suppress(FileNotFoundError):
+        shutil.copyfile(source, target)
 
 
 root = Path(sys.argv[1])
