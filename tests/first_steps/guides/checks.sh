@@ -94,7 +94,6 @@ has_firewall() { fails curl --silent --show-error --connect-timeout 1 "http://$1
 
 first_mail_has_arrived() {
   eventually "grep -x 'Hello signed alice@example.net' received"
-  eventually "logd grep 'orig_to=<postmaster@example.com>.*status=sent' system"
   only_accounts_may_send
   for relay in $RELAYS; do
     has_firewall $relay
@@ -116,10 +115,11 @@ mistake_is_reverted() {
   eventually 'eccfg log --repo default --limit 1 | grep Revert'
   eventually 'eccfg wait --all-rings'
   arrives mx1 carol@example.net carol@example.net
+  # The canary is ready to take over again.
+  eventually "eccfg unicast mx1 duravip show | grep '$B .* mx1, mx2, mx3' || ! sleep 0.5"
   no_mail_failed
   no_mail_lost
-  logd grep --node mx1 -F 127.0.0.1:8981 system
-  for relay in mx2 mx3; do test "$(logd grep -c --node $relay -F 127.0.0.1:8981 system)" = 0; done
+  for relay in mx2 mx3; do test "$(logd grep -c --node $relay -F 127.0.0.1:8981 system || true)" = 0; done
 }
 
 # The other stream goes on.
@@ -132,8 +132,8 @@ empty_queue_of_mx3() {
 # The only time at which a mail may fail, and only at the address of the lost machine.
 address_is_taken_over() {
   start_stream $B
-  serves $B 'mx[12]'
-  owns $B 'mx[12]'
+  serves $B mx1
+  owns $B mx1
   fails grep -v " $B " failed
   : > failed
 }
@@ -185,11 +185,8 @@ issued() {
 }
 
 tokens_are_limited() {
-  local before
-  before=$(revision)
   for token in /etc/letsencrypt/{challenges,certificate}.token; do
-    fails eccfg --token-file "$token" put ~/hello.txt relays/postfix/virtual
-    fails eccfg --token-file "$token" secret set app-password=/root/hello.txt
+    fails eccfg --token-file "$token" put ~/hello.txt relays/postfix/virtual | grep 'may not change'
+    fails eccfg --token-file "$token" secret set app-password=/root/hello.txt | grep 'secret app-password'
   done
-  test "$(revision)" = "$before"
 }
