@@ -28,6 +28,8 @@ sed -i s/7100/7101/ app.socket; echo Nice=1 >> job.service; put worker.env 'A=2\
 runs app; : < /dev/tcp/127.0.0.1/7101
 [ "$(start_of job)" = "$job" ]
 [ "$(start_of worker@1)" != "$worker" ]
+# That client still waits, and must not start the service too early.
+echo Backlog=9 >> app.socket; accept
 
 # A rollback starts what the update has stopped.
 sed -i s/7101/8099/ app.socket; rm worker@.service multi-user.target.wants/worker@1.service; refuse 'reload of systemd'

@@ -44,8 +44,9 @@ pub(super) fn actions(changes: &[Change<'_>], units: &[Unit], owed: &BTreeSet<St
             actions.restart(unit, units, owed);
         }
     }
-    for list in [&mut actions.stop, &mut actions.restart] {
-        list.sort();
+    for list in [&mut actions.stop, &mut actions.restart_sockets, &mut actions.restart] {
+        // Sockets stop before their services.
+        list.sort_by_key(|id| (type_of(id) != "socket", id.clone()));
         list.dedup();
     }
     actions
@@ -63,6 +64,14 @@ impl Actions {
         if let Some(service) = service.filter(|service| !is_inactive(service) || owed.contains(service.get("Id"))) {
             if is_spared(service, units) {
                 return;
+            }
+            // A client that waits at any of its sockets would start the service again at once.
+            for socket in units.iter().filter(|other| has(other, "Triggers", service.get("Id"))) {
+                let name = socket.get("Id");
+                if type_of(name) == "socket" && exists(socket) && (!is_inactive(socket) || owed.contains(name)) {
+                    self.stop.push(name.to_owned());
+                    self.restart_sockets.push(name.to_owned());
+                }
             }
             self.stop.push(service.get("Id").to_owned());
             self.restart.extend((exists(service) && !is_job(service)).then(|| service.get("Id").to_owned()));
@@ -156,7 +165,7 @@ mod tests {
         for (file, expected) in [
             ("app.service", "||app.service|"),
             ("app.env", "||app.service|"),
-            ("app.socket", "app.service|app.socket|app.service|"),
+            ("app.socket", "app.socket app.service|app.socket|app.service|"),
             ("web-a@.service", "||web-a@1.service|"),
             ("web-.service.d/a.conf", "||web-a@1.service|"),
             ("multi-user.target.wants/new.timer", "||new.timer|"),
