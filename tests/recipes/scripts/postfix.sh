@@ -53,3 +53,12 @@ ls /var/spool/postfix/etc/postfix/trusted/*.0
 systemctl stop postfix
 echo 'c@n1 root' >> virtual; accept
 has btree:/etc/postfix/virtual c@n1 root
+
+# A secret belongs into a table, and leaves the machine with the service.
+(cd; echo not-a-real-password | eccfg secret set word --service postfix --node n1; cd conf; eccfg pull); cd "$PWD"
+mv main.cf main.cf.j2; echo '# {{ secret("word") }}' >> main.cf.j2; refuse 'put secrets into a table'
+echo 'relay user:{{ secret("word") }}' > logins.j2
+echo 'smtp_sasl_password_maps = hash:/etc/postfix/logins' >> main.cf; accept
+[ "$(stat -c %a /etc/postfix/logins.db)" = 600 ]
+echo '# No services' > /etc/eccluster/agent.toml
+eventually test ! -e /etc/postfix/logins.db

@@ -182,7 +182,11 @@ impl Installer {
         if keys.is_empty() || self.current().is_some() {
             return Ok(());
         }
-        for path in self.inventory.abandoned.iter().filter(|path| !self.inventory.files.contains_key(*path)) {
+        let is_free = |path: &&String| !self.inventory.files.contains_key(*path);
+        // No reload runs any more that would remove the tables which were built from these files.
+        let with_tables = |path: &String| ["", ".db", ".lmdb", ".cdb"].map(|ending| format!("{path}{ending}"));
+        let paths: Vec<String> = self.inventory.abandoned.iter().filter(is_free).flat_map(with_tables).collect();
+        for path in paths.iter().filter(is_free) {
             match access::state(path) {
                 Ok(Some(_)) => access::remove(path)?,
                 Err(error) if !error.is_obstacle() => return Err(error.into()),

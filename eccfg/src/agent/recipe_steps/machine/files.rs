@@ -1,5 +1,6 @@
 //! Finds and reads the files of a service.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -10,6 +11,11 @@ pub(crate) fn text(path: impl AsRef<Path>) -> String {
 
 pub(crate) fn modified(path: &Path) -> Option<SystemTime> {
     path.metadata().and_then(|metadata| metadata.modified()).ok()
+}
+
+/// True if not every user may read it, as with a file that has a secret.
+pub(crate) fn is_private(path: &Path) -> bool {
+    path.metadata().is_ok_and(|metadata| metadata.mode() & 0o004 == 0)
 }
 
 /// Sorted. Empty if the directory cannot be read.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::error::{Error, Result, fail_on};
+use super::error::{Error, Result, fail, fail_on};
 use super::machine::program::{print, run, run_on_terminal};
 use super::machine::{files, processes};
 use super::probe::{DIALOGUE, Daemon};
@@ -28,6 +28,7 @@ pub(super) fn check(step: &Step) -> Result {
     let warnings = run_on_terminal(&["postfix", "check"])?;
     let is_reconfigured = step.listed().any(|file| CONFIG_FILES.contains(&files::name(file)));
     if is_reconfigured {
+        check_readable(&Path::new(config.get("config_directory")).join("main.cf"))?;
         check_restrictions(&config)?;
     }
     tables::named_in(&config)
@@ -95,6 +96,14 @@ fn master(config: &Config) -> Result<Daemon> {
     // Only root can read the file.
     masters.retain(|master| master.id.to_string() == id.trim() || !nix::unistd::geteuid().is_root());
     Daemon::of("Postfix", masters)
+}
+
+/// `sendmail` reads the file as the user who sends a mail.
+fn check_readable(main: &Path) -> Result {
+    if files::is_private(main) && !files::is_private(&files::before_update(main)) {
+        return fail("every user must be able to read main.cf, or sendmail fails; put secrets into a table");
+    }
+    Ok(())
 }
 
 /// Postfix notices a misspelt restriction only when a client reaches it, and `verify` stops at `permit_mynetworks`. No

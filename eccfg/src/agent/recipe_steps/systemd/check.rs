@@ -7,6 +7,7 @@ use std::path::Path;
 
 use super::change::{Change, template_of, type_of};
 use crate::agent::recipe_steps::error::{Error, Result, fail, fail_on};
+use crate::agent::recipe_steps::machine::files;
 use crate::agent::recipe_steps::machine::program::{Output, attempt, print, run};
 use crate::agent::recipe_steps::step::Step;
 
@@ -33,6 +34,10 @@ pub(in crate::agent::recipe_steps) fn check(step: &Step) -> Result {
         Some(output) if !output.is_success => return fail(output.stderr),
         Some(output) => output.stderr.lines().filter(|line| is_about_change(line, step)).for_each(print),
         None => {}
+    }
+    let is_unit_file = |path: &Path| matches!(Change::of(path), Change::Unit(_) | Change::DropIn(_));
+    for path in step.listed().filter(|path| is_unit_file(path) && files::is_private(path)) {
+        print(&format!("warning: systemd shows {} to every user; put secrets into an EnvironmentFile", path.display()));
     }
     Ok(())
 }
