@@ -331,6 +331,9 @@ async fn accounts_groups_and_tokens_are_managed() {
     let mut browser = Browser::logged_in(&server).await;
     let group = [("name", "web"), ("role", "committer"), ("paths", "default:web/**"), ("step", "save")];
     browser.submit("/accounts/groups", "/accounts/groups", &group).await.has(303, &[]);
+    let again = [("name", "web"), ("role", "reader"), ("step", "create")];
+    browser.submit("/", "/accounts/groups", &again).await.has(409, &["exists already"]);
+    assert!(!browser.get("/accounts/users/admin").await.text.contains("Remove admin"));
     let user =
         [("name", "rita"), ("role", "reader"), ("group", "web"), ("full_name", SCRIPT), ("password", "long enough")];
     let create = [&user[..], &[("step", "create")]].concat();

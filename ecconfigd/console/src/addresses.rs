@@ -124,7 +124,7 @@ fn merged(groups: Vec<Overview>) -> Assignments {
         }
         all.members.extend(ownership.members.into_iter().map(|item| Reported { via: status.node.clone(), item }));
         all.vips.extend(ownership.vips.into_iter().map(|item| Reported { via: status.node.clone(), item }));
-        all.warnings.extend(status.warnings);
+        all.warnings.extend(status.warnings.iter().map(|warning| format!("{} reports: {warning}", status.node)));
         if ownership.complete {
             all.led.push(status.node);
         } else {

@@ -165,8 +165,8 @@ impl Overview {
         let best = if silenced.is_empty() { Tone::Good } else { Tone::Busy };
         let worst = self.concerns.iter().map(|concern| concern.tone).min().unwrap_or(best);
         html! {
-            section.verdict.(worst.class()) aria-labelledby="verdict" {
-                h1 #verdict { (self.title()) }
+            section.verdict.(worst.class()) aria-labelledby="summary" {
+                h1 #summary { (self.title()) }
                 @if self.findings.is_empty() {
                     p {
                         @if self.daemons != Coverage::Hidden { "Nodes that run their configuration: " (self.healthy()) ". " }

@@ -11,6 +11,7 @@ use cluster::api::{
 };
 use cluster::client::escape;
 use cluster::documents::schema::rollout_policy;
+use cluster::units::HumanDuration;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -170,7 +171,7 @@ impl Progress {
                 (confirmation(visit, &self.rollout))
                 (self.failures())
                 @for subcluster in subclusters { (self.subcluster(visit, subcluster)) }
-                @if subclusters.is_empty() {
+                @if subclusters.iter().all(|stage| stage.rings.is_empty() && stage.state == RolloutStage::Done) {
                     @if nodes.is_empty() { p.empty { "No node with an agent uses this repository." } }
                     (self.map(nodes.keys()))
                 }
@@ -296,11 +297,19 @@ fn hold(stage: &SubclusterRollout, ring: &RolloutRing) -> Markup {
                 @if !is_current { "Hold: " (ring.hold) }
                 @else if let Some(left) = stage.hold_left {
                     meter min="0" max=(whole_s) value=(whole_s.saturating_sub(left.get().as_secs())) aria-hidden="true" {}
-                    " " b { (left) } " left of the hold of " (ring.hold)
+                    " " b { (countdown(left)) } " left of the hold of " (ring.hold)
                 }
                 @else { "The hold of " (ring.hold) " begins when these nodes are healthy." }
             }
         }
+    }
+}
+
+fn countdown(left: HumanDuration) -> String {
+    match left.get().as_secs() {
+        seconds @ 0..60 => format!("{seconds}s"),
+        seconds @ 60..3600 => format!("{}m {}s", seconds / 60, seconds % 60),
+        seconds => format!("{}h {}m", seconds / 3600, seconds / 60 % 60),
     }
 }
 
@@ -322,7 +331,7 @@ pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Markup {
                 @if rollout.confirm_paused {
                     p { "A restore has paused the timer for the confirmation of this commit." }
                 } @else {
-                    p { "The cluster reverts this commit in " b { (left) } " unless it is confirmed." }
+                    p { "The cluster reverts this commit in " b { (countdown(left)) } " unless it is confirmed." }
                 }
                 @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm the commit")])) }
             }

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Page, Section};
-use super::parts::{Tone, badge, choice, counted, node_link, search_field, state_badge, state_of};
+use super::parts::{Tone, badge, choice, counted, node_link, search_field, state_badge, state_of, with_code};
 use super::visit::Visit;
 
 const STATES: [(&str, &str); 4] =
@@ -94,7 +94,7 @@ pub(super) fn list(services: &BTreeMap<String, ServiceState>) -> Markup {
                 li {
                     (name) " " (badge(tone(service.state), &service.state.to_string()))
                     @for step in &service.skipped { " " (badge(Tone::Warn, &format!("{step} skipped"))) }
-                    @if let Some(reason) = &service.reason { " " span.reason { (reason) } }
+                    @if let Some(reason) = &service.reason { " " span.reason { (with_code(reason)) } }
                 }
             }
         }

@@ -5,7 +5,7 @@ use cluster::api::{AccountRole, Grant, GroupInfo, GroupRequest};
 use cluster::client::escape;
 use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::Path;
-use ecconfigd_api::problem::ApiError;
+use ecconfigd_api::problem::{ApiError, Code};
 use http::Method;
 use maud::{Markup, html};
 use serde::Serialize;
@@ -38,7 +38,15 @@ pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Respo
 }
 
 pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
-    let address = format!("/api/v1/groups/{}", escape(fields.get("name").trim()));
+    let name = fields.get("name").trim();
+    let address = format!("/api/v1/groups/{}", escape(name));
+    if fields.get("step") == "create" {
+        let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
+        if groups.iter().any(|group| group.name == name) {
+            let error = ApiError::new(Code::NotPossible, format!("the group {name} exists already"));
+            return Err(error.hint("choose another name, or open the group to change its rights"));
+        }
+    }
     if fields.get("step") == "remove" {
         visit.order(Method::DELETE, &address).await?;
     } else {
@@ -68,7 +76,7 @@ impl Page for Group {
                 label for="name" { "Name" }
                 input #name name="name" value=(info.name) required readonly[!self.is_new] autocapitalize="none" autocomplete="off";
                 (grant::fields(&info.grant))
-                button.primary { "Save" }
+                @if self.is_new { button.primary name="step" value="create" { "Create" } } @else { button.primary { "Save" } }
             }
             @if !self.is_new { (removal(visit, "/accounts/groups", &info.name, "The members lose the rights of this group at once.")) }
         }

@@ -25,6 +25,8 @@ struct User {
     groups: Vec<String>,
     #[serde(skip)]
     is_new: bool,
+    #[serde(skip)]
+    is_removable: bool,
 }
 
 pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
@@ -36,19 +38,27 @@ pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
         email: String::new(),
         created: String::new(),
     };
-    show(&visit, info, true).await
+    show(&visit, info, true, false).await
 }
 
 pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Result<Response, ApiError> {
     let users: Vec<UserInfo> = visit.get("/api/v1/users").await?;
+    // The cluster keeps its last administrator.
+    let is_removable = users.iter().any(|other| other.name != name && other.grant.role == AccountRole::Admin);
     let info = users.into_iter().find(|user| user.name == name);
-    show(&visit, info.ok_or_else(|| ApiError::not_found(format!("no such user: {name}")))?, false).await
+    show(&visit, info.ok_or_else(|| ApiError::not_found(format!("no such user: {name}")))?, false, is_removable).await
 }
 
-async fn show(visit: &Visit, info: UserInfo, is_new: bool) -> Result<Response, ApiError> {
+async fn show(visit: &Visit, info: UserInfo, is_new: bool, is_removable: bool) -> Result<Response, ApiError> {
     let groups: Vec<GroupInfo> = visit.get("/api/v1/groups").await?;
     let effective = if is_new { None } else { Some(rights::read(visit, &info.name).await?) };
-    Ok(visit.show(&User { info, effective, groups: groups.into_iter().map(|group| group.name).collect(), is_new }))
+    Ok(visit.show(&User {
+        info,
+        effective,
+        groups: groups.into_iter().map(|group| group.name).collect(),
+        is_new,
+        is_removable,
+    }))
 }
 
 pub(super) async fn submit(Submission { visit, fields }: Submission) -> Result<Response, ApiError> {
@@ -125,7 +135,7 @@ impl Page for User {
                     button.primary name="step" value="change" { "Save" }
                 }
             }
-            @if !self.is_new { (removal(visit, "/accounts/users", &info.name, "The tokens and sessions of this account end at once.")) }
+            @if self.is_removable { (removal(visit, "/accounts/users", &info.name, "The tokens and sessions of this account end at once.")) }
         }
     }
 }

@@ -101,8 +101,11 @@ fn promoting(rollout: &Rollout, name: &str) -> Question {
         let next = rings_to_come(stage).next();
         nodes.extend(next.iter().flat_map(|ring| ring.nodes.clone()));
         effects.push(match next {
-            Some(ring) => format!("In {}, the ring {} gets {name}.", stage.subcluster, ring.name),
-            None => format!("In {}, the rollout ends. A later failure no longer reverts {name}.", stage.subcluster),
+            Some(ring) => format!("In the subcluster {}, the ring `{}` gets {name}.", stage.subcluster, ring.name),
+            None => format!(
+                "In the subcluster {}, the rollout ends. A later failure no longer reverts {name}.",
+                stage.subcluster
+            ),
         });
     }
     Question { action: format!("Promote r{}", rollout.revision), effects, nodes, difference: None }
@@ -115,12 +118,13 @@ fn resuming(rollout: &Rollout, name: &str, all: &[NodeInfo]) -> Question {
         let subcluster = &stage.subcluster;
         if stage.blocked || stage.state == RolloutStage::Stopped {
             effects.push(format!(
-                "In {subcluster}, the cluster gives up its revert. All nodes get the newest revision, which contains \
-                 the failed change unless a commit has corrected it."
+                "In the subcluster {subcluster}, the cluster gives up its revert. All nodes get the newest revision, \
+                 which contains the failed change unless a commit has corrected it."
             ));
             nodes.extend(all.iter().filter(|node| node.subcluster == *subcluster).map(|node| node.name.clone()));
         } else {
-            effects.push(format!("In {subcluster}, the remaining rings get {name}, one after the other."));
+            effects
+                .push(format!("In the subcluster {subcluster}, the remaining rings get {name}, one after the other."));
             nodes.extend(rings_to_come(stage).flat_map(|ring| ring.nodes.clone()));
         }
     }
