@@ -22,9 +22,9 @@ has btree:/etc/postfix/virtual a@n1 root
 [ ! -e /etc/postfix/passwords.db ]
 [ "$(master)" = "$first" ]
 is_quiet journalctl -u 'postfix*'
-mv /etc/postfix/virtual.db ~; postfix reload
+rm /etc/postfix/virtual.db
 eventually prints 451 health
-mv ~/virtual.db /etc/postfix; postfix reload
+postmap btree:/etc/postfix/virtual; postfix reload
 
 # Checks name the mistake.
 echo 'b@n1' >> virtual; refuse 'virtual, line 2'
