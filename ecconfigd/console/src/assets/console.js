@@ -185,3 +185,4 @@ function showValues(event) {
   readout.style.top = `${event.pageY - readout.offsetHeight - 12}px`;
 }
 for (const type of ['pointermove', 'pointerdown']) document.addEventListener(type, showValues);
+addEventListener('resize', () => { readout.hidden = true; });
