@@ -208,3 +208,19 @@ async fn limited_account_learns_nothing_of_hidden_files() {
     carl.get("/api/v1/repos/default/effect").await.has(403, &[]);
     carl.get("/api/v1/repos/default/search?text=word&path=default/MARKER").await.has(200, &["\"files\":[]"]);
 }
+
+#[tokio::test]
+async fn unreadable_file_is_neither_quoted_nor_replaced() {
+    let server = TestServer::start().await;
+    server.add_account("will", json!({"role": "committer", "read": ["default:default/web"]})).await;
+    server.commit("default", &[("default/db/a", "MARKER\n")]).await;
+    let changes = json!([{ "path": "default/db/a", "content": "x" }, { "path": "default/web/a", "content": "shown" }]);
+    let request = server.anonymous(reqwest::Method::POST, "/api/v1/repos/default/dry-run");
+    let request =
+        request.basic_auth("will", Some(PASSWORD)).json(&json!({ "base": 2, "message": "m", "changes": changes }));
+    let answer = request.send().await.unwrap().text().await.unwrap();
+    assert!(answer.contains("+shown") && !answer.contains("MARKER"), "{answer}");
+    let mut browser = Browser::new(&server);
+    browser.post("/login", &[("username", "will"), ("password", PASSWORD)]).await.has(303, &[]);
+    send(&mut browser, "commit", &[draft("edit", 2, "", "default/db/a", "x")]).await.has(403, &["will may not read"]);
+}

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use cluster::api::{ChangeRequest, Diff, TreeEntry};
 use cluster::client::{escape, escape_path};
+use ecconfigd_api::accounts::{Action, authorize};
 use ecconfigd_api::extract::work_on;
 use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
@@ -129,6 +130,10 @@ impl Draft {
     async fn check_name(&self, visit: &Visit, repo: &RepoName, head: u64) -> Result<(), ApiError> {
         if self.to.is_empty() || self.to.ends_with('/') {
             return Err(ApiError::new(Code::Invalid, "Enter a name for the file."));
+        }
+        // A hidden file looks like a free name, and no preview could show what is replaced.
+        if self.kind != Kind::Delete {
+            authorize(&visit.caller, Action::ReadPath(repo, self.to.as_bytes()))?;
         }
         if self.to == self.path || head == 0 {
             return Ok(());

@@ -41,9 +41,12 @@ pub(crate) fn dry_run(
         Err(error) => return refusal(name, error, DryRun::default()),
     };
     let mut result = DryRun { preview: builder.preview(name, &candidate, node)?, ..DryRun::default() };
+    // An account may write files that it may not read, and a patch quotes what they had.
+    let mut readable = candidate.changes.clone();
+    readable.retain(|change| builder.client.reads(name, &change.path));
     let pending = builder.pending_repo(name)?;
     let options = PatchOptions { limit_bytes: PATCH_LIMIT_BYTES, renames, ..PatchOptions::default() };
-    let patch = pending.draft.patch(Some(pending.tree), candidate.tree, &options).map_err(Error::internal)?;
+    let patch = pending.draft.patch_of(&readable, &options).map_err(Error::internal)?;
     result.patch = String::from_utf8_lossy(&patch.text).into_owned();
     result.truncated = patch.truncated;
     match builder.ask_gate(&[(name.clone(), candidate)].into(), false, None) {
