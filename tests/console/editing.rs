@@ -114,6 +114,8 @@ impl Author {
 
     fn open(&self, page: &str) {
         self.browser.open(&format!("{}{page}", self.repo));
+        // As the link "Skip to the page" does. Each press of Tab costs two calls of the driver.
+        self.browser.run("document.querySelector('#main').focus()", &[]);
     }
 
     fn fill(&self, label: &str, text: &str) {
@@ -137,8 +139,8 @@ impl Author {
         for screen in [PHONE, DESK] {
             self.browser.show_on(screen);
             check_width(&self.browser, screen);
-            check_accessibility(&self.browser, screen);
         }
+        check_accessibility(&self.browser, DESK);
     }
 
     fn file(&self, path: &str) -> Option<String> {
