@@ -10,7 +10,7 @@ eccfg() { "$E" eccfg "$@"; }
 
 # The same as a committer without control.
 as_dev() { ECCFG_USERNAME=dev ECCFG_PASSWORD='a long password' "$@"; }
-add_dev() { echo 'a long password' > password; eccfg user add dev --role committer --new-password-file password; }
+add_dev() { eccfg user add dev --role committer --password-stdin <<< 'a long password'; }
 
 # has TEXT: standard input contains it.
 has() { local all; all=$(cat); [[ $all == *"$1"* ]] || { echo "expected '$1' in: $all" >&2; return 1; }; }

@@ -60,7 +60,8 @@ gate_names_mistakes_of_declarations() {
   put default/.recipes/app.toml "$(keys app a app)"
   put default/services.toml "[service.app]\nuse = 'app'"
   fails put default/app/conf.j2 '{{ vars.missing }}' | has 'conf.j2:1'
-  fails eccfg delete default/.recipes/app.toml -m Delete | has 'no recipe "app"'
+  eccfg bootstrap --clustername default --wc me; rm me/default/.recipes/app.toml
+  fails eccfg commit --wc me --delete-all -m Delete | has 'no recipe "app"'
   refused '' 'no entries left'
 }
 

@@ -16,6 +16,7 @@ use cluster::api::symptoms::Symptom;
 use cluster::control::{Router, programs};
 use cluster::documents::{Checkout, DocumentKind, Files as _, NodeConf};
 use cluster::error::Failure;
+use cluster::plan::node::CLUSTER_FILE;
 use cluster::plan::templates::facts::{self, FILE};
 use cluster::sync::{blocking, locked};
 use serde_json::{Map, Value};
@@ -60,7 +61,7 @@ impl Gatherer {
         let data = Checkout::new(&self.wc).read(&format!("{}/{FILE}", self.node)).ok().flatten();
         // A managed node without the file may have been refused its commit.
         let is_managed = is_managed(&self.config);
-        let data = data.or(is_managed.then(Vec::new));
+        let data = data.or((is_managed && self.wc.join(CLUSTER_FILE).exists()).then(Vec::new));
         let Some(Value::Object(committed)) = data.and_then(|data| facts::parse(FILE, &data).ok()) else {
             *locked(&self.outdated) = None;
             return None;

@@ -186,7 +186,7 @@ impl Updater {
             return Ok(Some(why));
         }
         let mut failure = None;
-        if !service.verify.is_empty() {
+        if !service.verify.is_empty() && !service.is_idle {
             let report = verify::hold(&self.verify_step(service, target), service.settle, units, &self.stop).await;
             failure = self.record_step(report, steps).await?;
         }
