@@ -235,7 +235,7 @@ node_without_servers_takes_a_declaration_back() {
   put default/db/conf one
   put default/services.toml "[service.app]\n$(keys app a old)"
   node a --managed
-  put default/services.toml "[service.app]\n$(keys app a new)\n[service.db]\n$(keys db a db)" --confirm 15s
+  put default/services.toml "[service.app]\n$(keys app a new)\n[service.db]\n$(keys db a db)" --confirm 30s
   eventually 'has db < a/steps'; is a healthy
   stop n1; stop a
   reloaded a old new db

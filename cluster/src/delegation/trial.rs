@@ -61,7 +61,7 @@ impl FromStr for Revisions {
 pub fn lines(event: &CommandEvent) -> Vec<String> {
     let node = &event.node;
     if let Some(part) = &event.part {
-        let failed = StepReport::deserialize(part).ok().filter(|step| !step.ok);
+        let failed = StepReport::deserialize(part).ok().filter(|step| !step.ok || step.is_skipped());
         let output = failed.map(|step| step.output).unwrap_or_default();
         return output.lines().map(|line| format!("{node}: {line}")).collect();
     }
