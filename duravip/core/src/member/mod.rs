@@ -9,27 +9,27 @@
 //!   begins.
 
 mod hooks;
+mod queries;
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::queries::KnownVersions;
 use crate::action::{Action, Event, HardState, Notice};
-use crate::assign::{ClusterState, Eligibility};
-use crate::config::{CheckRank, Config};
-use crate::explain::{self, Change, Explanation, Problem};
+use crate::config::Config;
 use crate::group::{Effect, Group, LocalState, TERMS_AHEAD};
 use crate::held::{HeldAddresses, HoldState};
 use crate::hook_spec::Tenure;
 use crate::hooks::Hooks;
-use crate::ids::{ConfigId, Incarnation, MemberId, Term, Version};
+use crate::ids::{ConfigId, Incarnation, MemberId, Version};
 use crate::message::{
-    AdminCommand, AdminReply, Difference, GroupId, HookReport, Impairment, Message, Progress, Report, Unservable,
+    AdminCommand, AdminReply, GroupId, HookReport, Impairment, Message, Progress, Report, Unservable,
 };
 use crate::partition::PartitionState;
 use crate::rules::{Rule, enforced};
-use crate::table::Table;
 use crate::time::Time;
 
 /// Retry interval for addresses that the kernel rejected, for example because memory was short or a module
@@ -708,90 +708,6 @@ impl Member {
         }
     }
 
-    /// Updates the report if the table or the local state has changed.
-    fn update_report(&mut self) {
-        let group = self.active();
-        let basis = (group.table.version, group.id, group.table.config);
-        let config_changed = self.report.config != self.config.id || self.report.number == 0;
-        // The report depends on the table's addresses only where the configurations differ. The same commit
-        // may have different effective content on two members, so each new configuration of the table is
-        // compared once.
-        let config_differs = basis.2 != self.config.id || basis.2 != self.report_basis.2;
-        let table_changed = basis != self.report_basis && (config_differs || !self.conflicts.is_empty());
-        if !self.report_stale && !config_changed && !table_changed {
-            return;
-        }
-        self.report_stale = false;
-        self.report_basis = basis;
-        let table = &self.partition.group().unwrap_or(&self.cluster).table;
-        self.conflicts.retain(|address| {
-            let mine = |owner| owner == Some(self.me);
-            table
-                .entries
-                .get(address)
-                .is_some_and(|entry| entry.conflict.is_some() || entry.probe_first && mine(entry.owner))
-        });
-        let mut unservable = BTreeMap::new();
-        let mut differences = BTreeMap::new();
-        for (address, replicated) in table.spec.vips.iter().filter(|_| !self.config.external_witness) {
-            match self.config.spec.vips.get(address).filter(|_| !self.config.remote_vips.contains(address)) {
-                // A newer local configuration may have dropped the address. It stays until the table drops it
-                // as well.
-                None if self.config.id.can_replace(table.config) && self.held.contains(*address) => {}
-                None => {
-                    unservable.insert(*address, Unservable::Unknown);
-                }
-                Some(mine) if mine.name != replicated.name => {
-                    differences.insert(*address, Difference::Name);
-                }
-                Some(mine) if mine.services != replicated.services => {
-                    differences.insert(*address, Difference::Services);
-                }
-                Some(mine) if mine.placement.differs_in_preference(replicated.placement) => {
-                    differences.insert(*address, Difference::Preference);
-                }
-                Some(_) => {}
-            }
-        }
-        unservable.extend(self.unservable.iter().map(|(address, reason)| (*address, *reason)));
-        unservable.extend(self.rejected_by_kernel.iter().map(|address| (*address, Unservable::Refused)));
-        unservable.extend(self.conflicts.iter().map(|address| (*address, Unservable::Conflict)));
-        let mut impaired = self.impaired.clone();
-        for address in &self.shared {
-            impaired.entry(*address).or_insert(Impairment::Shared);
-        }
-        let mut ranking_checks = self.config.ranking_checks.clone();
-        ranking_checks.retain(|name, _| self.failing_checks.contains(name));
-        let number = self.report.number;
-        let mut report = Report {
-            number,
-            config: self.config.id,
-            unservable,
-            failed_checks: self
-                .failing_checks
-                .iter()
-                .filter(|name| !ranking_checks.contains_key(*name))
-                .cloned()
-                .collect(),
-            differences,
-            impaired,
-            ranking_checks,
-            hooks: self.hook_report.clone(),
-            unproven_checks: self.unproven_checks(),
-        };
-        if number == 0 || report != *self.report {
-            report.number += 1;
-            self.report = Arc::new(report);
-            self.scan_due = true;
-            (self.scanned.due, self.scanned.installed) = (false, false);
-        }
-    }
-
-    fn unproven_checks(&self) -> BTreeSet<String> {
-        let of_owner = self.config.ranking_checks.iter().filter(|(_, rank)| **rank == CheckRank::Owner);
-        of_owner.map(|(name, _)| name).filter(|name| !self.proven_checks.contains(*name)).cloned().collect()
-    }
-
     /// Finishes the shutdown once this member holds nothing and does not lead work in progress.
     fn finish_shutdown(&mut self, now: Time, out: &mut Vec<Action>) {
         if !self.leaving || self.left || !self.held.is_empty() {
@@ -810,121 +726,5 @@ impl Member {
             out.push(Action::Send(member, Message::Departed(self.incarnation)));
         }
         out.push(Action::Left);
-    }
-}
-
-/// The table's version, and the report numbers of the leader and of the other members.
-pub type KnownVersions = (Version, u64, Vec<(MemberId, u64)>);
-
-/// Queries for the daemon. Those that evaluate the assignment return `None` unless this member leads.
-impl Member {
-    pub fn id(&self) -> MemberId {
-        self.me
-    }
-
-    pub fn incarnation(&self) -> Incarnation {
-        self.incarnation
-    }
-
-    /// The table in use.
-    pub fn table(&self) -> &Table {
-        &self.active().table
-    }
-
-    /// The newest version known to be committed.
-    pub fn commit(&self) -> Version {
-        self.active().commit
-    }
-
-    pub fn leadership(&self) -> Option<Term> {
-        self.active().leadership()
-    }
-
-    /// The end of the lease, unless it has expired.
-    pub fn lease(&self) -> Option<Time> {
-        (!self.lease_expired && self.lease != Time::ZERO).then_some(self.lease)
-    }
-
-    /// The members of the partition in which it serves without a quorum. An address may then have two owners.
-    pub fn partition(&self) -> Option<&BTreeSet<MemberId>> {
-        self.partition.group().map(|group| &group.table.header.electorate.voters)
-    }
-
-    /// All addresses that it holds, including those being added or removed.
-    pub fn held(&self) -> impl Iterator<Item = IpAddr> {
-        self.held.addresses()
-    }
-
-    pub fn explain(&self, now: Time, address: IpAddr) -> Option<Explanation> {
-        let (state, units) = self.cluster_state(now)?;
-        explain::explain(&state, &units, address)
-    }
-
-    pub fn explain_all(&self, now: Time) -> Option<Vec<Explanation>> {
-        let (state, units) = self.cluster_state(now)?;
-        Some(explain::explain_all(&state, &units))
-    }
-
-    /// The configuration that each member has reported.
-    pub fn configurations(&self) -> Option<BTreeMap<MemberId, ConfigId>> {
-        let mut reported = self.active().leader()?.configurations();
-        reported.insert(self.me, self.config.id);
-        Some(reported)
-    }
-
-    /// Members that acknowledge heartbeats and do not get tables: long messages do not reach them.
-    pub fn deaf_members(&self) -> Vec<MemberId> {
-        self.active().leader().map(|leader| leader.deaf_members()).unwrap_or_default()
-    }
-
-    pub fn problems(&self, now: Time) -> Option<BTreeMap<IpAddr, Problem>> {
-        let (state, _) = self.cluster_state(now)?;
-        Some(explain::problems(&state))
-    }
-
-    /// The versions behind [`Member::problems`]: while they do not change, no new problem arises.
-    pub fn known_versions(&self) -> Option<KnownVersions> {
-        let group = self.active();
-        Some((group.table.version, self.report.number, group.leader()?.reports()))
-    }
-
-    /// Whether every address has its target owner, the table is committed, and nothing is in transit.
-    pub fn is_converged(&self, now: Time) -> Option<bool> {
-        let group = self.active();
-        let (state, units) = self.cluster_state(now)?;
-        let leader = group.leader()?;
-        let busy = leader.has_pending_work(group.commit, &group.table);
-        Some(!busy && explain::is_converged(&state, &units, leader.is_rebalancing(&group.table)))
-    }
-
-    /// How well a member can serve an address; if it can serve that well, the unit that the address leads.
-    pub fn eligibility(&self, now: Time, member: MemberId, address: IpAddr) -> Option<Eligibility> {
-        let (state, units) = self.cluster_state(now)?;
-        let status = state.members.iter().find(|status| status.id == member)?;
-        Some(match (state.eligibility(status, address), units.binary_search_by_key(&address, |unit| unit.primary)) {
-            (Eligibility::Eligible, Ok(unit)) => state.weakest(status, &units[unit]).1,
-            (own, _) => own,
-        })
-    }
-
-    /// Whether this member has installed the address, or is acquiring it.
-    pub fn holds(&self, address: IpAddr) -> bool {
-        self.held.is_kept(address)
-    }
-
-    /// The current report, sent or not.
-    pub fn report(&self) -> &Report {
-        &self.report
-    }
-
-    /// Which addresses would move if a member were lost.
-    pub fn simulate_loss(&self, now: Time, lost: MemberId) -> Option<Vec<Change>> {
-        let (state, units) = self.cluster_state(now)?;
-        Some(explain::after_loss(&state, &units, lost))
-    }
-
-    fn cluster_state(&self, now: Time) -> Option<(ClusterState<'_>, Arc<Vec<crate::assign::Unit>>)> {
-        let group = self.active();
-        group.leader()?.cluster_state(now, self.me, &group.table)
     }
 }

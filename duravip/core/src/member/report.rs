@@ -1,0 +1,94 @@
+//! What a member tells the leader: which addresses it cannot serve, and where its configuration differs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::Member;
+use crate::config::CheckRank;
+use crate::message::{Difference, Impairment, Report, Unservable};
+
+impl Member {
+    /// Updates the report if the table or the local state has changed.
+    pub(super) fn update_report(&mut self) {
+        let group = self.active();
+        let basis = (group.table.version, group.id, group.table.config);
+        let config_changed = self.report.config != self.config.id || self.report.number == 0;
+        // The report depends on the table's addresses only where the configurations differ. The same commit
+        // may have different effective content on two members, so each new configuration of the table is
+        // compared once.
+        let config_differs = basis.2 != self.config.id || basis.2 != self.report_basis.2;
+        let table_changed = basis != self.report_basis && (config_differs || !self.conflicts.is_empty());
+        if !self.report_stale && !config_changed && !table_changed {
+            return;
+        }
+        self.report_stale = false;
+        self.report_basis = basis;
+        let table = &self.partition.group().unwrap_or(&self.cluster).table;
+        self.conflicts.retain(|address| {
+            let mine = |owner| owner == Some(self.me);
+            table
+                .entries
+                .get(address)
+                .is_some_and(|entry| entry.conflict.is_some() || entry.probe_first && mine(entry.owner))
+        });
+        let mut unservable = BTreeMap::new();
+        let mut differences = BTreeMap::new();
+        for (address, replicated) in table.spec.vips.iter().filter(|_| !self.config.external_witness) {
+            match self.config.spec.vips.get(address).filter(|_| !self.config.remote_vips.contains(address)) {
+                // A newer local configuration may have dropped the address. It stays until the table drops it
+                // as well.
+                None if self.config.id.can_replace(table.config) && self.held.contains(*address) => {}
+                None => {
+                    unservable.insert(*address, Unservable::Unknown);
+                }
+                Some(mine) if mine.name != replicated.name => {
+                    differences.insert(*address, Difference::Name);
+                }
+                Some(mine) if mine.services != replicated.services => {
+                    differences.insert(*address, Difference::Services);
+                }
+                Some(mine) if mine.placement.differs_in_preference(replicated.placement) => {
+                    differences.insert(*address, Difference::Preference);
+                }
+                Some(_) => {}
+            }
+        }
+        unservable.extend(self.unservable.iter().map(|(address, reason)| (*address, *reason)));
+        unservable.extend(self.rejected_by_kernel.iter().map(|address| (*address, Unservable::Refused)));
+        unservable.extend(self.conflicts.iter().map(|address| (*address, Unservable::Conflict)));
+        let mut impaired = self.impaired.clone();
+        for address in &self.shared {
+            impaired.entry(*address).or_insert(Impairment::Shared);
+        }
+        let mut ranking_checks = self.config.ranking_checks.clone();
+        ranking_checks.retain(|name, _| self.failing_checks.contains(name));
+        let number = self.report.number;
+        let mut report = Report {
+            number,
+            config: self.config.id,
+            unservable,
+            failed_checks: self
+                .failing_checks
+                .iter()
+                .filter(|name| !ranking_checks.contains_key(*name))
+                .cloned()
+                .collect(),
+            differences,
+            impaired,
+            ranking_checks,
+            hooks: self.hook_report.clone(),
+            unproven_checks: self.unproven_checks(),
+        };
+        if number == 0 || report != *self.report {
+            report.number += 1;
+            self.report = Arc::new(report);
+            self.scan_due = true;
+            (self.scanned.due, self.scanned.installed) = (false, false);
+        }
+    }
+
+    fn unproven_checks(&self) -> BTreeSet<String> {
+        let of_owner = self.config.ranking_checks.iter().filter(|(_, rank)| **rank == CheckRank::Owner);
+        of_owner.map(|(name, _)| name).filter(|name| !self.proven_checks.contains(*name)).cloned().collect()
+    }
+}
