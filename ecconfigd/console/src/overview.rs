@@ -17,8 +17,8 @@ use ecconfigd_api::terms::coarse;
 use maud::{Markup, html};
 use serde::Serialize;
 
-pub(super) use self::arrivals::arrival_words;
 use self::arrivals::{Arrival, newest_commits};
+pub(super) use self::arrivals::{arrival_words, is_reverted};
 pub(super) use self::programs::DaemonSummary;
 use self::programs::{Coverage, Lag, LatestSummary, Owned, heard};
 use super::frame::{Page, Section};

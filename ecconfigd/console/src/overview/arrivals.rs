@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::api::{Head, LogEntry, NodeInfo, RepoInfo};
+use cluster::api::{Head, LogEntry, NodeInfo, RepoInfo, RolloutStage, RolloutSummary};
 use cluster::client::escape;
 use ecconfigd_api::terms::AGENT;
 use futures::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
-use crate::parts::{ago, authorship, commit_link, subject};
+use crate::parts::{Tone, ago, authorship, badge, commit_link, subject};
 use crate::visit::Visit;
 
 /// Commits on the page, of all repositories together.
@@ -23,6 +23,8 @@ pub(super) struct Arrival {
     commit: LogEntry,
     #[serde(flatten)]
     count: Count,
+    /// The cluster has taken it back, so a node at a later revision does not run it.
+    reverted: bool,
 }
 
 #[derive(Default, Serialize)]
@@ -44,7 +46,7 @@ pub(super) async fn newest_commits(visit: &Visit, repos: &[RepoInfo], nodes: &[N
     let mut commits: Vec<(String, LogEntry)> = all.collect();
     commits.sort_by(|(_, one), (_, other)| other.time.cmp(&one.time));
     commits.truncate(COMMITS);
-    commits.into_iter().map(|(repo, commit)| arrival(repo, commit, nodes)).collect()
+    join_all(commits.into_iter().map(|(repo, commit)| arrival(visit, repo, commit, nodes))).await
 }
 
 async fn log(visit: &Visit, repo: &str) -> Vec<LogEntry> {
@@ -52,8 +54,15 @@ async fn log(visit: &Visit, repo: &str) -> Vec<LogEntry> {
     visit.get(&path).await.unwrap_or_default()
 }
 
-fn arrival(repo: String, commit: LogEntry, nodes: &[NodeInfo]) -> Arrival {
-    Arrival { count: count(&repo, commit.revision.unwrap_or(u64::MAX), nodes), repo, commit }
+async fn arrival(visit: &Visit, repo: String, commit: LogEntry, nodes: &[NodeInfo]) -> Arrival {
+    let revision = commit.revision.unwrap_or(u64::MAX);
+    let path = format!("/api/v1/repos/{}/rollouts?after={}&upto={revision}", escape(&repo), revision.saturating_sub(1));
+    let summaries: Vec<RolloutSummary> = visit.get(&path).await.unwrap_or_default();
+    Arrival { count: count(&repo, revision, nodes), reverted: summaries.iter().any(is_reverted), repo, commit }
+}
+
+pub(crate) fn is_reverted(summary: &RolloutSummary) -> bool {
+    summary.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted)
 }
 
 /// Such as `on 2 of 3, 1 failed`.
@@ -105,6 +114,9 @@ pub(super) fn list(commits: &[Arrival]) -> Markup {
 
 impl Arrival {
     fn progress(&self) -> Markup {
+        if self.reverted {
+            return html! { span.progress { (badge(Tone::Bad, "reverted")) } };
+        }
         html! {
             span.progress {
                 @if self.count.nodes > 0 {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::stage_badge;
 use crate::frame::{Page, Section};
-use crate::overview::arrival_words;
+use crate::overview::{arrival_words, is_reverted};
 use crate::parts::{Tone, ago, authorship, badge, subject, with_code};
 use crate::visit::Visit;
 
@@ -97,7 +97,6 @@ impl Page for History {
 
 impl History {
     fn row(&self, Entry { summary, commit, arrival }: &Entry) -> Markup {
-        let is_reverted = summary.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted);
         // Without rings, "done" says only that the revision was sent.
         let stages = summary.subclusters.iter().filter(|stage| !stage.at_once || stage.state != RolloutStage::Done);
         html! {
@@ -113,7 +112,7 @@ impl History {
                         }
                     }
                     @if summary.unconfirmed { (badge(Tone::Busy, "unconfirmed")) " " }
-                    @if !is_reverted { span.reason { (arrival) } }
+                    @if !is_reverted(summary) { span.reason { (arrival) } }
                 }
             }
         }
