@@ -191,6 +191,9 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
         Some(Rollout { repo, revision, .. }) => {
             format!("`eccfg rollout {revision} --repo {repo}` shows whether the cluster reverts it")
         }
+        None if rollouts.iter().any(|rollout| rollout.confirm_within.is_some()) => format!(
+            "`eccfg status --node {first}` shows more; the change is not confirmed, and `eccfg rollout abort` reverts it now"
+        ),
         None => {
             let remedy = node.failure.as_ref().map(|failure| format!("; {}", failure.remedy(first)));
             format!("`eccfg status --node {first}` shows more{}", remedy.unwrap_or_default())
