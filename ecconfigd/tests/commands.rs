@@ -14,7 +14,7 @@ async fn wrong_commands_are_refused_with_a_hint() {
         (json!({"command": "version", "nodes": ["n2"]}), "no node n2", "did you mean n1?"),
         (json!({"command": "version", "subcluster": "east"}), "no node is selected", "eccfg node list"),
         (json!({"command": "version", "label": "rack-a"}), "no node is selected", "eccfg node list"),
-        (json!({"command": "version", "timeout": "0s"}), "the timeout", ""),
+        (json!({"command": "version", "timeout": "0s"}), "timeout must be", ""),
     ] {
         let refused = problem(server.post("/api/v1/commands", &body).await).await;
         assert_eq!(refused["status"], 422, "{body}: {refused}");

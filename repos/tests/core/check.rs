@@ -214,7 +214,7 @@ fn malformed_commits_and_tags_are_refused() {
     assert!(problem("commit", commit("A")).contains("without an address"));
     let tag = |kind: &str| format!("object {good}\ntype {kind}\ntag v1\ntagger {who}\n\nm\n");
     assert_eq!(problem("tag", tag("commit")), "");
-    assert!(problem("tag", tag("tree")).contains("another type"));
+    assert!(problem("tag", tag("tree")).contains("its type differs"));
     assert!(problem("tag", format!("object {good}\ntype commit\n\n")).contains("no name"));
 }
 

@@ -170,7 +170,7 @@ mod tests {
             ("[[ring]]\npercent = 101\n", 2, "1 to 100"),
             ("[[ring]]\n[[ring]]\npercent = 5\n", 1, "all nodes that are left"),
             ("[[ring]]\nname = \"a\"\npercent = 1\n[[ring]]\nname = \"a\"\n", 5, "two rings"),
-            ("[[ring]]\ntimeout = \"0s\"\n", 2, "no time"),
+            ("[[ring]]\ntimeout = \"0s\"\n", 2, "more than 0s"),
         ] {
             let findings = RolloutPolicy::parse(text.as_bytes()).unwrap_err();
             let shown = findings.to_string();
