@@ -44,6 +44,7 @@ impl Author {
         self.check_page();
         self.fill("Text", "port = 25\n");
         browser.wait_for("This can be committed");
+        self.fill("Message", "A port for web");
         browser.choose("Add to change");
         browser.wait_for("Your change to default");
 
@@ -65,6 +66,7 @@ impl Author {
         self.check_page();
         assert_eq!(self.file("default/web/data"), None);
         self.commit();
+        browser.wait_for("A port for web");
         assert_eq!(self.file("default/web/port.j2").unwrap(), "port\n\t{{ vars.port }}\n");
         assert_eq!(self.file("default/web/data").unwrap(), "\0\r\n");
     }

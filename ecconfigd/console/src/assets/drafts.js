@@ -18,6 +18,7 @@ class Drafts {
   constructor(notice) {
     this.notice = notice;
     this.prefix = `drafts ${JSON.stringify([notice.dataset.account, notice.dataset.repo])} `;
+    this.choicesKey = `choices of ${this.prefix}`;
     this.address = `/configuration/${notice.dataset.repo}`;
   }
 
@@ -74,9 +75,24 @@ class Drafts {
     this.notice.hidden = !others.length;
   }
 
+  // The message and the time for a confirmation go from form to form, until a commit or the end of all drafts.
+  keepChoices(form) {
+    if (!this.all().length) localStorage.removeItem(this.choicesKey);
+    const fields = ['message', 'confirm'].map(name => form.elements[name]).filter(Boolean);
+    const kept = JSON.parse(localStorage.getItem(this.choicesKey)) ?? {};
+    for (const field of fields) {
+      field.value ||= kept[field.name] ?? '';
+      field.addEventListener('input', () => {
+        kept[field.name] = field.value;
+        localStorage.setItem(this.choicesKey, JSON.stringify(kept));
+      });
+    }
+  }
+
   // The drafts end when the server leads to their commit, unless they were edited meanwhile.
   expectCommit(drafts) {
     sessionStorage.setItem('committing', JSON.stringify(drafts.map(draft => [this.key(draft), draft])));
+    sessionStorage.setItem('choices', this.choicesKey);
   }
 
   static settleCommit() {
@@ -86,6 +102,7 @@ class Drafts {
     sessionStorage.removeItem('committing');
     const wasLed = performance.getEntriesByType('navigation')[0]?.redirectCount > 0;
     if (!wasLed || !/^\/configuration\/[^/]+\/commit\//.test(location.pathname)) return;
+    if (sent.length) localStorage.removeItem(sessionStorage.getItem('choices'));
     for (const [key, draft] of sent) {
       const stored = JSON.parse(localStorage.getItem(key));
       if (['kind', 'to', 'text'].every(field => stored?.[field] === draft[field])) localStorage.removeItem(key);

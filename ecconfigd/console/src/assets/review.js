@@ -211,6 +211,7 @@ class TextDraft {
 function startReview(drafts) {
   const form = one('form.review');
   const review = form && new Review(form, drafts);
+  if (form) drafts.keepChoices(form);
   if (one('#draft-list')) return listDrafts(drafts, review);
   if (form?.elements.text) return new TextDraft(review, drafts);
   addEventListener('pageshow', () => drafts.mention());
