@@ -55,12 +55,21 @@ impl Blocks {
     }
 
     fn adding(&self, visit: &Visit, block: Block) -> Result<(Question, String), ApiError> {
-        let duration = self.wanted.duration.parse::<HumanDuration>().map_err(invalid)?.to_string();
-        let address = block_name(block);
+        let duration = self.wanted.duration.parse::<HumanDuration>().map_err(invalid)?;
+        if duration.get().is_zero() {
+            return Err(invalid("a block must last longer than 0s"));
+        }
+        let (address, duration) = (block_name(block), duration.to_string());
         let mut effects = vec![
-            format!("`{address}` is on the list of blocks of the subcluster {} for {duration}.", self.subcluster),
+            format!(
+                "`{address}` is on the list of blocks of the subcluster {} for {duration}, unless it contains a protected address.",
+                self.subcluster
+            ),
             "Nodes that have `firewall = true` in `cidr.toml` drop its new connections.".to_owned(),
         ];
+        if let Some(former) = self.blocks.iter().find(|info| info.by_hand && name(info) == address) {
+            effects.push(format!("This replaces its present block, which lasts until {}.", former.until));
+        }
         let own = visit.connection.remote.ip().to_canonical().to_string();
         if own.parse::<Block>().is_ok_and(|own| block.contains(&own)) {
             effects.push(format!("This includes {own}, the address from which you use the console."));

@@ -177,10 +177,15 @@ impl Tree {
     fn actions(&self, visit: &Visit) -> Markup {
         let repo = self.repo.as_str();
         let may_write = !self.path.is_empty() && visit.may(Action::WritePath(&self.repo, self.path.as_bytes()));
+        let may_add = may_write
+            || self.path.is_empty()
+            || self.entries.iter().any(|entry| visit.may(Action::WritePath(&self.repo, entry.path.as_bytes())));
         html! {
             span.actions.of-directory {
-                a.button href={ (repo_address(repo, "edit")) "?directory=" (escape(&self.path)) } { "New file" }
-                a.button.with-script href={ (repo_address(repo, "change")) "?directory=" (escape(&self.path)) } { "Upload" }
+                @if may_add {
+                    a.button href={ (repo_address(repo, "edit")) "?directory=" (escape(&self.path)) } { "New file" }
+                    a.button.with-script href={ (repo_address(repo, "change")) "?directory=" (escape(&self.path)) } { "Upload" }
+                }
                 @if may_write { (rename_and_delete(repo, &self.path)) }
             }
         }

@@ -51,7 +51,13 @@ impl Search {
     /// Adds the time that a search begins at if its user has named none.
     pub(super) fn limited(mut self) -> Self {
         if !self.find.is_empty() && self.since.trim().is_empty() {
-            self.since = if self.mode == TRACE { format!("{TRACED_DAYS}d") } else { SEARCHED.into() };
+            let is_trace = self.mode == TRACE;
+            self.since = match self.until.trim() {
+                "" if is_trace => format!("{TRACED_DAYS}d"),
+                "" => SEARCHED.into(),
+                // Only logd reads the other forms of a time, so such a search begins with the oldest line.
+                until => days_before(until, if is_trace { TRACED_DAYS } else { 1 }).unwrap_or_default(),
+            };
         }
         self
     }
@@ -177,6 +183,9 @@ mod tests {
             search("x", "3", "").limited().command("web"),
             format!("{grep} --context=3 --node=n1 --since=24h -- x web")
         );
+        for (until, since) in [("2026-12-24T03:00:00Z", "2026-12-23T03:00:00Z"), ("3d", "")] {
+            assert_eq!(Search { until: until.into(), ..search("x", "", "") }.limited().since, since);
+        }
         assert_eq!(search("", "", "").before("21:40"), "?node=n1&since=24h&until=21%3A40");
         let earlier = search("", "", "").before("2026-12-24T03:47:40.1Z");
         assert!(earlier.starts_with("?node=n1&since=2026-12-23T03"), "{earlier}");

@@ -86,6 +86,9 @@ fn section(file: &File<'_>, shown: usize, single: Option<&str>) -> Markup {
         details.diff open {
             summary { code { (revealed(&file.path)) } (facts(file)) }
             @for remark in &file.remarks { p { (revealed(remark)) } }
+            @if file.lines[..shown].iter().any(|line| line.contains(char::REPLACEMENT_CHARACTER)) {
+                p { "Bytes that are not UTF-8 appear as �, so lines that look alike may differ. " code { "git diff" } " shows the bytes." }
+            }
             (rows(&file.lines[..shown]))
             @if shown < file.lines.len() {
                 p {

@@ -105,13 +105,16 @@ fn first_number(header: &str, sign: char) -> Option<usize> {
     header.split_once(sign)?.1.split([',', ' ']).next()?.parse().ok()
 }
 
-/// Pairs each removed line with the next added line that resembles it.
+/// Pairs each removed line with the next added line that resembles it. If both are equally many, each line was
+/// most likely edited in its place.
 fn mark_block(block: &mut [Row<'_>]) {
     let Some(first_added) = block.iter().position(|row| row.sign == "+") else { return };
     let (removed, added) = block.split_at_mut(first_added);
     let mut unpaired = 0;
-    for old in removed {
-        let candidates = added.iter_mut().enumerate().skip(unpaired).take(CANDIDATES);
+    let in_place = removed.len() == added.len();
+    for (place, old) in removed.iter_mut().enumerate() {
+        let (first, count) = if in_place { (place, 1) } else { (unpaired, CANDIDATES) };
+        let candidates = added.iter_mut().enumerate().skip(first).take(count);
         for (index, new) in candidates {
             if let Some(marks) = differing_words(without_return(old.text), without_return(new.text)) {
                 (old.marks, new.marks) = marks;
