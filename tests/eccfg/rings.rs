@@ -68,6 +68,25 @@ fn abort_takes_the_revision_that_it_names() {
 }
 
 #[test]
+fn rollout_names_the_changes_behind_a_revert() {
+    let node = node_with_ring("n1", "1h");
+    let first = node.commit(&[("web", "second")]);
+    node.wait_healthy(first);
+    let second = node.server.commit("default", "Waits", &[("default/motd", "one\n")]).unwrap().revision;
+    let shows =
+        |words: String| eventually(&words, || ok(&mut eccfg(&node, &["rollout"])).contains(&words).then_some(()));
+    let third = node.commit(&[("web", "third")]);
+    let fourth = node.server.commit("default", "Waits", &[("default/issue", "one\n")]).unwrap().revision;
+    ok(&mut eccfg(&node, &["rollout", "promote"]));
+    shows(format!("brings r{second}, r{third}, r{fourth}\n"));
+    ok(&mut eccfg(&node, &["rollout", "abort", &fourth.to_string()]));
+    shows(format!("brings r{second}, r{third}\n"));
+    assert!(fails(&mut eccfg(&node, &["rollout", "abort", &(fourth + 1).to_string()])).contains("without a revision"));
+    ok(&mut eccfg(&node, &["rollout", "abort"]));
+    shows(format!("Revision {third} of default was stopped and reverted"));
+}
+
+#[test]
 fn resume_keeps_no_revision_that_can_be_reverted() {
     let node = node_with_ring("n1", "1h");
     let first = node.commit(&[("web", "second")]);

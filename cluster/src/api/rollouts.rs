@@ -72,6 +72,9 @@ pub struct Rollout {
     /// That time does not run, because a restore has paused it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirm_paused: bool,
+    /// It is confirmed for the rings so far, and needs another confirmation in the next ring.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confirm_again: bool,
     /// Whether the caller may confirm it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_confirm: bool,
@@ -156,6 +159,10 @@ pub struct SubclusterRollout {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
     pub hold_left: Option<HumanDuration>,
+    /// While its rollout runs: all revisions of the repository that it brings, except the cluster's own commits and
+    /// those that are reverted. Stopping the rollout reverts these.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<u64>,
 }
 
 /// A revision in the history of rollouts.

@@ -198,6 +198,7 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
         at_once: true,
         rings: vec![all],
         hold_left: None,
+        changes: Vec::new(),
     }]
 }
 
@@ -237,6 +238,10 @@ fn show(
     if stage.state == RolloutStage::Reverted {
         // Its nodes have other revisions now.
         return Ok(());
+    }
+    if stage.changes.iter().any(|change| *change != rollout.revision) {
+        let names: Vec<String> = stage.changes.iter().map(|change| format!("r{change}")).collect();
+        cx.ui.line(format!("  Its rollout brings {}", names.join(", ")))?;
     }
     let width = stage.rings.iter().map(|ring| ring.name.len()).max().unwrap_or_default();
     for ring in &stage.rings {

@@ -229,6 +229,14 @@ impl Progress {
                 "Subcluster " b { (subcluster.subcluster) } " " (stage_badge(subcluster))
                 @if let Some(reason) = &subcluster.reason { " " (with_code(reason)) }
             }
+            @if subcluster.changes.iter().any(|change| *change != self.rollout.revision) {
+                p {
+                    "This rollout brings "
+                    @for change in &subcluster.changes {
+                        span.item { a href=(repo_address(&self.rollout.repo, &format!("commit/{change}"))) { "r" (change) } }
+                    }
+                }
+            }
             ol.rings { @for ring in &subcluster.rings { (self.ring(subcluster, ring)) } }
             (self.steps(visit, steps))
         }
@@ -275,7 +283,7 @@ impl Progress {
     }
 }
 
-fn stage_badge(stage: &SubclusterRollout) -> Markup {
+pub(super) fn stage_badge(stage: &SubclusterRollout) -> Markup {
     let tone = match stage.state {
         RolloutStage::Waiting if !stage.blocked => Tone::Plain,
         RolloutStage::Running => Tone::Busy,
@@ -326,6 +334,9 @@ fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Markup {
 /// What is left of the time for a confirmation, if the commit needs one.
 pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Markup {
     html! {
+        @if rollout.confirm_again {
+            p.note { "This commit is confirmed for the rings so far. Confirm it again in the next ring, or the cluster reverts it." }
+        }
         @if let Some(left) = rollout.confirm_within {
             div.note {
                 @if rollout.confirm_paused {

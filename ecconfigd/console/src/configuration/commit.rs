@@ -1,7 +1,7 @@
 //! One commit: what it changed, and what became of it on the nodes.
 
 use axum::response::Response;
-use cluster::api::{CommitDetail, NodeHealth, NodeInfo, Rollout};
+use cluster::api::{CommitDetail, NodeHealth, NodeInfo, Rollout, RolloutStage};
 use cluster::client::escape;
 use ecconfigd_api::accounts::Action;
 use ecconfigd_api::extract::{Path, Query};
@@ -14,8 +14,10 @@ use serde::Serialize;
 use super::effect::{Tab, tabbed};
 use super::{api_address, rollback};
 use crate::frame::{Page, Section};
-use crate::parts::{ago, authorship, breadcrumbs, commit_name, heard, revealed, state_badge, state_in, subject};
-use crate::rollouts::confirmation;
+use crate::parts::{
+    ago, authorship, breadcrumbs, commit_name, heard, revealed, state_badge, state_in, subject, with_code,
+};
+use crate::rollouts::{confirmation, stage_badge};
 use crate::visit::Visit;
 
 /// Nodes that are named. Those with a problem come first, and the overview has the others.
@@ -149,14 +151,28 @@ fn nodes(rollout: &Rollout) -> Markup {
         .filter(|(_, node)| node.state != NodeHealth::Healthy || !node.warnings.is_empty())
         .collect();
     others.sort_by_key(|(_, node)| node.state.is_pending());
+    // `nodes` has only the rings that have begun.
+    let stages: Vec<_> = rollout.subclusters.iter().filter(|stage| stage.state != RolloutStage::Done).collect();
+    let to_come =
+        stages.iter().flat_map(|stage| &stage.rings).filter(|ring| !ring.reached).flat_map(|ring| &ring.nodes);
+    let all = rollout.nodes.len() + to_come.filter(|name| !rollout.nodes.contains_key(*name)).count();
+    let is_reverted = stages.iter().any(|stage| stage.state == RolloutStage::Reverted);
+    others.retain(|(_, node)| !is_reverted || node.failure.is_some());
     html! {
         section aria-labelledby="nodes" {
             h2 #nodes { "On the nodes" }
-            @if rollout.nodes.is_empty() { p.empty { "No node with an agent follows this repository." } }
-            @else {
+            @for stage in &stages {
+                p {
+                    a href={ "/rollouts/" (escape(&rollout.repo)) "/" (rollout.revision) } { "Rollout in " (stage.subcluster) }
+                    " " (stage_badge(stage))
+                    @if let Some(reason) = &stage.reason { " " (with_code(reason)) }
+                }
+            }
+            @if all == 0 && stages.is_empty() { p.empty { "No node with an agent follows this repository." } }
+            @if all > 0 && !is_reverted {
                 p.progress {
-                    meter min="0" max=(rollout.nodes.len()) value=(healthy) aria-label="Nodes that run it" {}
-                    " " (healthy) " of " (rollout.nodes.len()) " run it"
+                    meter min="0" max=(all) value=(healthy) aria-label="Nodes that run it" {}
+                    " " (healthy) " of " (all) " run it"
                 }
             }
             @if let Some(note) = rollout.unused_note() { p.hint { "Note: " (note) "." } }

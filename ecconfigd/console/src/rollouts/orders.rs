@@ -1,5 +1,7 @@
 //! Pauses, resumes, promotes, aborts and confirms. The steps that change nodes ask first.
 
+use std::collections::BTreeSet;
+
 use axum::response::{IntoResponse as _, Redirect, Response};
 use cluster::api::{
     AbortRequest, ConfirmRequest, NodeInfo, Rollout, RolloutAction, RolloutRequest, RolloutRing, RolloutStage,
@@ -11,7 +13,7 @@ use ecconfigd_api::problem::{ApiError, Code};
 use ecconfigd_api::terms::RepoName;
 use http::Method;
 
-use super::progress;
+use super::{Progress, progress};
 use crate::parts::{repo_address, subject};
 use crate::question::Question;
 use crate::submission::Submission;
@@ -36,24 +38,28 @@ pub(crate) async fn change(
         "promote" => RolloutAction::Promote,
         _ => return Err(ApiError::new(Code::Invalid, "the form names no step")),
     };
+    let mut aborted = AbortRequest { revision };
     if action != RolloutAction::Pause {
         let revision = revision.ok_or_else(|| ApiError::new(Code::Invalid, "the form names no revision"))?;
-        let question = question(&visit, repo.as_str(), revision, action).await?;
+        let shown = progress(&visit, repo.as_str(), revision).await?;
+        if brings_others(&shown.rollout) {
+            aborted.revision = None;
+        }
+        let question = question(&visit, &shown, action).await?;
         if let Some(asking) = question.unless_agreed(&visit, &fields, BACK) {
             return Ok(asking);
         }
     }
     if action == RolloutAction::Abort && visit.supports(Feature::Plans).await? {
-        visit.send(Method::POST, &format!("/api/v1/repos/{repo}/abort"), &AbortRequest { revision }).await?;
+        visit.send(Method::POST, &format!("/api/v1/repos/{repo}/abort"), &aborted).await?;
     } else {
         visit.send(Method::POST, &format!("/api/v1/repos/{repo}/rollout"), &RolloutRequest { action }).await?;
     }
     Ok(Redirect::to(BACK).into_response())
 }
 
-async fn question(visit: &Visit, repo: &str, revision: u64, action: RolloutAction) -> Result<Question, ApiError> {
-    let shown = progress(visit, repo, revision).await?;
-    let rollout = &shown.rollout;
+async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Result<Question, ApiError> {
+    let rollout @ Rollout { repo, revision, .. } = &shown.rollout;
     if rollout.confirm_within.is_none() && open_stages(rollout).next().is_none() {
         return Err(ApiError::new(Code::NotPossible, format!("the rollout of r{revision} of {repo} has ended")));
     }
@@ -84,14 +90,31 @@ fn rings_to_come(stage: &SubclusterRollout) -> impl Iterator<Item = &RolloutRing
     stage.rings.iter().filter(|ring| !ring.reached && !ring.nodes.is_empty())
 }
 
+fn changes(rollout: &Rollout) -> BTreeSet<u64> {
+    rollout.subclusters.iter().flat_map(|stage| stage.changes.iter().copied()).collect()
+}
+
+fn brings_others(rollout: &Rollout) -> bool {
+    changes(rollout).iter().any(|change| *change != rollout.revision)
+}
+
 fn aborting(rollout: &Rollout, name: &str) -> Question {
     let Rollout { repo, revision, nodes, .. } = rollout;
+    let changes = changes(rollout);
+    let (numbers, name, difference) = match (changes.first(), changes.last()) {
+        (Some(first), Some(last)) if brings_others(rollout) => {
+            let numbers = changes.iter().map(|change| format!("r{change}")).collect::<Vec<_>>().join(", ");
+            let name = format!("everything in this rollout, including {numbers} of {repo},");
+            (numbers, name, format!("compare?from={}&to={}", first - 1, last.max(revision)))
+        }
+        _ => (format!("r{revision}"), name.to_owned(), format!("commit/{revision}")),
+    };
     let effects = vec![
-        format!("The cluster reverts {name} with a new commit. No further node gets the revision."),
-        "The nodes that have the revision restore their former files, and reload the services concerned.".to_owned(),
+        format!("The cluster reverts {name} with a new commit. No further node gets the change."),
+        "The nodes that have the change restore their former files, and reload the services concerned.".to_owned(),
     ];
-    let difference = Some(repo_address(repo, &format!("commit/{revision}")));
-    Question { action: format!("Revert r{revision}"), effects, nodes: nodes.keys().cloned().collect(), difference }
+    let difference = Some(repo_address(repo, &difference));
+    Question { action: format!("Revert {numbers}"), effects, nodes: nodes.keys().cloned().collect(), difference }
 }
 
 fn promoting(rollout: &Rollout, name: &str) -> Question {

@@ -296,6 +296,12 @@ impl Rollouts<'_> {
     pub fn is_confirmation_paused(self, repo: &RepoName, revision: u64) -> bool {
         rollout::waiting_in(&self.core.view(), repo, revision).is_some_and(|waiting| waiting.is_paused())
     }
+
+    /// Whether the revision is confirmed, but only for the rings that have begun.
+    pub fn is_confirmed_so_far(self, repo: &RepoName, revision: u64) -> bool {
+        rollout::waiting_in(&self.core.view(), repo, revision)
+            .is_some_and(|waiting| waiting.deadline_clock_ms.is_none())
+    }
 }
 
 /// False if a write has certainly made no revision.

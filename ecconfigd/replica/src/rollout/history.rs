@@ -41,6 +41,10 @@ impl fmt::Display for Reverted {
 }
 
 impl Reverted {
+    fn contains(&self, revision: u64) -> bool {
+        self.after < revision && revision <= self.upto
+    }
+
     fn parse(line: &str) -> Option<Self> {
         let (repo, range) = line.strip_prefix(REVERTS_TRAILER)?.split_once(' ')?;
         let (after, upto) = range.split_once("..")?;
@@ -78,14 +82,17 @@ pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<S
         let revision = record.revision;
         if is_by_cluster(view, record) {
             let Some(range) = reverted_by(record) else { continue };
-            // The range may end with a commit of the cluster, which stays.
-            let change = records.iter().rfind(|other| other.revision <= range.upto && !is_by_cluster(view, other));
+            // The range may end with commits of the cluster, and with changes that an earlier revert has taken back.
+            let earlier = records.iter().filter(|other| other.revision < revision && is_by_cluster(view, other));
+            let gone: Vec<Reverted> =
+                earlier.filter(|other| other.revision > range.after).filter_map(reverted_by).collect();
+            let mut changes =
+                records.iter().filter(|other| range.contains(other.revision) && !is_by_cluster(view, other));
+            let change = changes.rfind(|change| !gone.iter().any(|range| range.contains(change.revision)));
             let revision = change.map_or(range.upto, |change| change.revision);
             stops.insert(0, Stop { revision, reason: reason_in(&record.message).to_owned() });
             reverted.push(range);
-        } else if revision <= everywhere
-            && !reverted.iter().any(|range| range.after < revision && revision <= range.upto)
-        {
+        } else if revision <= everywhere && !reverted.iter().any(|range| range.contains(revision)) {
             break;
         }
     }
@@ -111,7 +118,7 @@ pub(super) fn open_changes(
     let reverted: Vec<Reverted> = reverted.filter(|reverted| reverted.repo == *repo).collect();
     by_people.retain(|record| {
         let revision = record.revision;
-        revision <= upto && !reverted.iter().any(|range| range.after < revision && revision <= range.upto)
+        revision <= upto && !reverted.iter().any(|range| range.contains(revision))
     });
     Ok(by_people)
 }

@@ -170,6 +170,10 @@ fn revert_one(state: &State, view: &View, repo: &RepoName, revision: u64, why: S
     if let Some(why) = why_reverted(state, view, repo, revision).map_err(Error::internal)? {
         return Err(Error::NotPossible(format!("r{revision} of {repo} is reverted already: {why}")));
     }
+    if change.is_empty() && running_of(view, repo).iter().any(|(_, _, rollout)| rollout.brings(repo, revision)) {
+        let whole = "`eccfg rollout abort` without a revision reverts the changes that its rollout brings";
+        return Err(Error::NotPossible(format!("r{revision} of {repo} is the cluster's own commit; {whole}")));
+    }
     if change.is_empty() || is_final {
         return Ok(Vec::new());
     }

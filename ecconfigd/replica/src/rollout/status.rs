@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster::api::{RolloutRing, RolloutStage, SubclusterRollout};
 use cluster::units::HumanDuration;
 
-use super::history::why_reverted;
+use super::history::{open_changes, why_reverted};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
 use super::witnesses;
@@ -26,7 +26,18 @@ pub fn stages(
     let concerned = view.targets.keys().filter(|name| repo.is_global() || *name == repo);
     let is_special = |name| reverted.is_some() || obstacle(view, name).is_some();
     let shown = concerned.filter(|name| repo.is_global() || is_special(name) || view.rollouts.contains_key(*name));
-    Ok(shown.map(|name| (name.clone(), status(view, name, repo, revision, reverted.clone()))).collect())
+    let mut stages = BTreeMap::new();
+    for name in shown {
+        let mut stage = status(view, name, repo, revision, reverted.clone());
+        if matches!(stage.state, RolloutStage::Running | RolloutStage::Paused)
+            && let Some(rollout) = view.rollouts.get(name).and_then(|record| record.newest.as_ref())
+        {
+            let changes = open_changes(state, view, repo, rollout.range(repo)).map_err(Error::internal)?;
+            stage.changes = changes.iter().map(|change| change.revision).collect();
+        }
+        stages.insert(name.clone(), stage);
+    }
+    Ok(stages)
 }
 
 /// `reverted` says why the cluster has reverted the revision.
@@ -63,6 +74,7 @@ fn status(
             at_once: true,
             rings,
             hold_left: None,
+            changes: Vec::new(),
         };
     };
     let newest = record.newest.as_ref();
@@ -98,6 +110,7 @@ fn status(
         at_once: false,
         rings,
         hold_left: its.filter(|rollout| rollout.is_running()).and_then(|rollout| hold_left(view, rollout)),
+        changes: Vec::new(),
     }
 }
 

@@ -281,6 +281,7 @@ fn nodes_of(
         subclusters,
         confirm_within,
         confirm_paused: app.core.rollouts().is_confirmation_paused(repo, revision),
+        confirm_again: app.core.rollouts().is_confirmed_so_far(repo, revision),
         may_confirm: false,
         unused,
     };
