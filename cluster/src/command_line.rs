@@ -101,9 +101,8 @@ impl From<ControlError> for Failure {
                 if matches!(refused.code.as_str(), "usage" | "query") { failure.usage() } else { failure }
             }
             ControlError::InUse { .. } | ControlError::Lock(_) => failure.conflict(),
-            ControlError::NotRunning { program, .. } => {
-                failure.hint(format!("start it with {program} run; ECCLUSTER_RUN sets the directory of its socket"))
-            }
+            ControlError::NotRunning { program, .. } => failure
+                .hint(format!("start its unit, or {program} run; ECCLUSTER_RUN sets the directory of its socket")),
             ControlError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
                 failure.hint("only root may do this: try again with sudo")
             }

@@ -230,6 +230,7 @@ fn show(
     let is_missing = |node: &&&RolloutNode| !matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual);
     let state = match (stage.state, nodes.values().filter(is_missing).count()) {
         (RolloutStage::Done, missing @ 1..) => format!("not healthy on {missing} of its nodes"),
+        (RolloutStage::Done, _) if rollout.confirm_within.is_some() => "done, but not confirmed".to_owned(),
         (state, _) => state.to_string(),
     };
     let title = format!("Revision {} of {}{at} is {state}", rollout.revision, rollout.repo);

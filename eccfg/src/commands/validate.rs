@@ -42,6 +42,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         Some(wc) => cx.nodes_if_reachable(wc).await,
         None => None,
     };
+    let lacks_nodes = wc.is_none() && dir.join(".git").exists() && !dir.join("global/cluster.toml").exists();
     let is_lenient = args.lenient;
     let (report, newly_refused) = blocking(move || -> Result<_, CommandError> {
         let check = |committed| gate::check_whole(&dir, &subcluster, committed, nodes.clone());
@@ -66,6 +67,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         )?;
     } else {
         show_notes(&report.notes, cx);
+        if lacks_nodes && !report.notes.is_empty() {
+            cx.ui.note("this clone has no global/cluster.toml, so notes about unknown nodes and groups may be wrong");
+        }
         for finding in &report.findings {
             cx.ui.line(finding_line(finding))?;
             if let Some(hint) = &finding.hint {

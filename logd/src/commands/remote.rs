@@ -72,8 +72,10 @@ impl Remote {
             if has_log { &mut near } else { &mut others }.extend(managers);
         }
         let mut managers = if near.is_empty() { others } else { near };
-        let manager =
-            managers.pop_first().ok_or_else(|| Failure::new("no logd.toml that you may read has a manager"))?;
+        let manager = managers.pop_first().ok_or_else(|| {
+            Failure::new("no logd.toml that you may read has a manager")
+                .hint("if a commit has added one, `eccfg rollout` shows whether it has reached the nodes")
+        })?;
         if !managers.is_empty() {
             let others = Vec::from_iter(managers).join(", ");
             tracing::warn!("only the files of {manager} are searched; --manager chooses another one: {others}");
@@ -189,7 +191,12 @@ fn eccfg(words: &[&str]) -> Result<Vec<u8>, Failure> {
     let said = String::from_utf8_lossy(&output.stderr);
     let line = |start: &str| said.lines().find_map(|line| line.strip_prefix(start)).map(str::to_owned);
     let message = line("error: ").unwrap_or_else(|| format!("eccfg ended with {}: {}", output.status, said.trim()));
-    Err(Failure { hint: line("hint: "), ..Failure::new(message) })
+    // logd has none of eccfg's options for a login.
+    let hint = line("hint: ").map(|hint| match hint.contains("--username") {
+        true => "searching from a machine that is no manager needs an account: run `eccfg login` first".to_owned(),
+        false => hint,
+    });
+    Err(Failure { hint, ..Failure::new(message) })
 }
 
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
