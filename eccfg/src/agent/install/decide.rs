@@ -27,6 +27,9 @@ use super::plan::{Change, Plan, Refusal};
 use super::saved::Saved;
 use super::wanted::{Target, Wanted, WantedFile};
 
+/// A reboot empties these, so a missing file there is no edit.
+const VOLATILE: [&str; 2] = ["/run", "/var/run"];
+
 /// What a decision depends on, beside the files of the machine.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
@@ -242,7 +245,8 @@ impl<'a> Decision<'a> {
             there => Some(there?),
         };
         let is = |state: &FileState| there.as_ref().is_some_and(|there| is_same(path, there.as_ref(), Some(state)));
-        let is_edited = !is(&installed.state);
+        let is_lost = matches!(there, Some(None)) && VOLATILE.iter().any(|directory| is_within(path, directory));
+        let is_edited = !is(&installed.state) && !is_lost;
         if is(&desired) || (is_edited && is_accepted && !facts.discarded.contains(path)) {
             return Ok(());
         }

@@ -266,6 +266,10 @@ impl Updater {
             _ => Some(ServiceState { reason: Some(plan.left_alone.join(", ")), ..ServiceState::default() }),
         };
         self.reporter.change_states(|states| {
+            // A service that this update declares is not watched yet.
+            if !skipped.is_empty() {
+                states.services.entry(service.name.clone()).or_default();
+            }
             if let Some(known) = states.services.get_mut(&service.name) {
                 // What was said about skipped steps of an earlier update is outdated.
                 let kept = if known.skipped.is_empty() { known.clone() } else { ServiceState::default() };

@@ -97,7 +97,7 @@ fn is_changed(changes: &[Change<'_>], unit: &Unit) -> bool {
             unit.get("Names").split(' ').chain([id]).any(|name| is_drop_in_of(directory, name))
         }
         Change::Link(_) => false,
-        Change::Other(path) => has(unit, "EnvironmentFiles", path) || has(unit, "FragmentPath", path),
+        Change::Other(path) => is_environment_of(unit, path) || has(unit, "FragmentPath", path),
     })
 }
 
@@ -133,6 +133,15 @@ fn is_job(unit: &Unit) -> bool {
     unit.get("Type") == "oneshot" && unit.get("RemainAfterExit") != "yes"
 }
 
+/// An `EnvironmentFile` may have wildcards.
+fn is_environment_of(unit: &Unit, path: &str) -> bool {
+    unit.get("EnvironmentFiles").split_whitespace().any(|pattern| {
+        let glob = globset::GlobBuilder::new(pattern).literal_separator(true).build();
+        pattern == path
+            || pattern.contains(['*', '?', '[']) && glob.is_ok_and(|glob| glob.compile_matcher().is_match(path))
+    })
+}
+
 fn has(unit: &Unit, property: &str, word: &str) -> bool {
     unit.get(property).split_whitespace().any(|other| other == word)
 }
@@ -145,7 +154,7 @@ mod tests {
 
     const UNITS: &[&str] = &[
         "Id=multi-user.target ActiveState=active",
-        "Id=app.service ActiveState=active EnvironmentFiles=/etc/systemd/system/app.env EnvironmentFiles=/other",
+        "Id=app.service ActiveState=active EnvironmentFiles=/etc/systemd/system/app.env EnvironmentFiles=/other/*.env",
         "Id=app.socket ActiveState=active Triggers=app.service",
         "Id=web-a@1.service ActiveState=active",
         "Id=job.service ActiveState=activating SubState=start Type=oneshot",
@@ -165,6 +174,8 @@ mod tests {
         for (file, expected) in [
             ("app.service", "||app.service|"),
             ("app.env", "||app.service|"),
+            ("/other/a.env", "||app.service|"),
+            ("/other/old/a.env", "|||"),
             ("app.socket", "app.socket app.service|app.socket|app.service|"),
             ("web-a@.service", "||web-a@1.service|"),
             ("web-.service.d/a.conf", "||web-a@1.service|"),

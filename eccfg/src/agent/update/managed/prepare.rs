@@ -84,8 +84,9 @@ impl Updater {
             Err(error) => return Ok(Some(Verdict::Refused(failure(error.to_string(), FailureCause::Change.into())))),
         };
         if let Some(name) = self.emptied(&accepted, &desired).filter(|_| update.reverted.paths.is_empty()) {
-            let why =
-                format!("{name} would be left without any file; remove it from services.toml to keep what is there");
+            let why = format!(
+                "{name} would be left without any file; remove it from services.toml to keep its files, except those with secrets"
+            );
             let cause = NodeFailure { service: Some(name), ..FailureCause::Change.into() };
             return Ok(Some(Verdict::Refused(failure(why, cause))));
         }

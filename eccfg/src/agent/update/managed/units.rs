@@ -76,7 +76,11 @@ impl Updater {
         new.retain(|name, unit| !unit.is_settled && self.needs_unit(name));
         let names: Vec<String> = new.keys().cloned().collect();
         for ((name, shown), mut unit) in show(&names).await.into_iter().zip(new.into_values()) {
-            unit.enables |= shown.get("UnitFileState") == "disabled" && !is_triggered(&shown);
+            // Its first installation goes on once an operator has unmasked it.
+            if shown.get("LoadState") == "masked" {
+                continue;
+            }
+            unit.enables |= needs_enabling(&name, &shown).await;
             file.change(|state| drop(state.units.insert(name.clone(), unit.clone())));
             unit.is_settled = !unit.enables || systemctl(&["enable", &name]).await;
             file.change(|state| drop(state.units.insert(name, unit)));
@@ -98,7 +102,7 @@ pub(super) async fn not_found(names: &[String]) -> Vec<String> {
 pub(super) async fn keep_from_boot(new_units: &[String]) {
     systemctl(&["daemon-reload"]).await;
     for (name, unit) in show(new_units).await {
-        if unit.get("UnitFileState") == "enabled" && !is_triggered(&unit) {
+        if unit.get("UnitFileState") == "enabled" && !is_triggered(&unit).await {
             systemctl(&["disable", &name]).await;
         }
     }
@@ -109,11 +113,15 @@ pub(super) async fn systemctl(arguments: &[&str]) -> bool {
     if !Path::new("/run/systemd/system").exists() {
         return false;
     }
+    let result = run_systemctl(arguments).await;
+    result.inspect_err(|error| tracing::warn!(%error, "systemctl {} has failed", arguments.join(" "))).is_ok()
+}
+
+async fn run_systemctl(arguments: &[&str]) -> Result<(), ProgramError> {
     let mut command = tokio::process::Command::new("systemctl");
     command.arg("--no-ask-password").args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(TIMEOUT, command.output()).await.unwrap_or_else(|late| Err(late.into()));
-    let result = output.map_err(ProgramError::Io).and_then(|output| succeeded(&output));
-    result.inspect_err(|error| tracing::warn!(%error, "systemctl {} has failed", arguments.join(" "))).is_ok()
+    output.map_err(ProgramError::Io).and_then(|output| succeeded(&output))
 }
 
 /// Empty where systemd does not answer.
@@ -126,7 +134,22 @@ fn is_running(unit: &Unit) -> bool {
     matches!(unit.get("ActiveState"), "active" | "reloading" | "refreshing")
 }
 
-/// A socket or a timer decides when it starts.
-fn is_triggered(unit: &Unit) -> bool {
-    !unit.get("TriggeredBy").is_empty()
+/// Whether a boot would not start the unit, and `systemctl enable` changes that.
+async fn needs_enabling(name: &str, unit: &Unit) -> bool {
+    let is_off = match unit.get("UnitFileState") {
+        "disabled" | "enabled-runtime" | "indirect" => true,
+        // Only systemctl knows the links of a SysV script.
+        "generated" => run_systemctl(&["is-enabled", name]).await.is_err(),
+        _ => false,
+    };
+    is_off && !is_triggered(unit).await
+}
+
+/// Whether a socket or a timer decides when it starts, also after a boot.
+async fn is_triggered(unit: &Unit) -> bool {
+    let triggers: Vec<String> = unit.get("TriggeredBy").split_whitespace().map(str::to_owned).collect();
+    show(&triggers)
+        .await
+        .iter()
+        .any(|(_, trigger)| !matches!(trigger.get("UnitFileState"), "disabled" | "enabled-runtime" | "masked"))
 }
