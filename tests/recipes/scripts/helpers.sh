@@ -27,8 +27,8 @@ adopt_skips() {
   (cd; eccfg adopt "$RECIPE" --dry-run) > ~/printed 2>&1
   for name; do grep -q "left out .*$name: it is generated" ~/printed; done
 }
-# notices_hang PROCESS…
-notices_hang() { kill -STOP "$@"; not health; kill -CONT "$@"; eventually health; }
+# notices_hang PROCESS… The result of a dialogue counts for about a second.
+notices_hang() { kill -STOP "$@"; eventually not health; kill -CONT "$@"; eventually health; }
 # is_quiet COMMAND…: the log that the command prints gains fewer lines than `health` runs.
 is_quiet() {
   eventually health
