@@ -262,7 +262,11 @@ impl Updater {
         let skipped: Vec<String> = steps.iter().filter(|(_, is)| *is).map(|(kind, _)| kind.name().to_owned()).collect();
         let found = match UnitCommand::for_watching(&service.reload) {
             _ if skipped.is_empty() => None,
-            Some(units) if service.watch.is_some() => units.condition().await,
+            Some(mut left) if service.watch.is_some() => {
+                // The others may be about to start.
+                left.units.retain(|unit| plan.acted_on.as_ref().is_none_or(|command| !command.units.contains(unit)));
+                left.condition().await
+            }
             _ => Some(ServiceState { reason: Some(plan.left_alone.join(", ")), ..ServiceState::default() }),
         };
         self.reporter.change_states(|states| {
