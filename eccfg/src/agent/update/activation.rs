@@ -73,7 +73,13 @@ impl Updater {
         // A rollback has to end in any case.
         let can_fail = self.reload && on_failure == OnFailure::Stop;
         let guarded = services.iter().filter(|service| can_fail && self.stays_connected(service));
-        let reached = match guarded.map(|service| service.timeout).max() {
+        let declared = guarded.clone().filter(|service| service.stay_connected && !self.is_revert);
+        let longest = declared.map(|service| service.timeout).max();
+        let timeout = guarded.map(|service| service.timeout).max();
+        if let Some(longest) = longest {
+            self.uplink.await_server(target.serial, longest, &self.stop).await;
+        }
+        let reached = match timeout {
             // The way back must not wait for peers that the reverted commit has cut off.
             Some(timeout) => {
                 Some(self.uplink.before(target.serial, if self.is_revert { Duration::ZERO } else { timeout }).await)

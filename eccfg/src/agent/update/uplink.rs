@@ -66,14 +66,30 @@ impl Uplink {
         Uplink { client, identity, path: data.join("reached.json") }
     }
 
+    fn stored(&self, serial: u64) -> Option<Reached> {
+        let stored = serde_json::from_slice::<Reached>(&std::fs::read(&self.path).ok()?).ok();
+        stored.filter(|reached| reached.serial == serial)
+    }
+
+    /// Gives servers that have loaded the same change first, and were cut off by it, the time to take it back.
+    /// Otherwise this node would reach none before its reload, and keep a change that cuts it off too.
+    pub(crate) async fn await_server(&self, serial: u64, timeout: Duration, stop: &Stop) {
+        if self.stored(serial).is_some() {
+            return;
+        }
+        let end = Instant::now() + timeout + 2 * ROLLBACK_TIME;
+        while reachable(&self.client.known_servers()).await.is_empty() && Instant::now() < end && !stop.has_expired() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
     /// The servers that this node reaches before the reloads of an update, or has reached before the first
     /// attempt at it.
     ///
     /// A server that has just got a commit had a majority a moment ago. If it has none now, the others have probably
     /// loaded the same change first. So it waits until they have taken it back, within the `timeout` of the services.
     pub(crate) async fn before(&self, serial: u64, timeout: Duration) -> Reached {
-        let stored = std::fs::read(&self.path).ok().and_then(|text| serde_json::from_slice::<Reached>(&text).ok());
-        if let Some(reached) = stored.filter(|reached| reached.serial == serial) {
+        if let Some(reached) = self.stored(serial) {
             return reached;
         }
         let (begun, servers) = (Instant::now(), reachable(&self.client.known_servers()).await);
@@ -210,9 +226,9 @@ mod tests {
         listener.local_addr().unwrap().to_string().parse().unwrap()
     }
 
-    fn uplink(server: &TcpListener, data: &Path) -> Uplink {
+    fn uplink(server: ServerUrl, data: &Path) -> Uplink {
         let ca = Ca::create("test").unwrap();
-        Uplink::new(ApiClient::new(vec![url(server)], ca.certificate_pem(), Credentials::None).unwrap(), None, data)
+        Uplink::new(ApiClient::new(vec![server], ca.certificate_pem(), Credentials::None).unwrap(), None, data)
     }
 
     #[tokio::test]
@@ -222,7 +238,7 @@ mod tests {
         let both = [url(&up), url(&down)];
         drop(down);
         let reached = Reached { serial: 1, servers: reachable(&both).await, ..Reached::default() };
-        let uplink = uplink(&up, Path::new("/nonexistent"));
+        let uplink = uplink(url(&up), Path::new("/nonexistent"));
         assert_eq!(reached.servers, both[..1]);
         assert!(uplink.verify(&reached, &service, &Stop::never()).await.unwrap().ok);
         drop(up);
@@ -233,12 +249,27 @@ mod tests {
         assert!(uplink.verify(&none, &service, &Stop::never()).await.is_none());
     }
 
+    #[tokio::test]
+    async fn server_that_takes_its_change_back_is_awaited() {
+        let dir = tempfile::tempdir().unwrap();
+        // It keeps its port, and refuses connections until it listens.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let server: ServerUrl = socket.local_addr().unwrap().to_string().parse().unwrap();
+        let (uplink, stop) = (uplink(server.clone(), dir.path()), Stop::never());
+        let mut waiting = std::pin::pin!(uplink.await_server(1, Duration::from_secs(600), &stop));
+        assert!(tokio::time::timeout(3 * PAUSE, &mut waiting).await.is_err());
+        let _listener = socket.listen(8).unwrap();
+        waiting.await;
+        assert_eq!(uplink.before(1, Duration::ZERO).await.servers, [server]);
+    }
+
     /// An operator may restart the machine because it was cut off.
     #[tokio::test]
     async fn restart_does_not_forget_what_was_reached() {
         let dir = tempfile::tempdir().unwrap();
         let up = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (uplink, restarted) = (uplink(&up, dir.path()), uplink(&up, dir.path()));
+        let (uplink, restarted) = (uplink(url(&up), dir.path()), uplink(url(&up), dir.path()));
         let reached = uplink.before(7, Duration::ZERO).await;
         assert_eq!(reached.servers, [url(&up)]);
         drop(up);
