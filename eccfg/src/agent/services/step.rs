@@ -203,6 +203,8 @@ fn reason_in(report: &StepReport) -> Option<&str> {
     // A command that was ended has the agent's remark at the end.
     let mut own_lines = report.output.lines().filter(|line| !line.starts_with(NOT_HELD));
     let found = own_lines.find(has_reason).filter(|_| report.exit.is_some());
+    // Such a line only announces the reason.
+    let found = found.map(|line| own_lines.next().filter(|_| line.ends_with("errors:")).map_or(line, str::trim));
     found.or_else(|| report.output.lines().next_back())
 }
 
