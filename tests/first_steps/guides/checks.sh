@@ -185,8 +185,9 @@ issued() {
 }
 
 tokens_are_limited() {
+  echo other > /root/other.txt
   for token in /etc/letsencrypt/{challenges,certificate}.token; do
-    fails eccfg --token-file "$token" put ~/hello.txt relays/postfix/virtual | grep 'may not change'
-    fails eccfg --token-file "$token" secret set app-password=/root/hello.txt | grep 'secret app-password'
+    fails eccfg --token-file "$token" put /root/other.txt relays/postfix/virtual | tee /dev/stderr | grep 'may not change'
+    fails eccfg --token-file "$token" secret set app-password=/root/other.txt | tee /dev/stderr | grep 'secret app-password'
   done
 }
