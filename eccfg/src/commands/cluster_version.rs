@@ -59,6 +59,7 @@ pub async fn run(args: &VersionArgs, cx: &mut Context<'_>) -> Result<u8, Command
     // A server of a former release does not know that there is a next version.
     if shown.held && shown.reached >= shown.known.max(version::known()) {
         cx.ui.line("The version has risen already: former releases cannot run again")?;
+        cx.ui.line("It is held there for the next upgrade, until `eccfg cluster version --release`")?;
     } else if shown.held {
         cx.ui.line("It is held back: former releases can run again until `eccfg cluster version --release`")?;
     } else if !shown.older.is_empty() {

@@ -134,7 +134,7 @@ impl App {
     pub async fn require_caller(&self, parts: &Parts) -> Result<Caller, ApiError> {
         let caller = self.authenticate(&parts.headers, &parts.extensions).await?;
         caller.ok_or_else(|| {
-            let message = "this needs a user and password, a token, or a node's certificate";
+            let message = "the request came without a login";
             let error = ApiError::new(Code::Unauthorized, message);
             // A page of the console has its own form for that, and browsers would open a dialog besides.
             if parts.headers.contains_key(header::COOKIE) { error.without_challenge() } else { error }
