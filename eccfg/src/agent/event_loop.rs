@@ -381,6 +381,7 @@ impl Agent {
                 if CopyMetadata::load(&wc).is_ok_and(|metadata| metadata.servers.is_empty()) {
                     self.write_metadata(&wc);
                 }
+                self.refresh_metadata(&wc);
                 return Ok(Some(wc));
             }
         }
