@@ -74,9 +74,10 @@ impl Uplink {
     /// Gives servers that have loaded the same change first, and were cut off by it, the time to take it back.
     /// Otherwise this node would reach none before its reload, and keep a change that cuts it off too.
     pub(crate) async fn await_server(&self, serial: u64, timeout: Duration, stop: &Stop) {
-        if self.stored(serial).is_some() {
+        if self.stored(serial).is_some() || !reachable(&self.client.known_servers()).await.is_empty() {
             return;
         }
+        tracing::warn!("no server accepts a new connection; waiting for one before the reload");
         let end = Instant::now() + timeout + 2 * ROLLBACK_TIME;
         while reachable(&self.client.known_servers()).await.is_empty() && Instant::now() < end && !stop.has_expired() {
             tokio::time::sleep(PAUSE).await;
