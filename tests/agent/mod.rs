@@ -650,6 +650,13 @@ fn boot_toml_is_reloaded_on_change() {
     node.commit(&[("web", "fourth")]);
     ok(eccfg(&node).arg("pull"));
     node.wait_healthy(node.server.head("default").revision);
+
+    node.agent.kill();
+    write_boot(&servers.replace("127.0.0.1:2\"", "127.0.0.3:3\""));
+    node.agent.spawn_without_server();
+    eventually("the working copy has the servers of the start", || {
+        std::fs::read_to_string(&client).unwrap().contains("127.0.0.3:3").then_some(())
+    });
 }
 
 #[test]

@@ -91,7 +91,10 @@ fn write_once(path: &Path, text: &str, mode: u32) -> Option<String> {
     let written = || -> Result<Option<String>, FileError> {
         match files::read_limited(path, LIMIT_BYTES)? {
             Some(present) if present == text.as_bytes() => Ok(None),
-            Some(_) => Ok(Some(format!("{} exists and was kept; check that its `servers` has a server of this cluster", path.display()))),
+            Some(_) => Ok(Some(format!(
+                "{} exists and was kept; check that its `servers` has a server of this cluster",
+                path.display()
+            ))),
             None => {
                 files::create_dirs(path.parent().unwrap_or(Path::new("/")), 0o755)?;
                 files::write_atomic(path, text.as_bytes(), mode).map(|()| None)
