@@ -304,7 +304,9 @@ impl Counters {
                     a href=(self.wanted.per("")) aria-current=[(!is_daily).then_some("page")] { "Total" }
                     a href=(self.wanted.per("day")) aria-current=[is_daily.then_some("page")] { "Daily" }
                 }
-                @if self.blocks.is_empty() {
+                @if self.blocks.is_empty() && !self.wanted.least.trim().is_empty() {
+                    p.empty { "No count reaches the minimum there in that time." }
+                } @else if self.blocks.is_empty() {
                     p.empty { "Nothing was counted there in that time. Counts appear when their time window has ended." }
                 } @else {
                     (self.pictured())

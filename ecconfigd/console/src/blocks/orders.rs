@@ -21,6 +21,8 @@ pub(crate) async fn order(Submission { visit, fields }: Submission) -> Result<Re
         Err(error) if matches!(error.code(), Code::Invalid | Code::NotPossible) && !visit.wants_json() => error,
         result => return result,
     };
+    // An order can fail after a part of it was done.
+    page = Blocks::read(&visit, page.wanted).await?;
     // The form comes back with what was typed.
     if fields.get("step") != "block" {
         page.wanted.address.clear();

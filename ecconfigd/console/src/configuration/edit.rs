@@ -119,7 +119,7 @@ impl Editor {
     fn steps(&self, visit: &Visit) -> Markup {
         let files = self.carried().len() + 1;
         html! {
-            button.primary name="step" value="commit" { "Commit" @if files > 1 { " " (files) " files" } }
+            button.primary name="step" value="commit" { "Commit" @if files > 1 { " " (files) " drafts" } }
             button.with-script type="button" value="add" { "Add to change" }
             button.without-script name="step" value="check" { "Check and compare" }
             (self.review.try_button(visit))
