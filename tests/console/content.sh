@@ -5,7 +5,7 @@ cd "$ECCLUSTER_CONFIG/../.."
 # Runs a command on the machine of a node.
 on() { ECCLUSTER_CONFIG=$PWD/$1/etc ECCLUSTER_RUN=$PWD/$1/run "${@:2}"; }
 
-# Commits standard input as a file, with a message.
+# Commits standard input as a file, with a message. Further arguments go to `git push`.
 put() {
   export GIT_SSL_CAINFO=$ECCFG_CA
   local git=(git -c credential.helper="store --file $PWD/git-credentials" -c user.name=admin -c user.email=admin@eccluster)
@@ -14,7 +14,7 @@ put() {
   cat > "tour/$1"
   "${git[@]}" -C tour add .
   "${git[@]}" -C tour commit -qm "$2"
-  "${git[@]}" -C tour push -q
+  "${git[@]}" -C tour push -q "${@:3}"
 }
 
 # One mail passes n2 and n3, and another mail only n2.
@@ -53,4 +53,16 @@ hold = "2h"
 END
   eccfg wait --all-rings
   put default/web/site.toml 'Announce the maintenance' <<<$'title = "eccluster"\nmessage = "Closed on Sunday"'
+}
+
+# Two commits wait behind a third, and then share a rollout. Only the older one needs a confirmation.
+begin_rollout_of_two() {
+  local first
+  eccfg wait --all-rings
+  put default/web/first 'Go first' <<<1
+  first=$(eccfg log --repo default --limit 1 | sed -n 's/^r\([0-9]*\) .*/\1/p')
+  eccfg wait
+  put default/web/risky 'Take a risk' -o confirm=1h <<<2
+  put default/web/plain 'Follow it' <<<3
+  eccfg rollout abort "$first"
 }

@@ -28,6 +28,7 @@ fn operations_by_keyboard_on_a_cluster() {
         tour.read_chart();
         tour.read_secret();
         tour.promote_and_revert();
+        tour.confirm_and_stop_several();
         assert_eq!(tour.browser.complaints(), [] as [&str; 0]);
         for page in ["nowhere", "logs/nowhere", "addresses/192.0.2.1", "secrets/default/nowhere"] {
             tour.open(page, "Not found");
@@ -149,5 +150,22 @@ impl Tour {
         self.choose("History of default", "Outcome");
         self.browser.wait_for("aborted by admin");
         self.check();
+    }
+
+    fn confirm_and_stop_several(&self) {
+        self.run("begin_rollout_of_two");
+        self.open("configuration/default/edit/default/web/risky", "Message");
+        self.browser.tab_to("Text");
+        self.browser.press("more");
+        self.browser.wait_for("is not confirmed yet");
+        self.open("rollouts", "This rollout brings");
+        self.browser.wait_for("unless it is confirmed");
+        self.choose("Stop and revert…", "everything in this rollout");
+        self.browser.agree();
+        eventually("both commits are reverted", || {
+            self.open("configuration/default/tree/default/web", "site.toml");
+            let files = self.browser.text();
+            (!files.contains("risky") && !files.contains("plain")).then_some(())
+        });
     }
 }

@@ -84,6 +84,7 @@ fn rollout_names_the_changes_behind_a_revert() {
     assert!(fails(&mut eccfg(&node, &["rollout", "abort", &(fourth + 1).to_string()])).contains("without a revision"));
     ok(&mut eccfg(&node, &["rollout", "abort"]));
     shows(format!("Revision {third} of default was stopped and reverted"));
+    assert!(!ok(&mut eccfg(&node, &["rollout", &(fourth + 1).to_string()])).contains("is reverted"));
 }
 
 #[test]

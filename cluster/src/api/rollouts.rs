@@ -163,6 +163,12 @@ pub struct SubclusterRollout {
     /// those that are reverted. Stopping the rollout reverts these.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<u64>,
+    /// Those of them that are reverted unless they are confirmed now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed: Vec<u64>,
+    /// While its rollout runs: the revision that the nodes had before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<u64>,
 }
 
 /// A revision in the history of rollouts.

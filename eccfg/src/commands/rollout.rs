@@ -199,6 +199,8 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
         rings: vec![all],
         hold_left: None,
         changes: Vec::new(),
+        unconfirmed: Vec::new(),
+        from: None,
     }]
 }
 
@@ -262,6 +264,10 @@ fn show(
     {
         cx.ui.line(format!("{name}  {}", progress(node)))?;
         node.warnings.iter().try_for_each(|warning| cx.ui.line(format!("  {warning}")))?;
+    }
+    for other in stage.unconfirmed.iter().filter(|other| **other != rollout.revision) {
+        let option = super::confirm::repo_option(&rollout.repo, cx);
+        cx.ui.note(format!("r{other} is reverted unless `eccfg confirm {other}{option}` keeps it"));
     }
     if let Some(left) = rollout.confirm_within {
         let (revision, option) = (rollout.revision, super::confirm::repo_option(&rollout.repo, cx));

@@ -3,7 +3,7 @@
 mod history;
 mod orders;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
 use cluster::api::{
@@ -43,6 +43,9 @@ struct Progress {
     failures: BTreeMap<String, String>,
     #[serde(skip)]
     commit: Option<LogEntry>,
+    /// The other revisions of its rollout that wait for a confirmation.
+    #[serde(skip)]
+    unconfirmed: Vec<Rollout>,
     /// Whether the user may pause, resume and abort it.
     #[serde(skip)]
     may_change: bool,
@@ -124,16 +127,25 @@ fn reported(node: &NodeInfo) -> String {
 
 async fn progress(visit: &Visit, repo: &str, revision: u64) -> Result<Progress, ApiError> {
     let name = escape(repo);
-    let rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}")).await?;
+    let rollout: Rollout = visit.get(&format!("/api/v1/repos/{name}/rollouts/{revision}")).await?;
+    let others: BTreeSet<u64> =
+        rollout.subclusters.iter().flat_map(|stage| stage.unconfirmed.iter().copied()).collect();
+    let mut unconfirmed = Vec::new();
+    for other in others {
+        if other != revision {
+            unconfirmed.push(visit.get(&format!("/api/v1/repos/{name}/rollouts/{other}")).await?);
+        }
+    }
     // Without its difference, which may be large.
     let log: Option<Vec<LogEntry>> =
         visit.get(&format!("/api/v1/repos/{name}/log?limit=1&revision={revision}")).await.ok();
-    let commit = log.and_then(|mut log| log.pop());
+    // The log of a limited account skips the commits that it may not read.
+    let commit = log.and_then(|mut log| log.pop()).filter(|commit| commit.revision == Some(revision));
     let name: RepoName = repo.parse().map_err(|error| ApiError::internal(&error))?;
     let policy = rollout_policy::FILE.as_bytes();
     let (may_change, may_promote) =
         (visit.may(Action::WritePath(&name, policy)), visit.may(Action::Control(&name, policy)));
-    Ok(Progress { rollout, failures: BTreeMap::new(), commit, may_change, may_promote })
+    Ok(Progress { rollout, failures: BTreeMap::new(), commit, unconfirmed, may_change, may_promote })
 }
 
 impl Page for Rollouts {
@@ -168,6 +180,7 @@ impl Progress {
                 @if let Some(commit) = &self.commit {
                     p { (subject(&commit.message)) " " span.quiet { (authorship(commit)) ", " (ago(&commit.time)) } }
                 }
+                @for other in &self.unconfirmed { (confirmation(visit, other)) }
                 (confirmation(visit, &self.rollout))
                 (self.failures())
                 @for subcluster in subclusters { (self.subcluster(visit, subcluster)) }
@@ -335,14 +348,14 @@ fn buttons(visit: &Visit, rollout: &Rollout, steps: &[(&str, &str)]) -> Markup {
 pub(super) fn confirmation(visit: &Visit, rollout: &Rollout) -> Markup {
     html! {
         @if rollout.confirm_again {
-            p.note { "This commit is confirmed for the rings so far. Confirm it again in the next ring, or the cluster reverts it." }
+            p.note { "r" (rollout.revision) " is confirmed for the rings so far. Confirm it again in the next ring, or the cluster reverts it." }
         }
         @if let Some(left) = rollout.confirm_within {
             div.note {
                 @if rollout.confirm_paused {
-                    p { "A restore has paused the timer for the confirmation of this commit." }
+                    p { "A restore has paused the timer for the confirmation of r" (rollout.revision) "." }
                 } @else {
-                    p { "The cluster reverts this commit in " b { (countdown(left)) } " unless it is confirmed." }
+                    p { "The cluster reverts r" (rollout.revision) " in " b { (countdown(left)) } " unless it is confirmed." }
                 }
                 @if visit.session.is_some() && rollout.may_confirm { (buttons(visit, rollout, &[("confirm", "Confirm the commit")])) }
             }
@@ -361,7 +374,14 @@ mod tests {
         let stages = json!([{ "subcluster": "default", "state": stage, "rings": [] }]);
         let rollout = json!({ "repo": "default", "revision": 3, "state": "done", "nodes": { "n1": node }, "subclusters": stages });
         let rollout = serde_json::from_value(rollout).unwrap();
-        Progress { rollout, failures: BTreeMap::new(), commit: None, may_change: false, may_promote: false }
+        Progress {
+            rollout,
+            failures: BTreeMap::new(),
+            commit: None,
+            unconfirmed: Vec::new(),
+            may_change: false,
+            may_promote: false,
+        }
     }
 
     #[test]

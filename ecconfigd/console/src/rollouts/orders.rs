@@ -64,6 +64,7 @@ async fn question(visit: &Visit, shown: &Progress, action: RolloutAction) -> Res
         return Err(ApiError::new(Code::NotPossible, format!("the rollout of r{revision} of {repo} has ended")));
     }
     let name = match &shown.commit {
+        _ if brings_others(rollout) => format!("{} of {repo}", numbers(rollout)),
         Some(commit) => format!("r{revision} of {repo} (“{}”)", subject(&commit.message)),
         None => format!("r{revision} of {repo}"),
     };
@@ -94,18 +95,21 @@ fn changes(rollout: &Rollout) -> BTreeSet<u64> {
     rollout.subclusters.iter().flat_map(|stage| stage.changes.iter().copied()).collect()
 }
 
+fn numbers(rollout: &Rollout) -> String {
+    changes(rollout).iter().map(|change| format!("r{change}")).collect::<Vec<_>>().join(", ")
+}
+
 fn brings_others(rollout: &Rollout) -> bool {
     changes(rollout).iter().any(|change| *change != rollout.revision)
 }
 
 fn aborting(rollout: &Rollout, name: &str) -> Question {
     let Rollout { repo, revision, nodes, .. } = rollout;
-    let changes = changes(rollout);
-    let (numbers, name, difference) = match (changes.first(), changes.last()) {
-        (Some(first), Some(last)) if brings_others(rollout) => {
-            let numbers = changes.iter().map(|change| format!("r{change}")).collect::<Vec<_>>().join(", ");
-            let name = format!("everything in this rollout, including {numbers} of {repo},");
-            (numbers, name, format!("compare?from={}&to={}", first - 1, last.max(revision)))
+    let from = rollout.subclusters.iter().filter_map(|stage| stage.from).min();
+    let (numbers, name, difference) = match (from, changes(rollout).last()) {
+        (Some(from), Some(last)) if brings_others(rollout) => {
+            let name = format!("everything in this rollout, including {name},");
+            (numbers(rollout), name, format!("compare?from={from}&to={}", last.max(revision)))
         }
         _ => (format!("r{revision}"), name.to_owned(), format!("commit/{revision}")),
     };

@@ -16,6 +16,7 @@ use super::types::CommitRequest;
 use crate::actor::Actor;
 use crate::entry::{NodeName, RepoName};
 use crate::error::{Error, Result};
+use crate::rollout;
 use crate::state::State;
 use crate::tree_files::{LazyFiles, TreeFiles};
 
@@ -49,7 +50,8 @@ pub(crate) fn dry_run(
     let patch = pending.draft.patch_of(&readable, &options).map_err(Error::internal)?;
     result.patch = String::from_utf8_lossy(&patch.text).into_owned();
     result.truncated = patch.truncated;
-    match builder.ask_gate(&[(name.clone(), candidate)].into(), false, None) {
+    let unlocked = rollout::check_unconfirmed(&builder.state, &builder.view, &request.author, name, &candidate.changes);
+    match unlocked.and_then(|()| builder.ask_gate(&[(name.clone(), candidate)].into(), false, None)) {
         Ok(notes) => Ok((DryRun { notes: notes.unwrap_or_default(), ..result }, None)),
         Err(error) => refusal(name, error, result),
     }

@@ -278,7 +278,14 @@ impl Rollouts<'_> {
 
     /// The commits that wait for their confirmation.
     pub fn confirmations(self) -> Vec<ConfirmationRecord> {
-        self.core.view().reverts.confirmations.clone()
+        let view = self.core.view();
+        let mut all = view.reverts.confirmations.clone();
+        // The time of a commit does not run before its rollout begins.
+        for waiting in all.iter_mut().filter(|waiting| !waiting.is_paused() && !rollout::has_begun(&view, waiting)) {
+            waiting.deadline_clock_ms =
+                waiting.deadline_clock_ms.map(|_| view.clock_now_ms().saturating_add(waiting.within_ms));
+        }
+        all
     }
 
     /// The newest rollout of each subcluster that has rings.

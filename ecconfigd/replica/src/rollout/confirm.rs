@@ -133,7 +133,7 @@ fn arrivals<'a>(view: &'a View, confirmation: &'a ConfirmationRecord) -> impl It
 }
 
 /// Whether the time of a commit runs: it does not while another rollout comes first.
-pub(super) fn has_begun(view: &View, confirmation: &ConfirmationRecord) -> bool {
+pub(crate) fn has_begun(view: &View, confirmation: &ConfirmationRecord) -> bool {
     arrivals(view, confirmation).any(|(_, arrival)| arrival != Arrival::Waiting)
 }
 

@@ -57,6 +57,20 @@ pub(crate) fn is_by_cluster(view: &View, record: &RevisionRecord) -> bool {
     record.author == Author::of_cluster(&view.cluster).to_string()
 }
 
+/// Whether a revision is a person's change that no commit up to `upto` has reverted.
+pub(super) fn counts_at(
+    state: &State,
+    view: &View,
+    repo: &RepoName,
+    revision: u64,
+    upto: u64,
+) -> Result<bool, StateError> {
+    let records = state.revisions(repo, revision, upto)?;
+    let mut by_cluster = records.iter().filter(|record| is_by_cluster(view, record));
+    Ok(!by_cluster
+        .any(|record| record.revision == revision || reverted_by(record).is_some_and(|range| range.contains(revision))))
+}
+
 /// What a commit of the cluster reverts in its own repository, if anything.
 fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
     record.message.lines().filter_map(Reverted::parse).find(|reverted| reverted.repo == record.repo)

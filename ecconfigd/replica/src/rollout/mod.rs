@@ -36,8 +36,8 @@ mod undoing;
 mod witnesses;
 
 pub(crate) use confirm::{
-    Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, is_announced, key_of_push, meant,
-    waiting_in,
+    Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, has_begun, is_announced, key_of_push,
+    meant, waiting_in,
 };
 pub use history::was_unconfirmed;
 pub(crate) use history::{is_by_cluster, stops};

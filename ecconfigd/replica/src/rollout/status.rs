@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use cluster::api::{RolloutRing, RolloutStage, SubclusterRollout};
 use cluster::units::HumanDuration;
 
-use super::history::{open_changes, why_reverted};
+use super::confirm::confirm_within;
+use super::history::{counts_at, open_changes, why_reverted};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
 use super::witnesses;
@@ -28,12 +29,22 @@ pub fn stages(
     let shown = concerned.filter(|name| repo.is_global() || is_special(name) || view.rollouts.contains_key(*name));
     let mut stages = BTreeMap::new();
     for name in shown {
-        let mut stage = status(view, name, repo, revision, reverted.clone());
+        let newest = view.rollouts.get(name).and_then(|record| record.newest.as_ref());
+        let stopped =
+            newest.filter(|rollout| matches!(rollout.phase, Phase::Stopped { .. }) && rollout.brings(repo, revision));
+        let is_spared = match stopped {
+            Some(rollout) => !counts_at(state, view, repo, revision, rollout.range(repo).1).map_err(Error::internal)?,
+            None => false,
+        };
+        let mut stage = status(view, name, repo, revision, reverted.clone(), is_spared);
         if matches!(stage.state, RolloutStage::Running | RolloutStage::Paused)
-            && let Some(rollout) = view.rollouts.get(name).and_then(|record| record.newest.as_ref())
+            && let Some(rollout) = newest
         {
             let changes = open_changes(state, view, repo, rollout.range(repo)).map_err(Error::internal)?;
             stage.changes = changes.iter().map(|change| change.revision).collect();
+            stage.unconfirmed =
+                stage.changes.iter().copied().filter(|change| confirm_within(view, repo, *change).is_some()).collect();
+            stage.from = Some(rollout.range(repo).0);
         }
         stages.insert(name.clone(), stage);
     }
@@ -41,12 +52,14 @@ pub fn stages(
 }
 
 /// `reverted` says why the cluster has reverted the revision.
+/// `is_spared`: its rollout has stopped, but that has not reverted it.
 fn status(
     view: &View,
     subcluster: &RepoName,
     repo: &RepoName,
     revision: u64,
     reverted: Option<String>,
+    is_spared: bool,
 ) -> SubclusterRollout {
     let owed = view
         .reverts
@@ -75,12 +88,14 @@ fn status(
             rings,
             hold_left: None,
             changes: Vec::new(),
+            unconfirmed: Vec::new(),
+            from: None,
         };
     };
     let newest = record.newest.as_ref();
     // The next rollout brings a revision together with its revert.
     let is_its = |rollout: &&Rollout| rollout.brings(repo, revision) && !(rollout.is_running() && reverted.is_some());
-    let its = newest.filter(is_its);
+    let its = newest.filter(is_its).filter(|_| !is_spared);
     let everywhere = view.targets.get(subcluster).and_then(|target| target.record.repos.get(repo));
     let is_everywhere = everywhere.is_some_and(|head: &Head| head.revision >= revision);
     let joined = its.and_then(|rollout| witnesses::describe(witnesses::of(view, subcluster, rollout)?));
@@ -111,6 +126,8 @@ fn status(
         rings,
         hold_left: its.filter(|rollout| rollout.is_running()).and_then(|rollout| hold_left(view, rollout)),
         changes: Vec::new(),
+        unconfirmed: Vec::new(),
+        from: None,
     }
 }
 
