@@ -4,14 +4,14 @@ import json
 import sys
 from pathlib import Path
 
-from ansible.parsing.dataloader import DataLoader
-from ansible.plugins.loader import init_plugin_loader
-from ansible.template import Templar
+from ansible.parsing.dataloader import DataLoader  # type: ignore[import-untyped]
+from ansible.plugins.loader import init_plugin_loader  # type: ignore[import-untyped]
+from ansible.template import Templar  # type: ignore[import-untyped]
 
 HERE = Path(__file__).resolve().parent
 
 
-def render(text):
+def render(text: str) -> object:
     loader = DataLoader()
     templar = Templar(loader, loader.load_from_file(str(HERE / "vars.yml"))).copy_with_new_env(searchpath=[str(HERE)])
     try:
