@@ -12,6 +12,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageError};
@@ -29,6 +30,8 @@ const FRESH: &str = "state.redb.fresh";
 const CACHE_BYTES: usize = 32 << 20;
 /// The cache for checking an open database, which reads every page once.
 const CHECK_CACHE_BYTES: usize = 1 << 20;
+/// How long the last tasks of a core that has stopped in this process may still hold the database.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Storage of the state database. A simulated disk has its own.
 pub(crate) trait DatabaseFile: Send + Sync + 'static {
@@ -72,7 +75,7 @@ impl LocalFile {
 impl DatabaseFile for LocalFile {
     fn open(&self) -> Result<Database, StateError> {
         let path = self.data.join(FILE);
-        open_checked(&path, path.exists(), || create(&path))
+        open_checked(&path, path.exists(), || create_when_released(&path))
     }
 
     fn quarantine(&self, dir: &Path) -> Result<(), StateError> {
@@ -149,6 +152,18 @@ fn restore_snapshot(state: Arc<State>) -> Result<Arc<State>, StateError> {
             Ok(state)
         }
         other => other.map(|()| state),
+    }
+}
+
+fn create_when_released(path: &Path) -> Result<Database, DatabaseError> {
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        match create(path) {
+            Err(DatabaseError::DatabaseAlreadyOpen) if Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            result => return result,
+        }
     }
 }
 

@@ -822,3 +822,14 @@ fn an_open_database_can_be_checked() {
     std::fs::write(&path, &intact).unwrap();
     state.check_database().unwrap();
 }
+
+#[test]
+fn opening_waits_for_the_previous_holder() {
+    let dir = tempfile::tempdir().unwrap();
+    let (previous, path) = (open(dir.path()), dir.path().to_owned());
+    let (sender, opened) = std::sync::mpsc::channel();
+    std::thread::spawn(move || sender.send(State::open(&path, 1).is_ok()));
+    assert!(opened.recv_timeout(std::time::Duration::from_millis(100)).is_err());
+    drop(previous);
+    assert!(opened.recv().unwrap());
+}
