@@ -54,7 +54,8 @@ impl Fleet {
         let mut fleet = Self { programs: BTreeMap::new(), receiver, events: Vec::new(), _runtime: runtime, dir };
         fleet.sh("echo whsec_aHVzaCBodXNo > secret");
         (1..=servers).for_each(|number| fleet.add_server(number));
-        wait("cluster version 3", || fleet.get("/api/v1/cluster").contains(r#""reached":3"#).then_some(()));
+        let newest = format!(r#""reached":{}"#, cluster::version::NEWEST);
+        wait("the newest cluster version", || fleet.get("/api/v1/cluster").contains(&newest).then_some(()));
         fleet.sh("eccfg bootstrap --clustername default --wc me");
         fleet.enroll("web");
         let home = fleet.path("web").display().to_string();
