@@ -16,6 +16,8 @@ const ALWAYS: [&str; 2] = ["iproute2", "procps"];
 /// A release of Debian.
 #[derive(Debug, Clone, Copy)]
 pub enum Debian {
+    /// Debian 11.
+    Bullseye,
     /// Debian 12.
     Bookworm,
     /// Debian 13.
@@ -80,6 +82,7 @@ impl Image {
     pub fn new(debian: Debian, packages: &[&str]) -> Image {
         needs(&[Root, Tool("debootstrap"), Tool("systemd-nspawn"), Tool("ip")]);
         let release = match debian {
+            Debian::Bullseye => "bullseye",
             Debian::Bookworm => "bookworm",
             Debian::Trixie => "trixie",
         };
