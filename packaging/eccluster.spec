@@ -19,6 +19,7 @@ cp -a %{root}/. %{buildroot}
 
 %files
 /usr/bin/*
+/usr/lib/firewalld/services/*
 /usr/lib/systemd/system/*
 /usr/lib/sysusers.d/eccluster.conf
 /usr/lib/tmpfiles.d/eccluster.conf
@@ -27,6 +28,7 @@ cp -a %{root}/. %{buildroot}
 /usr/share/zsh/site-functions/*
 /usr/share/man/man1/*
 %doc /usr/share/doc/eccluster
+%config(noreplace) /etc/ufw/applications.d/eccluster
 
 # The order is that of packaging/debian/postinst.
 %post

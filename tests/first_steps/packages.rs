@@ -86,6 +86,9 @@ pub fn package() -> PathBuf {
         "packaging/debian/postinst",
         "packaging/debian/prerm",
         "packaging/debian/postrm",
+        "packaging/firewall/eccluster.xml",
+        "packaging/firewall/eccluster-daemons.xml",
+        "packaging/firewall/ufw",
     ];
     // Situations take samples from the installed pages.
     let pages = super::manual::all_pages().into_iter().map(|name| root.join(name));
@@ -264,6 +267,14 @@ fn upgrade_from_first_release_loses_nothing() {
 fn upgrade_from_second_release_loses_nothing() {
     let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
     install(&machines, &SERVERS, &former_package(released::SECOND, "usr", "usr/lib/systemd/system", dir.path()));
+    upgrade_under_load(&machines, "");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgrade_from_third_release_loses_nothing() {
+    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
+    install(&machines, &SERVERS, &former_package(released::THIRD, "usr", "usr/lib/systemd/system", dir.path()));
     upgrade_under_load(&machines, "");
 }
 
