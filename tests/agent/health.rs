@@ -6,7 +6,7 @@ use std::process::Command;
 
 use cluster::api::{FailureCause, NodeFailure, NodeHealth, NodeInfo, ReportState, ServiceHealth};
 use lab::Tmpfs;
-use tiers::Need::Tool;
+use tiers::Need::{Root, Tool};
 
 use super::install::Service;
 use super::{Node, eccfg, eventually, fails, ok};
@@ -113,9 +113,9 @@ fn first_change_of_the_service_is_blamed() {
     // The node gets three revisions at once.
     node.agent.kill();
     let [_, bad, later] =
-        [("db", "second"), ("web", "bad-check"), ("db", "third")].map(|change| node.commit(&[change]));
+        [("db", "second"), ("web", "bad-verify"), ("db", "third")].map(|change| node.commit(&[change]));
     node.agent.spawn();
-    node.wait_for(later, ReportState::Refused);
+    node.wait_for(later, ReportState::Failed);
     let failure = wait_for_cause(&node, FailureCause::Change);
     assert_eq!((failure.service.as_deref(), failure.blamed.unwrap().revision), (Some("web"), bad));
     assert_eq!(node.server.node("n1").runs["default"].revision, good);
@@ -160,7 +160,7 @@ fn limited_committer_learns_only_the_state() {
         command
     };
     assert!(said(&mut as_dev(&["wait"])).contains("is healthy on 1 node"));
-    node.commit(&[("web", "bad-check")]);
+    node.commit(&[("web", "bad-verify")]);
     let failed = fails(&mut as_dev(&["wait"]));
     assert!(failed.contains("n1  failed: the reason is hidden") && !failed.contains("rejects"), "{failed}");
     for args in [&["node", "list"][..], &["status", "--node", "n1"], &["rollout", "--json"]] {
@@ -170,14 +170,24 @@ fn limited_committer_learns_only_the_state() {
 }
 
 #[test]
-fn edits_and_missing_programs_are_causes() {
+fn edit_is_the_cause_of_a_refusal() {
     let mut service = Service::new("0644");
     service.commit(&[("default/app/a.conf", "one\n")]);
     service.node.start();
     fs::write(service.etc.join("a.conf"), "by hand\n").unwrap();
     let revision = service.commit(&[("default/app/a.conf", "two\n")]);
     assert_eq!(wait_for_cause(&service.node, FailureCause::Edits).blamed.unwrap().revision, revision);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn missing_program_of_a_check_is_named() {
+    tiers::needs(&[Root]);
+    let mut service = Service::new("0644");
+    service.node.start();
     service.configure("paths = ['default/app/**']\ncheck = ['no-such-program']");
+    service.node.reload_config();
+    service.commit(&[("default/app/a.conf", "one\n")]);
     wait_for_cause(&service.node, FailureCause::MissingProgram);
     let shown = said(service.eccfg().args(["status", "--node", "n1"]));
     assert!(shown.contains("is not installed") && !shown.contains("namespace"), "{shown}");
@@ -187,7 +197,7 @@ fn edits_and_missing_programs_are_causes() {
 #[ignore = "system tier"]
 fn unwritable_places_are_named() {
     tiers::needs(&[Tool("chattr"), Tool("mount")]);
-    let mut service = Service::new("0644");
+    let mut service = Service::new("0644").with_check();
     let data = service.node.agent.dir().join("agent");
     let [data_disk, _installed] = [&data, &service.etc].map(|path| Tmpfs::mount(path, 1 << 20));
     service.commit(&[("default/app/a.conf", "one\n")]);

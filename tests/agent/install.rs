@@ -39,10 +39,16 @@ impl Service {
         let to = service.etc.display();
         let step = script.display();
         service.configure(&format!(
-            "install = [{{ from = \"app\", to = \"{to}\", mode = \"{mode}\" }}]\ncheck = [\"{step}\"]\n\
+            "install = [{{ from = \"app\", to = \"{to}\", mode = \"{mode}\" }}]\n\
              reload = [\"{step}\"]\nverify = [\"{step}\"]\nsettle = \"0s\"\ndebounce = \"0s\"\ntimeout = \"1h\""
         ));
         service
+    }
+
+    /// See [`Node::with_checks`].
+    #[track_caller]
+    pub fn with_check(self) -> Service {
+        Service { node: self.node.with_checks(), etc: self.etc }
     }
 
     /// Writes `agent.toml`.
@@ -89,7 +95,13 @@ fn steps(texts: &[(&str, &str)]) -> Vec<String> {
     texts.iter().map(|(step, text)| format!("{step} machine {text} ")).collect()
 }
 
+/// The steps of a successful update.
 pub fn successful(text: &str) -> Vec<String> {
+    steps(&[("reload", text), ("verify", text)])
+}
+
+/// The steps of a successful update, if the service has a check.
+pub fn checked(text: &str) -> Vec<String> {
     steps(&[("check", text), ("reload", text), ("verify", text)])
 }
 
@@ -118,19 +130,29 @@ fn installed_templates_follow_their_documents() {
     assert_eq!(service.node.wait_healthy(revision).installs(), ["app"]);
     assert_eq!(service.node.take_steps(), [""; 0]);
 
-    // The check alone sees the file that fails it.
+    let revision = service.commit(&[("default/vars.toml", &vars("bad-verify"))]);
+    let report = service.node.wait_for(revision, ReportState::Failed);
+    assert!(report.detail.ends_with("the revision before is back"), "{report:#?}");
+    let tried = ["reload", "verify"].map(|step| (step, "bad-verify"));
+    let restored = ["reload", "verify"].map(|step| (step, "two"));
+    assert_eq!(service.node.take_steps(), steps(&[&tried[..], &restored].concat()));
+    assert_eq!(service.read("main.conf"), "two\n");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn only_the_check_sees_a_refused_file() {
+    let mut service = Service::new("0640").with_check();
+    service.commit(&[("default/app/main.conf.j2", "{{ vars.text }}\n"), ("default/vars.toml", &vars("one"))]);
+    service.node.start();
+    assert_eq!(service.node.take_steps(), checked("one"));
+    service.node.wait_healthy(service.commit(&[("default/vars.toml", &vars("two"))]));
+    assert_eq!(service.node.take_steps(), checked("two"));
+
     let revision = service.commit(&[("default/vars.toml", &vars("bad-check"))]);
     let report = service.node.wait_for(revision, ReportState::Refused);
     assert!(report.detail.contains("check of app failed: rejected"), "{report:#?}");
     assert_eq!(service.node.take_steps(), steps(&[("check", "bad-check")]));
-    assert_eq!(service.read("main.conf"), "two\n");
-
-    let revision = service.commit(&[("default/vars.toml", &vars("bad-verify"))]);
-    let report = service.node.wait_for(revision, ReportState::Failed);
-    assert!(report.detail.ends_with("the revision before is back"), "{report:#?}");
-    let tried = ["check", "reload", "verify"].map(|step| (step, "bad-verify"));
-    let restored = ["reload", "verify"].map(|step| (step, "two"));
-    assert_eq!(service.node.take_steps(), steps(&[&tried[..], &restored].concat()));
     assert_eq!(service.read("main.conf"), "two\n");
 }
 
@@ -182,6 +204,18 @@ fn edits_of_installed_files_are_reverted_or_adopted() {
     assert!(deleted.starts_with("Deleting  default/app/old.txt\n"), "{deleted}");
     service.wait_for_edits(&[]);
 
+    let error = fails(service.eccfg().args(["adopt", "other"]));
+    assert!(error.contains("no service other that installs files") && error.contains("--from"), "{error}");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn edit_is_reverted_while_a_check_refuses() {
+    let mut service = Service::new("0644").with_check();
+    service.commit(&[("default/app/a.conf", "one\n")]);
+    service.node.start();
+    let a = service.path("a.conf");
+
     // While a newer revision is refused, the one that is here is restored, and the refusal stays reported.
     let refused = service.commit(&[("default/app/a.conf", "bad-check\n")]);
     service.node.wait_for(refused, ReportState::Refused);
@@ -189,11 +223,8 @@ fn edits_of_installed_files_are_reverted_or_adopted() {
     service.wait_for_edits(std::slice::from_ref(&a));
     service.node.take_steps();
     assert_eq!(ok(service.eccfg().args(["revert", &a])), format!("Reverted {a}\n"));
-    assert_eq!((service.read("a.conf"), service.node.take_steps().len()), ("three\n".into(), 3));
+    assert_eq!((service.read("a.conf"), service.node.take_steps()), ("one\n".into(), checked("one")));
     service.node.wait_for(refused, ReportState::Refused);
-
-    let error = fails(service.eccfg().args(["adopt", "other"]));
-    assert!(error.contains("no service other that installs files") && error.contains("--from"), "{error}");
 }
 
 #[test]
@@ -206,7 +237,7 @@ fn first_installation_that_fails_restores_the_machine() {
     assert!(report.detail.ends_with("the installed files from before are back"), "{report:#?}");
     assert_eq!(service.read("main.conf"), "packaged\n");
     assert!(!service.etc.join("new.conf").exists());
-    assert_eq!(service.node.take_steps()[3..], steps(&[("reload", "packaged"), ("verify", "packaged")]));
+    assert_eq!(service.node.take_steps()[2..], steps(&[("reload", "packaged"), ("verify", "packaged")]));
 }
 
 #[test]

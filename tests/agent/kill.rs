@@ -53,7 +53,7 @@ const UNTRACKED: &str = "default/untracked";
 
 /// A node whose agent has checked out content `0` and was killed, with a local edit and an untracked file.
 fn node_with_local_edits() -> Node {
-    let mut node = Node::new(&["web"]);
+    let mut node = Node::new(&["web"]).with_checks();
     commit(&node, "0");
     node.server.commit("default", "Edited", &[(EDITED, "one\ntwo\nthree\n")]).unwrap();
     node.start();

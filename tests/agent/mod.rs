@@ -17,9 +17,10 @@ use std::process::Command;
 use cluster::api::ReportState;
 use lab::node::{Node, conf_path, service_section};
 use lab::{Server, eventually, fails, git, ok};
+use nix::sys::signal::Signal::SIGTERM;
 
-/// The steps of a successful update of these services.
-fn successful_update(services: &[&str], revision: u64, content: &str) -> Vec<String> {
+/// The steps of a successful update of these services, if they have checks.
+fn checked_update(services: &[&str], revision: u64, content: &str) -> Vec<String> {
     let checks = services.iter().map(|service| format!("{service} check r{revision} {content}"));
     checks.chain(activation(services, revision, content)).collect()
 }
@@ -104,16 +105,17 @@ fn first_start_creates_a_usable_working_copy() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn services_run_in_order_until_one_fails() {
-    let mut node = Node::new(&["b", "a", "c"]);
+    let mut node = Node::new(&["b", "a", "c"]).with_checks();
     let all = ["b", "a", "c"];
     let first = node.start().repos["default"].revision;
-    assert_eq!(node.take_steps(), successful_update(&all, first, "first"));
+    assert_eq!(node.take_steps(), checked_update(&all, first, "first"));
 
     // Only the services that a change affects are run.
     let revision = node.commit(&[("a", "second")]);
     let report = node.wait_healthy(revision);
-    assert_eq!(node.take_steps(), successful_update(&["a"], revision, "second"));
+    assert_eq!(node.take_steps(), checked_update(&["a"], revision, "second"));
     let steps: Vec<(&str, bool, Option<i32>)> =
         report.steps.iter().map(|step| (step.step.as_str(), step.ok, step.exit)).collect();
     assert_eq!(steps, [("check", true, Some(0)), ("reload", true, Some(0)), ("verify", true, Some(0))]);
@@ -148,7 +150,7 @@ fn services_run_in_order_until_one_fails() {
     // Only another commit replaces a rejected target.
     let fixed = node.commit(&[("b", "fifth"), ("a", "fifth"), ("c", "fifth")]);
     node.wait_healthy(fixed);
-    assert_eq!(node.take_steps(), successful_update(&all, fixed, "fifth"));
+    assert_eq!(node.take_steps(), checked_update(&all, fixed, "fifth"));
 }
 
 /// What made a target fail may be outside the repository, and repaired there.
@@ -289,7 +291,7 @@ fn autoupdate_mode_decides_when_files_change() {
     assert!(!node.agent.wc.join(conf_path("web")).exists() && node.steps().is_empty());
     ok(eccfg(&node).arg("pull"));
     node.wait_healthy(first);
-    assert_eq!(node.take_steps(), successful_update(&["web"], first, "first"));
+    assert_eq!(node.take_steps(), activation(&["web"], first, "first"));
     let second = node.commit(&[("web", "second")]);
     wait_for_target(&node, second);
     assert_eq!((node.content("web"), applied(&node)), ("first".into(), Some(first)));
@@ -307,7 +309,7 @@ fn autoupdate_mode_decides_when_files_change() {
         });
         node.wait_idle();
         assert_eq!(node.content("web"), "second");
-        assert_eq!(node.take_steps().len(), 5);
+        assert_eq!(node.take_steps().len(), 4);
     }
 
     // "ifunchanged": any local edit blocks updates, whether it overlaps with them or not.
@@ -333,8 +335,9 @@ fn autoupdate_mode_decides_when_files_change() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn hanging_check_is_killed_with_its_children() {
-    let mut node = Node::new(&["web"]);
+    let mut node = Node::new(&["web"]).with_checks();
     node.start();
     let check = format!("[\"sh\", \"-c\", \"echo begun; sleep 1000 & echo $! > {}/pid; wait\"]", node.dir.display());
     replace_command(&node, "check", &check);
@@ -356,8 +359,9 @@ fn hanging_check_is_killed_with_its_children() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn only_the_check_sees_the_staged_tree() {
-    let mut node = Node::new(&["web"]);
+    let mut node = Node::new(&["web"]).with_checks();
     let first = node.start().repos["default"].revision;
     node.take_steps();
     node.hold("web", "check");
@@ -375,7 +379,7 @@ fn only_the_check_sees_the_staged_tree() {
     node.release("web", "check");
     node.wait_healthy(revision);
     assert_eq!(node.content("web"), "second");
-    assert_eq!(node.steps()[1..], successful_update(&["web"], revision, "second"));
+    assert_eq!(node.steps()[1..], checked_update(&["web"], revision, "second"));
 }
 
 #[test]
@@ -408,7 +412,7 @@ fn agent_works_through_a_server_outage() {
     assert_eq!(node.content("web"), "after");
     // The restarted agent may have tried the failed revision again before it received the next one.
     let steps = node.take_steps();
-    assert!(steps.ends_with(&successful_update(&["web"], revision, "after")), "{steps:?}");
+    assert!(steps.ends_with(&activation(&["web"], revision, "after")), "{steps:?}");
 }
 
 #[test]
@@ -435,37 +439,48 @@ fn sigterm_completes_update_and_report() {
     node.hold("web", "reload");
     let revision = node.commit(&[("web", "second")]);
     node.wait_held("web", "reload");
-    lab::signal(node.agent.pid(), nix::sys::signal::Signal::SIGTERM);
+    lab::signal(node.agent.pid(), SIGTERM);
     let socket = node.control_socket();
     eventually("the agent is shutting down", || UnixStream::connect(&socket).err().map(drop));
     node.release("web", "reload");
     assert!(node.agent.wait().success(), "{}", node.agent.log());
-    assert_eq!(node.take_steps(), successful_update(&["web"], revision, "second"));
+    assert_eq!(node.take_steps(), activation(&["web"], revision, "second"));
     // No agent runs any more, so the report was delivered before the exit.
     node.wait_healthy(revision);
 }
 
-/// A service manager signals all processes of the agent's unit. That is no verdict about the revision.
+/// Signals the agent and this step of `web`, as a service manager signals all processes of a unit. That is no
+/// verdict about the revision, so the next agent completes the update.
+fn stop_and_resume(node: &mut Node, step: &str) {
+    node.hold("web", step);
+    let revision = node.commit(&[("web", step)]);
+    let command = node.wait_held("web", step);
+    // The command first: the agent sees its death before its own signal.
+    lab::signal(command, SIGTERM);
+    lab::signal(node.agent.pid(), SIGTERM);
+    assert!(node.agent.wait().success(), "{}", node.agent.log());
+    let report = node.server.node("n1").reports.into_iter().find(|report| report.program == "agent").unwrap();
+    assert!(!matches!(report.state, ReportState::Failed | ReportState::Refused), "{step}: {report:#?}");
+    node.release("web", step);
+    node.agent.spawn();
+    node.wait_healthy(revision);
+    assert_eq!(node.content("web"), step);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn stopped_check_is_resumed_by_next_agent() {
+    let mut node = Node::new(&["web"]).with_checks();
+    node.start();
+    stop_and_resume(&mut node, "check");
+}
+
 #[test]
 fn stopped_update_is_resumed_by_next_agent() {
-    use nix::sys::signal::Signal::SIGTERM;
     let mut node = Node::new(&["web"]);
     node.start();
-    for step in ["check", "reload", "verify"] {
-        node.hold("web", step);
-        let revision = node.commit(&[("web", step)]);
-        let command = node.wait_held("web", step);
-        // The command first: the agent sees its death before its own signal.
-        lab::signal(command, SIGTERM);
-        lab::signal(node.agent.pid(), SIGTERM);
-        assert!(node.agent.wait().success(), "{}", node.agent.log());
-        let report = node.server.node("n1").reports.into_iter().find(|report| report.program == "agent").unwrap();
-        assert!(!matches!(report.state, ReportState::Failed | ReportState::Refused), "{step}: {report:#?}");
-        node.release("web", step);
-        node.agent.spawn();
-        node.wait_healthy(revision);
-        assert_eq!(node.content("web"), step);
-    }
+    stop_and_resume(&mut node, "reload");
+    stop_and_resume(&mut node, "verify");
 
     // A command that does not end is ended: after some seconds, or at once by a second signal.
     node.hold("web", "reload");
@@ -510,26 +525,41 @@ fn commit_on_the_node_reloads_its_services() {
     assert!(text.contains("Committed revision"), "{text}");
     let revision = first + 1;
     node.wait_healthy(revision);
-    assert_eq!(
-        (node.content("web"), node.take_steps()),
-        ("by hand".into(), successful_update(&["web"], revision, "by hand"))
-    );
+    assert_eq!((node.content("web"), node.take_steps()), ("by hand".into(), activation(&["web"], revision, "by hand")));
     assert_eq!(ok(git(&node.agent.wc).args(["status", "--porcelain"])), "");
 
-    // A commit whose check or verify fails is rolled back on the node, like any other revision.
-    for (content, state) in [("bad-check", ReportState::Refused), ("bad-verify", ReportState::Failed)] {
-        let before = node.record()["applied"].clone();
-        node.write(&conf_path("web"), content);
-        ok(eccfg(&node).args(["commit", "-m", "Worse"]));
-        let bad = node.server.head("default").revision;
-        node.wait_for(bad, state);
-        eventually("the old content is restored", || (node.content("web") == "by hand").then_some(()));
-        node.wait_idle();
-        assert_eq!(node.record()["applied"], before);
-        // The repository still has the bad content; only another commit replaces it.
-        let fixed = node.commit(&[("web", "by hand")]);
-        node.wait_healthy(fixed);
-    }
+    assert_own_commit_is_rolled_back(&node, "bad-verify", ReportState::Failed);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn commit_on_the_node_is_checked() {
+    let mut node = Node::new(&["web"]).with_checks();
+    let first = node.start().repos["default"].revision;
+    node.take_steps();
+    node.write(&conf_path("web"), "by hand");
+    ok(eccfg(&node).args(["commit", "-m", "By hand"]));
+    node.wait_healthy(first + 1);
+    assert_eq!(node.take_steps(), checked_update(&["web"], first + 1, "by hand"));
+
+    assert_own_commit_is_rolled_back(&node, "bad-check", ReportState::Refused);
+}
+
+/// Commits bad content on the node. It is rolled back there, like any other revision.
+fn assert_own_commit_is_rolled_back(node: &Node, content: &str, state: ReportState) {
+    node.wait_idle();
+    let good = node.content("web");
+    let before = node.record()["applied"].clone();
+    node.write(&conf_path("web"), content);
+    ok(eccfg(node).args(["commit", "-m", "Worse"]));
+    let bad = node.server.head("default").revision;
+    node.wait_for(bad, state);
+    eventually("the old content is restored", || (node.content("web") == good).then_some(()));
+    node.wait_idle();
+    assert_eq!(node.record()["applied"], before);
+    // The repository still has the bad content; only another commit replaces it.
+    let fixed = node.commit(&[("web", &good)]);
+    node.wait_healthy(fixed);
 }
 
 #[test]
@@ -556,7 +586,7 @@ fn invalid_config_files_are_refused() {
     let report = node.wait_healthy(revision);
     let mistake = report.steps.iter().find(|step| step.step == "configure").unwrap();
     assert!(!mistake.ok && mistake.output.contains(&location), "{report:#?}");
-    assert_eq!(node.take_steps(), successful_update(&["web"], revision, "second"));
+    assert_eq!(node.take_steps(), activation(&["web"], revision, "second"));
 
     // A valid file with a new service takes effect.
     let more = service_section("more", &node.dir, "debounce = \"0s\"");
@@ -564,7 +594,7 @@ fn invalid_config_files_are_refused() {
     node.reload_config();
     let revision = node.commit(&[("more", "third"), ("web", "third")]);
     assert!(node.wait_healthy(revision).steps.iter().all(|step| step.ok));
-    assert_eq!(node.take_steps(), successful_update(&["more", "web"], revision, "third"));
+    assert_eq!(node.take_steps(), activation(&["more", "web"], revision, "third"));
 
     // A file that contradicts the certificate is refused, at SIGHUP and at the start.
     std::fs::write(node.agent.config.join("boot.toml"), "subcluster = \"other\"\n").unwrap();
@@ -710,7 +740,7 @@ fn target_without_changes_is_reported() {
 #[test]
 #[ignore = "system tier"]
 fn full_disk_is_reported_once() {
-    let mut node = Node::new(&["web"]);
+    let mut node = Node::new(&["web"]).with_checks();
     let disk = lab::Tmpfs::mount(&node.agent.dir().join("agent"), 256 << 10);
     node.start();
     node.take_steps();
@@ -729,7 +759,7 @@ fn full_disk_is_reported_once() {
     disk.free();
     node.control("update");
     node.wait_recovered(revision);
-    assert_eq!(node.steps()[1..], successful_update(&["web"], revision, "second"));
+    assert_eq!(node.steps()[1..], checked_update(&["web"], revision, "second"));
     let log = node.agent.log();
     assert_eq!((log.matches("no space is left").count(), log.matches("the error is gone").count()), (2, 1), "{log}");
 
@@ -745,7 +775,7 @@ fn full_disk_is_reported_once() {
     disk.free();
     node.control("update");
     node.wait_idle();
-    assert_eq!(node.steps(), successful_update(&["web"], revision, "third"));
+    assert_eq!(node.steps(), checked_update(&["web"], revision, "third"));
 }
 
 /// Daemons that read the working copy do not report by themselves, so the agent speaks for them.

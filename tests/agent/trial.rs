@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 use lab::signal;
 use nix::sys::signal::Signal;
 
-use super::install::{SLOW, Service, successful};
+use super::install::{SLOW, Service, checked};
 use super::{eventually, ok};
 
 fn text(output: &Output) -> (String, String) {
@@ -25,10 +25,10 @@ fn is_slow() -> bool {
 fn change_is_checked_and_thrown_away() {
     // Without root, the check cannot get overlays on directories with other mounts below them.
     lab::needs(&[lab::Need::Root]);
-    let mut service = Service::new("0644");
+    let mut service = Service::new("0644").with_check();
     let revision = service.commit(&[("default/app/main.conf", "one\n"), ("default/other", "1\n")]);
     service.node.start();
-    assert_eq!(service.node.take_steps(), successful("one"));
+    assert_eq!(service.node.take_steps(), checked("one"));
     let server = &service.node.server;
     let wc = service.node.dir.join("user");
     let eccfg = |args: &[&str]| {
@@ -82,5 +82,5 @@ fn change_is_checked_and_thrown_away() {
     });
     let revision = service.commit(&[("default/app/main.conf", "four\n")]);
     service.node.wait_healthy(revision);
-    assert_eq!(service.node.take_steps(), successful("four"));
+    assert_eq!(service.node.take_steps(), checked("four"));
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use cluster::api::ReportState;
 
-use super::install::{Service, successful};
+use super::install::{Service, checked, successful};
 use super::{eventually, ok};
 
 impl Service {
@@ -53,9 +53,22 @@ fn revert_brings_back_what_the_machine_had() {
     service.revert(first);
     assert_eq!((service.read("main.conf").as_str(), service.mode("main.conf")), ("packaged\n", 0o600));
     assert!(!service.etc.join("new.conf").exists() && service.has_saved("by hand\n"));
-    // A service without files has nothing to check.
-    assert_eq!(service.node.take_steps(), successful("packaged")[1..]);
+    assert_eq!(service.node.take_steps(), successful("packaged"));
     assert_eq!(service.node.read("default/other"), "stays\n");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn revert_of_all_files_is_not_checked() {
+    let mut service = Service::new("0644").with_check();
+    fs::write(service.etc.join("main.conf"), "packaged\n").unwrap();
+    service.node.start();
+    service.node.take_steps();
+    let first = service.commit(&[("default/app/main.conf", "one\n")]);
+    service.node.wait_healthy(first);
+    assert_eq!(service.node.take_steps(), checked("one"));
+    service.revert(first);
+    assert_eq!(service.node.take_steps(), successful("packaged"));
 }
 
 #[test]
@@ -98,8 +111,9 @@ fn files_and_directories_replace_each_other() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn no_edit_keeps_a_revert_out() {
-    let mut service = Service::new("0644");
+    let mut service = Service::new("0644").with_check();
     service.commit(&[("default/app/a.conf", "one\n"), ("default/app/b.conf", "one\n")]);
     service.node.start();
     let revision = service.commit(&[("default/app/a.conf", "two\n")]);
@@ -140,8 +154,15 @@ fn edits_are_discarded_from_afar() {
     let printed = service.run(&["node", "discard", "n1", "app"]);
     assert_eq!(printed, format!("Discarded {}\n", service.path("a.conf")));
     assert!(service.read("a.conf") == "two\n" && service.has_saved("by hand\n"));
+}
 
-    // An edit of another file makes the check fail.
+#[test]
+#[ignore = "system tier"]
+fn edit_that_fails_a_check_is_discarded() {
+    let mut service = Service::new("0644").with_check();
+    service.commit(&[("default/app/a.conf", "two\n")]);
+    service.node.start();
+    // The commit does not touch the edited file.
     fs::write(service.etc.join("a.conf"), "bad-check\n").unwrap();
     service.node.wait_for(service.commit(&[("default/app/b.conf", "new\n")]), ReportState::Refused);
     service.run(&["node", "discard", "n1"]);
@@ -212,9 +233,9 @@ fn pushes_wait_and_are_taken_back() {
     push("wait");
     assert_eq!(service.read("b.conf"), "packaged\n");
 
-    commit("a.conf", "bad-check\n");
+    commit("a.conf", "bad-verify\n");
     let said = push("wait");
-    assert!(said.contains("n1  failed: check of app failed") && said.contains("not healthy on 1 of 1"), "{said}");
+    assert!(said.contains("n1  failed: verify of app failed") && said.contains("not healthy on 1 of 1"), "{said}");
     commit("a.conf", "three\n");
     push("wait");
     commit("a.conf", "unconfirmed\n");
@@ -224,9 +245,8 @@ fn pushes_wait_and_are_taken_back() {
     assert_eq!(service.read("a.conf"), "three\n");
 }
 
-/// A started service with the files `a.conf` and `b.conf`.
-fn service_with_two_files() -> Service {
-    let mut service = Service::new("0644");
+/// Starts the service with the files `a.conf` and `b.conf`.
+fn start_with_two_files(mut service: Service) -> Service {
     service.commit(&[("default/app/a.conf", "one\n"), ("default/app/b.conf", "one\n")]);
     service.node.start();
     service
@@ -234,7 +254,7 @@ fn service_with_two_files() -> Service {
 
 #[test]
 fn revert_counts_among_other_pushed_commits() {
-    let service = service_with_two_files();
+    let service = start_with_two_files(Service::new("0644"));
     let (server, clone) = (&service.node.server, service.node.dir.join("clone"));
     ok(server.git(&service.node.dir).args(["clone", "-q", &server.repo_url("default"), "clone"]));
     let git = |lines: &str| lines.split("; ").for_each(|line| drop(ok(server.git(&clone).args(line.split(' ')))));
@@ -252,8 +272,9 @@ fn revert_counts_among_other_pushed_commits() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn refused_commit_keeps_no_unconfirmed_one_alive() {
-    let service = service_with_two_files();
+    let service = start_with_two_files(Service::new("0644").with_check());
     service.node.write("default/app/a.conf", "unconfirmed\n");
     service.run(&["commit", "-m", "Risky", "--confirm", "1h"]);
     let refused = service.commit(&[("default/app/b.conf", "bad-check\n")]);
@@ -264,7 +285,7 @@ fn refused_commit_keeps_no_unconfirmed_one_alive() {
 
 #[test]
 fn edit_that_blocks_another_commit_yields_to_reverts() {
-    let service = service_with_two_files();
+    let service = start_with_two_files(Service::new("0644"));
     let bad = service.commit(&[("default/app/a.conf", "two\n")]);
     service.node.wait_healthy(bad);
     fs::write(service.etc.join("b.conf"), "by hand\n").unwrap();
@@ -276,7 +297,7 @@ fn edit_that_blocks_another_commit_yields_to_reverts() {
 #[test]
 #[ignore = "system tier"]
 fn node_goes_back_when_the_cluster_cannot_revert() {
-    let service = service_with_two_files();
+    let service = start_with_two_files(Service::new("0644"));
     service.node.write("default/app/a.conf", "unconfirmed\n");
     service.node.write("default/vars.toml", "port = 25\n");
     service.run(&["commit", "--add-all", "-m", "Risky", "--confirm", "1h"]);
@@ -293,7 +314,7 @@ fn node_goes_back_when_the_cluster_cannot_revert() {
 
 #[test]
 fn adopted_deletion_uncovers_the_next_layer() {
-    let service = service_with_two_files();
+    let service = start_with_two_files(Service::new("0644"));
     service.node.wait_healthy(service.commit(&[("n1/app/a.conf", "own\n")]));
     fs::remove_file(service.etc.join("a.conf")).unwrap();
     service.run(&["adopt", "app", "--wait"]);

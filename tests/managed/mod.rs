@@ -11,6 +11,7 @@ fn play(story: &str) {
         format!(". \"$0/first_steps/helpers.sh\"; . \"$0/managed/site.sh\"; . \"$0/managed/stories.sh\"; {story}");
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
+    bash.env("NEWEST", cluster::version::NEWEST.to_string());
     lab::ok(bash.env("E", lab::binary()).env("LISTEN", address.to_string()));
 }
 
@@ -28,6 +29,7 @@ stories! {
     only_managed_nodes_follow_the_layers,
     gate_names_mistakes_of_declarations,
     failures_and_reverts_restore_declarations,
+    #[ignore = "system tier"]
     trial_checks_new_services_and_installs_nothing,
     declarations_and_their_inputs_need_control,
     planted_files_wait_for_acceptance,

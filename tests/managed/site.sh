@@ -1,4 +1,5 @@
-# A server n1 at $LISTEN, and nodes that have their files in a directory of their name. $E is the binary.
+# A server n1 at $LISTEN, and nodes that have their files in a directory of their name. $E is the binary,
+# and $NEWEST is its cluster version.
 D=$PWD
 export HOME=$D ECCLUSTER_CONFIG=$D/n1/etc ECCLUSTER_RUN=$D/n1/run
 export ECCFG_SERVER=https://$LISTEN ECCFG_CA=$D/n1/data/ca.pem
@@ -19,7 +20,7 @@ server() {
   [ -d n1/data ] || "$E" ecconfigd init --data n1/data --node n1 --listen "$LISTEN"
   "$E" ecconfigd run --data n1/data >> n1/log 2>&1 &
   echo $! > n1/pid
-  eventually "eccfg cluster version --json | tr -d ' ' | has '\"reached\":${ECCLUSTER_AS_VERSION:-3}'"
+  eventually "eccfg cluster version --json | tr -d ' ' | has '\"reached\":${ECCLUSTER_AS_VERSION:-$NEWEST}'"
 }
 
 # enroll NODE [OPTION…]

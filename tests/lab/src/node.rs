@@ -3,13 +3,15 @@
 //! All steps of all services are one script. A service `web` depends on `default/web/**`, and the file
 //! `default/web/conf` controls the outcome: a step `check`, `reload` or `verify` fails if the file contains
 //! `bad-check`, `bad-reload` or `bad-verify`. Each step appends `SERVICE STEP rREVISION CONTENT` to a log.
+//!
+//! The services have no `check` unless a test calls [`Node::with_checks`].
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use cluster::api::{NodeReport, ReportState};
 
-use crate::{Agent, Server, eventually};
+use crate::{Agent, Need, Server, eventually, needs};
 
 /// The states in which an update ends.
 pub const FINAL_STATES: &[ReportState] = &[ReportState::Healthy, ReportState::Refused, ReportState::Failed];
@@ -46,6 +48,24 @@ impl Node {
             node.server.commit("default", "First", &files).unwrap();
         }
         node
+    }
+
+    /// Gives each service in `agent.toml` a `check` with the command of its `reload`.
+    ///
+    /// A check runs in a mount namespace, which many containers forbid. So the test belongs to the system tier.
+    #[track_caller]
+    pub fn with_checks(self) -> Node {
+        needs(&[Need::Root]);
+        let path = self.agent.config.join("agent.toml");
+        let mut lines = Vec::new();
+        for line in std::fs::read_to_string(&path).unwrap().lines() {
+            if let Some(command) = line.strip_prefix("reload = ") {
+                lines.push(format!("check = {command}\n"));
+            }
+            lines.push(format!("{line}\n"));
+        }
+        std::fs::write(&path, lines.concat()).unwrap();
+        self
     }
 
     /// Starts the agent and waits until it is healthy at the head.
@@ -168,7 +188,7 @@ pub fn service_section(name: &str, dir: &Path, options: &str) -> String {
     let step = dir.join("step");
     let step = step.display();
     format!(
-        "[[service]]\nname = \"{name}\"\npaths = [\"default/{name}/**\"]\ncheck = [\"{step}\"]\nreload = [\"{step}\"]\nverify = [\"{step}\"]\nsettle = \"0s\"\n{options}\n"
+        "[[service]]\nname = \"{name}\"\npaths = [\"default/{name}/**\"]\nreload = [\"{step}\"]\nverify = [\"{step}\"]\nsettle = \"0s\"\n{options}\n"
     )
 }
 

@@ -236,9 +236,9 @@ fn failed_update_restores_owners_modes_and_links() {
         machine.write("sub/b", "old");
         symlink("sub/b", machine.to().join("link")).unwrap();
         std::fs::set_permissions(machine.to().join("a"), std::fs::Permissions::from_mode(0o640)).unwrap();
-        // Only root may give files away.
-        let owner = if nix::unistd::geteuid().is_root() { 1 } else { nix::unistd::geteuid().as_raw() };
-        chown(machine.to().join("a"), Some(owner), None).unwrap();
+        // Giving a file away needs CAP_CHOWN, which even root lacks in some containers.
+        let is_given_away = chown(machine.to().join("a"), Some(1), None).is_ok();
+        let owner = if is_given_away { 1 } else { nix::unistd::geteuid().as_raw() };
         let before = machine.files();
 
         machine
