@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use lab::ok;
+use lab::{eventually, ok};
 
 use crate::eccfg::session::{Server, Session};
 
@@ -77,8 +77,12 @@ fn refused_commit_names_the_file() {
     assert_eq!(commit(&mut session, &["commit", "--add-all", "-m", "of others"]).status.code(), Some(1));
     let list = commit(&mut session, &["user", "list"]);
     assert!(String::from_utf8_lossy(&list.stderr).contains("alice may not manage other accounts"), "{list:?}");
-    let tree = ok(&mut session.command(&["audit", "list", "--user", "alice", "--action", "commit"]));
-    assert!(tree.lines().count() == 2 && tree.contains("commit default r2") && tree.contains("127.0.0.1"), "{tree}");
+    // The server records a refusal after it has answered.
+    let tree = eventually("the refused commit is in the audit log", || {
+        let tree = ok(&mut session.command(&["audit", "list", "--user", "alice", "--action", "commit"]));
+        tree.contains("denied: alice may not change").then_some(tree)
+    });
+    assert!(tree.lines().count() == 3 && tree.contains("commit default r2") && tree.contains("127.0.0.1"), "{tree}");
     insta::assert_snapshot!(session.transcript());
 }
 
