@@ -1,6 +1,6 @@
 //! What rights and logins cost.
 //!
-//!     cargo bench --bench accounts
+//!     cargo bench -p eccluster --bench accounts
 //!
 //! Decides about files for 1,000 accounts with 10,000 patterns, and for one account that has all of them. Then users
 //! log in at a server for ten seconds, and for ten more while 200 addresses guess passwords: prints the processor time

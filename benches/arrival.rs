@@ -1,6 +1,6 @@
 //! A thousand agents report one commit to three ecconfigd.
 //!
-//!     cargo bench --bench arrival [-- AGENTS]
+//!     cargo bench -p eccluster --bench arrival [-- AGENTS]
 //!
 //! Prints what the reports cost the leader, in processor time and log entries, and how long after the last one
 //! `eccfg wait` knows that all nodes are healthy. Then the same for a commit that reaches the nodes in four rings.

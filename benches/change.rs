@@ -1,7 +1,7 @@
 //! The time from a commit to the new file on a node, alone and with a thousand idle watchers; the memory per
 //! watcher; and the time of a restart.
 //!
-//!     cargo bench --bench change [-- COMMITS [WATCHERS]]
+//!     cargo bench -p eccluster --bench change [-- COMMITS [WATCHERS]]
 //!
 //! The parts are those of a real cluster: the release binary, TLS, a working copy of 10,000 files, and an
 //! agent beside the server. The same run also measures write + fdatasync on the same disk, which is a lower

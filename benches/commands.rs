@@ -1,6 +1,6 @@
 //! A command to a thousand nodes, whose simulated agents are connected to three ecconfigd.
 //!
-//!     cargo bench --bench commands [-- AGENTS]
+//!     cargo bench -p eccluster --bench commands [-- AGENTS]
 //!
 //! Prints how long `version` takes until every node has answered: at the server that is asked, and for `eccfg
 //! broadcast` as a whole process. The agents execute it with the code of the real one.

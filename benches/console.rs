@@ -1,7 +1,7 @@
 //! The pages of the console for 300 nodes, 10,000 files and 5,000 commits: how long each takes, and its size.
 //! Those about addresses, logs and counters ask real daemons, in a cluster of `eccluster up`.
 //!
-//!     cargo bench --bench console
+//!     cargo bench -p eccluster --bench console
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 use std::time::{Duration, Instant};

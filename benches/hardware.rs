@@ -1,6 +1,8 @@
 //! Commit latency and failover of three voters beside etcd, on slow disks and far lines. Both have their defaults.
 //!
-//! As root: `cargo bench --bench hardware`. `CELL=0` to `CELL=5` selects one row, and `ETCD` names the program.
+//! As root: `cargo bench -p eccluster --bench hardware`. `CELL=0` to `CELL=5` selects one row, and `ETCD` names
+//! the program.
+//!
 //! Latency is that of a client at the leader's site. Failover lasts from killing the leader to the first commit of
 //! clients that begin an attempt every 100 ms.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]

@@ -1,6 +1,6 @@
 //! What an update costs an agent that has installed many files.
 //!
-//!     cargo bench --bench installed [-- FILES]
+//!     cargo bench -p eccluster --bench installed [-- FILES]
 //!
 //! `ECCLUSTER_BIN` names another binary, for a comparison.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]

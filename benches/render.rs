@@ -1,7 +1,7 @@
 //! A commit that changes 20 templates for 300 nodes, one of which loops over all nodes; and what it costs
 //! the others.
 //!
-//!     cargo bench --bench render [-- NODES]
+//!     cargo bench -p eccluster --bench render [-- NODES]
 //!
 //! The servers are three ecconfigd with TLS. The nodes are enrolled, and report that their services install
 //! the directory of the templates; no agent runs. Every tenth node has variables of its own. Meanwhile

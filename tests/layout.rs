@@ -4,9 +4,16 @@ use std::path::{Path, PathBuf};
 
 /// The directories of the workspace's crates.
 pub fn crates() -> Vec<PathBuf> {
+    let mut all = listed_crates("members");
+    all.push(tiers::checkout().join(""));
+    all
+}
+
+/// The directories that this key of `[workspace]` lists.
+fn listed_crates(key: &str) -> Vec<PathBuf> {
     let manifest: toml::Table = read(&tiers::checkout().join("Cargo.toml")).parse().unwrap();
-    let members = manifest["workspace"]["members"].as_array().unwrap().iter().map(|member| member.as_str().unwrap());
-    members.chain([""]).map(|member| tiers::checkout().join(member)).collect()
+    let members = manifest["workspace"][key].as_array().unwrap();
+    members.iter().map(|member| tiers::checkout().join(member.as_str().unwrap())).collect()
 }
 
 pub fn read(path: &Path) -> String {
@@ -47,6 +54,14 @@ fn each_crate_has_one_program_with_all_tests() {
         }
     }
     assert!(checked > 100, "only {checked} files");
+}
+
+#[test]
+fn plain_cargo_test_selects_every_crate() {
+    let selected = listed_crates("default-members");
+    for dir in crates() {
+        assert!(selected.contains(&dir), "add {} to default-members in Cargo.toml", dir.display());
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Three ecconfigd beside three etcd on the same machine: commits compared with puts.
 //!
-//!     cargo bench --bench cluster [-- PART…]      latency throughput watchers failover catchup backup
+//!     cargo bench -p eccluster --bench cluster [-- PART…]      latency throughput watchers failover catchup backup
 //!
 //! A put has a value of 1 KB, and a commit one file of 1 KB: blob, trees, commit, ref, gate and a quorum's
 //! fsync, over TLS with a password. etcd is used without TLS. Both sync to the same file system. They take

@@ -1,6 +1,6 @@
 //! Searches in a month of generated mail logs: `logd grep` beside `rg -z`, which needs `rg`, `zstd` and GNU `time`.
 //!
-//!     cargo bench --bench log_search [-- MEGABYTES [NODES [old]]]
+//!     cargo bench -p eccluster --bench log_search [-- MEGABYTES [NODES [old]]]
 //!
 //! The default is 10,000 MB of 30 nodes, in `$TMPDIR`. All days but today are compressed and indexed as a manager does
 //! it. With `old`, the times have microseconds and each file is one frame, as former releases wrote them. Each figure

@@ -1,7 +1,7 @@
 //! Lines of 200 bytes from a service on a node to a file on a manager: logd beside rsyslog, which uses RELP
 //! and a disk-assisted queue.
 //!
-//!     cargo bench --bench logd [-- LINES | idle]
+//!     cargo bench -p eccluster --bench logd [-- LINES | idle]
 //!
 //! `$RSYSLOGD` and `$RSYSLOG_MODULES` replace the installed rsyslog.
 //!
