@@ -89,3 +89,8 @@ fn options_of_first_release_keep_their_meaning() {
 fn options_of_second_release_keep_their_meaning() {
     check(released::SECOND);
 }
+
+#[test]
+fn options_of_third_release_keep_their_meaning() {
+    check(released::THIRD);
+}

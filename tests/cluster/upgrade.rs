@@ -43,6 +43,12 @@ fn servers_are_upgraded_from_version_2_and_back() {
 }
 
 #[test]
+#[ignore = "system tier"]
+fn servers_are_upgraded_from_version_3_and_back() {
+    upgrade(&Former::Simulated(3), 3);
+}
+
+#[test]
 #[ignore = "release tier"]
 fn servers_are_upgraded_from_first_release_and_back() {
     upgrade(&Former::Program(released::FIRST.program()), released::FIRST.cluster_version);
@@ -52,6 +58,12 @@ fn servers_are_upgraded_from_first_release_and_back() {
 #[ignore = "release tier"]
 fn servers_are_upgraded_from_second_release_and_back() {
     upgrade(&Former::Program(released::SECOND.program()), released::SECOND.cluster_version);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn servers_are_upgraded_from_third_release_and_back() {
+    upgrade(&Former::Program(released::THIRD.program()), released::THIRD.cluster_version);
 }
 
 /// Version 2 has no records of enrolments and addresses.

@@ -13,11 +13,20 @@ world() {
   binary=$(realpath "$1") dir=$(realpath "$2")
   mkdir -p "$dir/etc" "$dir/run" "$dir/home" "$dir/logs"
   env -i PATH="$PATH:/usr/sbin:/sbin" BINARY="$binary" LAST="${LAST:-}" DIR="$dir" CLOCK="${CLOCK:-$((RELEASED + 3600))}" \
-    unshare --mount --propagation private --net --pid --fork --kill-child --mount-proc \
+    ${ECCLUSTER_PANIC_LOG:+ECCLUSTER_PANIC_LOG="$ECCLUSTER_PANIC_LOG"} \
+    unshare --mount --propagation private --net --uts --pid --fork --kill-child --mount-proc \
     bash -euo pipefail -c "$(declare -f; declare -p FIRST_COMMIT); _enter; $3"
 }
 
 _enter() {
+  # The checkout may be below /mnt or /tmp, which are mounted over. The machine's own /run is hidden, and with it
+  # the service manager, which the agent of a managed node would use.
+  mount -t tmpfs none /run
+  _expose BINARY
+  if [ -n "$LAST" ]; then _expose LAST; fi
+  # The test fails if a program appends a panic to this file.
+  if [ -n "${ECCLUSTER_PANIC_LOG:-}" ]; then _expose ECCLUSTER_PANIC_LOG; fi
+  echo world >/proc/sys/kernel/hostname
   # The machine's own /etc stays as it is.
   mount -t tmpfs none /mnt
   mkdir -p /mnt/upper/eccluster /mnt/work
@@ -35,6 +44,14 @@ _enter() {
   FAKETIME=$(printf '%+d' $((CLOCK - $(date +%s))))
   export LD_PRELOAD FAKETIME FAKETIME_DONT_FAKE_MONOTONIC=1
   cd /mnt/home
+}
+
+# _expose VARIABLE mounts the directory of the file that the variable names below /run, and updates the variable.
+_expose() {
+  local -n path=$1
+  mkdir "/run/$1"
+  mount --bind "$(dirname "$path")" "/run/$1"
+  path=/run/$1/$(basename "$path")
 }
 
 # Under its own name, as users call it.
@@ -96,14 +113,24 @@ start_daemons() {
   await logd logs
   await cidr series
   await duravip show
+  start_other_nodes
 }
 
-# SIGTERM, as a service manager ends them, the server last.
-stop_all() {
+# The scripts of a release whose data have further nodes replace these two.
+start_other_nodes() { :; }
+stop_other_nodes() { :; }
+
+# stop NAME… ends daemons with SIGTERM, as a service manager does.
+stop() {
   local name pid
-  for name in cidr logd duravip agent ecconfigd; do
+  for name in "$@"; do
     pid=$(cat "/mnt/run/$name.pid")
     kill -TERM "$pid"
     wait "$pid" || { echo "$name failed" >&2; return 1; }
   done
+}
+
+stop_all() {
+  stop_other_nodes
+  stop cidr logd duravip agent ecconfigd
 }

@@ -13,19 +13,23 @@ use lab::{binary, needs, ok};
 use serde_json::Value;
 
 /// Fields whose value depends on the time, or on the build that runs now. They must still exist.
-const VOLATILE: [&str; 15] = [
+///
+/// The `error` of a silent node is worded by how long the server has run. Its `code` is compared.
+const VOLATILE: [&str; 17] = [
     "age_s",
     "at_rest",
     "committed",
     "complete",
     "confirm_within",
     "duration_ms",
+    "error",
     "heard",
     "here",
     "lease_ms",
     "since",
     "stable_s",
     "steps",
+    "sync_us",
     "term",
     "time",
     "version",
@@ -127,6 +131,22 @@ fn data_of_second_release_give_same_answers() {
     check_answers(released::SECOND, &[binary().as_ref()]);
 }
 
+#[test]
+#[ignore = "system tier"]
+fn data_of_third_release_give_same_answers() {
+    check_answers(released::THIRD, &[binary().as_ref()]);
+}
+
+/// The scripts mount over `/tmp`, where a checkout with its programs may be.
+#[test]
+#[ignore = "release tier"]
+fn program_below_tmp_gives_same_answers() {
+    let dir = tempfile::tempdir_in("/tmp").unwrap();
+    let program = dir.path().join("eccluster");
+    std::fs::copy(binary(), &program).unwrap();
+    check_answers(released::SECOND, &[&program]);
+}
+
 /// While the cluster version is held back, every program of this build leaves its files readable for the release.
 #[test]
 #[ignore = "release tier"]
@@ -142,8 +162,14 @@ fn second_release_opens_its_data_again() {
 
 #[test]
 #[ignore = "release tier"]
+fn third_release_opens_its_data_again() {
+    check_answers(released::THIRD, &[binary().as_ref(), &released::THIRD.program()]);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn cidr_of_each_release_works_with_this_one() {
-    for release in [released::FIRST, released::SECOND] {
+    for release in [released::FIRST, released::SECOND, released::THIRD] {
         ok(Command::new(script("mixed")).arg(release.program()).arg(binary()));
     }
 }

@@ -14,6 +14,7 @@ pub struct Release {
 
 pub const FIRST: Release = Release { commit: "775c8bc", cluster_version: 1 };
 pub const SECOND: Release = Release { commit: "f418dec9", cluster_version: 2 };
+pub const THIRD: Release = Release { commit: "69845c69", cluster_version: 3 };
 
 impl Release {
     /// The directory with the data that it wrote, and with its answers and options.
