@@ -75,6 +75,20 @@ fn samples_of_repositories_are_valid() {
 }
 
 #[test]
+fn log_source_keeps_its_released_field_pattern() {
+    let text = r#"
+        series.one = { log = "auth", pattern = 'from (?P<ip>\S+)' }
+        series.ready = { log = "auth", use = "sshd" }
+    "#;
+    let files = MemoryFiles([("default/cidr.toml".to_owned(), text.into())].into());
+    let cidr: Cidr = NodeConf::read(&files, "n1", None).unwrap().load().unwrap();
+    let regex_of = |series: &str| cidr.series[series].source.as_ref().unwrap().pattern.regex();
+    let line = "Failed password for root from 192.0.2.7";
+    assert_eq!(&regex_of("one").captures(line).unwrap()["ip"], "192.0.2.7");
+    assert!(!regex_of("ready").is_match(line));
+}
+
+#[test]
 fn samples_of_node_local_files_are_valid() {
     let boot: Boot = parse_local("boot.toml", sample(DocumentKind::Boot).as_bytes()).unwrap();
     assert_eq!((boot.autoupdate, boot.servers.len()), (Autoupdate::Always, 2));

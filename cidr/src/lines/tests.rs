@@ -10,7 +10,7 @@ const CLIENT: &str = "10.78.0.7";
 
 fn matcher(ready: Option<Ready>, patterns: &[&str]) -> Matcher {
     let patterns = patterns.iter().map(|pattern| pattern.parse().unwrap()).collect();
-    Matcher::new(vec![Rule::new("fail", &LogSource { log: "auth".into(), ready, patterns, timezone: None }).unwrap()])
+    Matcher::new(vec![Rule::new("fail", &LogSource::new("auth".into(), ready, patterns, None)).unwrap()])
 }
 
 /// The addresses and amounts that a matcher finds.

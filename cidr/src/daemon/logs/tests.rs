@@ -26,7 +26,7 @@ fn service(dir: &Path) -> Arc<Service> {
     let (peers, metrics) = (crate::peers::Peers::new(None), crate::metrics::Metrics::new("n1"));
     let service = Service::new("n1".into(), dir.into(), limits, outbox, peers, metrics);
     let pattern = r"Failed password .* from (?P<ip>\S+)".parse().unwrap();
-    let source = LogSource { log: "auth".into(), ready: None, patterns: vec![pattern], timezone: None };
+    let source = LogSource::new("auth".into(), None, vec![pattern], None);
     let hour = HumanDuration::from_secs(3_600);
     let alarm = Some(Alarm { count: ALARM as u32, within: hour, ..Alarm::default() });
     let mut settings = Settings::none();

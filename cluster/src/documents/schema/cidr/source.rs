@@ -10,16 +10,30 @@ use crate::names;
 
 /// Every line of the log is tried with each of them.
 const MAX_PATTERNS: usize = 64;
+/// Has the group `ip`, like every pattern of a series, and matches no line.
+const NO_LINE: &str = r"(?P<ip>\b\B)";
 
 /// A series made from a log. A line counts once, by the first pattern that matches it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSource {
     pub log: String,
+    /// The first of `patterns`, for programs that know only one. It matches no line if the series has only `ready`.
+    pub pattern: Pattern,
     pub ready: Option<Ready>,
     /// They match the lines to count; the group `ip` is the address.
     pub patterns: Vec<Pattern>,
     /// The zone of times that name none. Only the daemon knows whether its machine has it.
     pub timezone: Option<String>,
+}
+
+impl LogSource {
+    pub fn new(log: String, ready: Option<Ready>, patterns: Vec<Pattern>, timezone: Option<String>) -> Self {
+        let pattern = match patterns.first() {
+            Some(first) => first.clone(),
+            None => NO_LINE.parse().expect("the constant is a regular expression"),
+        };
+        Self { log, pattern, ready, patterns, timezone }
+    }
 }
 
 /// The patterns that the daemon has for a program.
@@ -59,7 +73,7 @@ pub(super) fn resolve(raw: &RawSeries, path: &KeyPath, check: &mut Checker<'_>) 
     let has_patterns = raw.ready.is_some() || !patterns.is_empty();
     match &raw.log {
         Some(log) if has_patterns => {
-            return Some(LogSource { log: log.clone(), ready: raw.ready, patterns, timezone: raw.timezone.clone() });
+            return Some(LogSource::new(log.clone(), raw.ready, patterns, raw.timezone.clone()));
         }
         Some(_) => check.missing(path, "pattern"),
         None if has_patterns || raw.timezone.is_some() => check.missing(path, "log"),
