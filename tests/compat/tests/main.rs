@@ -2,4 +2,5 @@
 #![allow(clippy::unwrap_used)]
 
 mod programs;
+mod public_items;
 mod released_data;
