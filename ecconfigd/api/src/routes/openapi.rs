@@ -146,6 +146,10 @@ fn describe() -> Value {
         .merge(super::backup::routes())
         .merge(super::operations::routes());
     let mut document = serde_json::to_value(routes.into_openapi()).expect("the description is plain data");
+    // Before `CommitRequest.message` gets its bounds.
+    add_preview_request(&mut document);
+    describe_unsigned_numbers(&mut document);
+    allow_unknown_daemon_states(&mut document["components"]["schemas"]);
     for (fields, keywords) in texts() {
         for field in fields {
             let (name, field) = field.split_once('.').expect("fields are named with their type");
@@ -164,6 +168,43 @@ fn describe() -> Value {
     let items = document["paths"].as_object_mut().into_iter().flat_map(Map::values_mut);
     items.filter_map(Value::as_object_mut).flat_map(Map::values_mut).for_each(complete);
     document
+}
+
+/// The console asks for previews while the message is still being written, so these accept any message.
+fn add_preview_request(document: &mut Value) {
+    let schemas = &mut document["components"]["schemas"];
+    let mut preview = schemas["CommitRequest"].clone();
+    preview["description"] = "A commit to one repository that is only tried.".into();
+    preview["properties"]["message"]["description"] = "The commit message. It may be empty.".into();
+    schemas["PreviewRequest"] = preview;
+    for path in ["/api/v1/repos/{repo}/dry-run", "/api/v1/repos/{repo}/effect"] {
+        let body = &mut document["paths"][path]["post"]["requestBody"]["content"]["application/json"];
+        body["schema"]["$ref"] = "#/components/schemas/PreviewRequest".into();
+    }
+}
+
+/// The numbers of requests that may use all 64 bits, as JSON pointers. utoipa calls every `u64` an `int64`.
+const UNSIGNED: [&str; 5] = [
+    "/components/schemas/FollowedTarget/properties/confirmed/additionalProperties/items",
+    "/components/schemas/FollowedTarget/properties/received_ms",
+    "/components/schemas/FollowedTarget/properties/serial",
+    "/components/schemas/Head/properties/revision",
+    "/paths/~1api~1v1~1repos~1{repo}~1rollouts~1{revision}~1skip-holds/post/parameters/1/schema",
+];
+
+fn describe_unsigned_numbers(document: &mut Value) {
+    for pointer in UNSIGNED {
+        let schema = document.pointer_mut(pointer).filter(|schema| schema["format"] == "int64");
+        let schema = schema.unwrap_or_else(|| panic!("{pointer} is no number"));
+        add(schema, &json!({ "format": "uint64", "maximum": u64::MAX }));
+    }
+}
+
+/// A newer agent may report a state that this server does not know.
+fn allow_unknown_daemon_states(schemas: &mut Value) {
+    let state = &mut schemas["Condition"]["properties"]["daemons"]["additionalProperties"];
+    let other = json!({ "type": "string", "description": "Any other state counts as `unknown`." });
+    *state = json!({ "anyOf": [state.take(), other] });
 }
 
 /// Adds keywords to a schema. `None` if there is no schema.
@@ -185,6 +226,9 @@ fn complete(operation: &mut Value) {
         }
         if let Some(glob) = schema.get_mut("items") {
             add(glob, &json!({ "minLength": 1, "maxLength": 1024 }));
+        }
+        if schema["type"] == "integer" {
+            continue;
         }
         for (_, keywords) in parameter_texts().iter().filter(|(names, _)| names.contains(&name.as_str())) {
             add(schema, keywords);
@@ -267,7 +311,7 @@ mod tests {
     /// The keywords that bound a text.
     const BOUNDS: [&str; 5] = ["pattern", "format", "maxLength", "enum", "contentEncoding"];
     /// Texts of requests that may be anything, or are checked by their meaning.
-    const FREE: [&str; 12] = [
+    const FREE: [&str; 13] = [
         "BackupRequest.passphrase",
         "ChangeRequest.content",
         "CommandRequest.command",
@@ -275,6 +319,7 @@ mod tests {
         "EnrollRequest.token",
         "JoinRequest.address",
         "JoinRequest.token",
+        "PreviewRequest.message",
         "SilenceRequest.code",
         "SilenceRequest.node",
         "SilenceRequest.reason",
