@@ -3,6 +3,9 @@
 //! Every test runs the real binary in a directory of its own. Ids, times, paths and process ids are replaced
 //! by placeholders.
 
+mod firewall_hint;
+mod started_units;
+
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Output, Stdio};

@@ -4,9 +4,11 @@
 //! layers in between ("error sending request", "client error") carry no information.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use super::released_texts::Unsupported;
+use super::server_url::DEFAULT_PORT;
 use super::{Problem, ServerUrl};
 
 #[derive(Debug, thiserror::Error)]
@@ -108,6 +110,15 @@ impl ClientError {
         }
     }
 
+    /// Returns how to open the server's port, if the connection has failed as it does at a firewall.
+    pub fn firewall_hint(&self) -> Option<String> {
+        match self {
+            Self::Connect { server, cause } if looks_filtered(cause) => Some(how_to_open(server.port())),
+            Self::Unreachable { attempts } => attempts.iter().find_map(|attempt| attempt.error.firewall_hint()),
+            _ => None,
+        }
+    }
+
     /// The HTTP status, if a server responded.
     pub fn status(&self) -> Option<u16> {
         self.api().map(|error| error.status)
@@ -142,6 +153,26 @@ impl ClientError {
     pub fn is_certainly_not_done(&self) -> bool {
         self.had_no_effect()
     }
+}
+
+/// firewalld rejects a connection, which is "No route to host" with IPv4 and "Permission denied" with IPv6. ufw drops
+/// it, which is a timeout.
+fn looks_filtered(error: &reqwest::Error) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    let mut kinds = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);
+    error.is_timeout() || kinds.any(|kind| matches!(kind, ErrorKind::HostUnreachable | ErrorKind::PermissionDenied))
+}
+
+fn how_to_open(port: u16) -> String {
+    // The profiles of the packages have only the default ports.
+    let (firewalld, ufw) = match port {
+        DEFAULT_PORT => ("--add-service=eccluster".to_owned(), "eccluster".to_owned()),
+        _ => (format!("--add-port={port}/tcp"), format!("{port}/tcp")),
+    };
+    format!(
+        "if the server is up, open TCP port {port} in its firewall: \
+         `firewall-cmd --permanent {firewalld} && firewall-cmd --reload`, or `ufw allow {ufw}`"
+    )
 }
 
 /// The error of TLS among the causes of `error`.

@@ -41,7 +41,11 @@ impl ServerUrl {
     /// `host:port`.
     pub fn authority(&self) -> String {
         let host = self.0.host_str().unwrap_or_default();
-        format!("{host}:{}", self.0.port_or_known_default().unwrap_or(DEFAULT_PORT))
+        format!("{host}:{}", self.port())
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.0.port_or_known_default().unwrap_or(DEFAULT_PORT)
     }
 }
 

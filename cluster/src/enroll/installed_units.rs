@@ -6,6 +6,7 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use crate::documents::{DirFiles, NodeConf};
 use crate::os::node_files::DEFAULT_CONFIG_DIR;
@@ -23,10 +24,16 @@ const DAEMONS: [(&str, &str); 3] = [("logd", "logd.toml"), ("cidr", "cidr.toml")
 const UNIT_DIRS: [&str; 2] = ["/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
 const SYSTEMD: &str = "/run/systemd/system";
 
-/// The units that were started, in their order.
+/// How long a unit has to run before it counts as started. systemctl does not wait for a program that dies at once.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// The result of starting the units of a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
+    /// The units that run and are enabled, in the order of their start. May be empty.
     pub units: Vec<&'static str>,
+    /// The units that should run and be enabled too, and are not.
+    pub failed: Vec<&'static str>,
     /// Why one did not start.
     pub problem: Option<String>,
 }
@@ -34,10 +41,10 @@ pub struct Started {
 impl Started {
     /// The command that shows the result.
     pub fn next(&self) -> String {
-        match &self.problem {
-            None => "eccfg node list".to_owned(),
-            Some(_) => format!("systemctl status {}", self.units.join(" ")),
+        if self.failed.is_empty() {
+            return "eccfg node list".to_owned();
         }
+        format!("systemctl status {}", self.failed.join(" "))
     }
 }
 
@@ -69,14 +76,40 @@ pub fn start_agent(config: &Path, node: &str, subcluster: &str) -> Option<Starte
 }
 
 fn start(first: &[&'static str], node: &str, subcluster: &str) -> Started {
-    let mut started = Started { units: first.to_vec(), problem: enable(first) };
-    if started.problem.is_none() {
+    let mut wanted = first.to_vec();
+    let mut problem = enable(first);
+    if problem.is_none() {
         // The agent reports that it has started when the node has its files.
         let daemons = configured_daemons(Path::new(WORKING_COPY), node, subcluster);
-        started.problem = enable(&daemons);
-        started.units.extend(daemons);
+        problem = enable(&daemons);
+        wanted.extend(daemons);
     }
-    started
+    // The exit status of systemctl says neither which unit has failed, nor that the others keep running.
+    let units = keep_running(&wanted);
+    let failed: Vec<&str> = wanted.into_iter().filter(|unit| !units.contains(unit)).collect();
+    if problem.is_none() && !failed.is_empty() {
+        problem = Some(format!("{} did not start, or ended at once", failed.join(" and ")));
+    }
+    Started { units, failed, problem }
+}
+
+/// Returns the units that are enabled, and run for [`SETTLE_TIME`] without a restart.
+fn keep_running(units: &[&'static str]) -> Vec<&'static str> {
+    let before: Vec<Option<String>> = units.iter().copied().map(invocation).collect();
+    std::thread::sleep(SETTLE_TIME);
+    let steady = units.iter().zip(before).filter(|(unit, before)| before.is_some() && *before == invocation(unit));
+    steady.map(|(unit, _)| *unit).collect()
+}
+
+/// Returns the id that systemd gives to each start of a unit. `None` unless the unit runs and is enabled.
+fn invocation(unit: &str) -> Option<String> {
+    let mut systemctl = Command::new("systemctl");
+    systemctl.args(["show", "--property=ActiveState,UnitFileState,InvocationID", unit]);
+    let shown = String::from_utf8(systemctl.stdin(Stdio::null()).output().ok()?.stdout).ok()?;
+    let property = |name: &str| shown.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+    let is_running = matches!(property("ActiveState")?, "active" | "reloading");
+    let is_enabled = property("UnitFileState")? == "enabled";
+    property("InvocationID").filter(|_| is_running && is_enabled).map(str::to_owned)
 }
 
 /// Returns why a unit did not start.

@@ -107,7 +107,8 @@ fn failure(error: JoinError) -> Failure {
         JoinError::Request(ClientError::Api(error)) if error.status < 500 => Failure::new(message)
             .hint("eccfg node token creates a new token, eccfg node replace one for a name that is in use"),
         JoinError::Request(error) if error.had_no_effect() => {
-            Failure::new(message).hint("nothing was created, and the token is still good")
+            let firewall = error.firewall_hint().map(|hint| format!("; {hint}")).unwrap_or_default();
+            Failure::new(message).hint(format!("nothing was created, and the token is still good{firewall}"))
         }
         _ => Failure::new(message)
             .hint("repeat the command with the same token when the cause is fixed; it continues where it stopped"),

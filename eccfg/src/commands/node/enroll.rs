@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use cluster::api::ServerUrl;
 use cluster::enroll::{enroll_with_names, installed_units};
-use cluster::identity::{Identity, JoinToken, check_node_name};
+use cluster::identity::{Identity, IdentityError, JoinToken, check_node_name};
 use cluster::os::new_files::NewFiles;
 use cluster::os::{files, node_files};
 use cluster::text::shell_word;
@@ -73,7 +73,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let mut new = prepare(&dir, args.replace)?;
     let (identity, note) = enroll_with_names(servers.clone(), &token, &args.node, args.names.clone())
         .await
-        .map_err(|error| CommandError::caused_by(format!("{} is not enrolled", args.node), error))?;
+        .map_err(|error| not_enrolled(&args.node, error))?;
     // The link of a removed server leads into its data directory, which will be deleted some day.
     let is_servers = |real: PathBuf| real.with_file_name("ecconfigd.toml").exists();
     if dir.is_symlink() && std::fs::canonicalize(&dir).is_ok_and(is_servers) {
@@ -114,11 +114,19 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         cx.ui.json_document(&result)?;
         return Ok(0);
     }
-    if let Some(started) = started {
+    if let Some(started) = started.filter(|started| !started.units.is_empty()) {
         cx.ui.progress(format!("Started {}, now and at every boot", started.units.join(", ")))?;
     }
     cx.ui.progress(format!("Next: {next}"))?;
     Ok(0)
+}
+
+fn not_enrolled(node: &str, error: IdentityError) -> CommandError {
+    let hint = match &error {
+        IdentityError::Request { source, .. } => source.firewall_hint(),
+        _ => None,
+    };
+    CommandError::Failed { message: format!("{node} is not enrolled"), hint, source: Some(error.into()) }
 }
 
 /// Checks that the identity can be written, before the token is used up. What the result has noted is removed
