@@ -350,7 +350,10 @@ fn write_if_missing(path: &Path, content: &[u8]) -> Result<()> {
 pub(crate) fn sync_files(files: &BTreeSet<PathBuf>, directory: &Path) -> Result<()> {
     let directory_file = File::open(directory).map_err(Error::io("open", directory))?;
     if files.len() >= SYNC_ALL_FROM_FILES {
-        return rustix::fs::syncfs(&directory_file).map_err(|err| Error::io("sync", directory)(err.into()));
+        rustix::fs::syncfs(&directory_file).map_err(|err| Error::io("sync", directory)(err.into()))?;
+        if syncfs_reports_errors() {
+            return Ok(());
+        }
     }
     for path in files.iter().filter(|path| *path != directory) {
         match File::open(path) {
@@ -360,6 +363,14 @@ pub(crate) fn sync_files(files: &BTreeSet<PathBuf>, directory: &Path) -> Result<
         }
     }
     directory_file.sync_all().map_err(Error::io("sync", directory))
+}
+
+/// Before Linux 5.8, `syncfs` succeeds even if a file could not be written. Only a sync of that file reports it.
+fn syncfs_reports_errors() -> bool {
+    let Ok(system) = nix::sys::utsname::uname() else { return false };
+    let release = system.release().to_string_lossy();
+    let version: Vec<u32> = release.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    version >= vec![5, 8]
 }
 
 /// Deeper than git's own references; anything below is foreign and left alone.
@@ -387,4 +398,25 @@ fn pack_info(id: PackId, index: &Path) -> Option<PackInfo> {
     let mut count = [0; 4];
     File::open(index).and_then(|file| file.read_exact_at(&mut count, 8 + 255 * 4)).ok()?;
     Some(PackInfo { id, path, bytes, objects: u32::from_be_bytes(count) })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn old_kernel_syncs_each_of_many_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files: BTreeSet<PathBuf> = (0..SYNC_ALL_FROM_FILES).map(|n| dir.path().join(n.to_string())).collect();
+        files.iter().for_each(|path| fs::write(path, "pack").unwrap());
+        #[allow(unsafe_code)] // nix has it behind a feature for one call.
+        // SAFETY: the call takes a number. Afterwards the kernel reports itself to this thread as Linux 2.6.
+        let _ = unsafe { libc::personality(libc::UNAME26.unsigned_abs().into()) };
+        sync_files(&files, dir.path()).unwrap();
+        // A device stands for a file whose sync fails.
+        files.insert("/dev/null".into());
+        let error = sync_files(&files, dir.path()).unwrap_err();
+        assert!(error.to_string().contains("/dev/null"), "{error}");
+    }
 }

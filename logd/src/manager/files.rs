@@ -238,17 +238,18 @@ impl Files {
 
     fn sync(&self) -> Result<(), FileError> {
         let dirty = || self.dirty.iter().filter_map(|path| self.open.get(path));
-        if self.dirty.len() < MAX_FILE_SYNCS {
-            for open in dirty() {
-                open.file.sync_data().map_err(FileError::new("fsync", &open.path))?;
+        if self.dirty.len() >= MAX_FILE_SYNCS {
+            let by_device: BTreeMap<u64, &OpenFile> = dirty().map(|open| (open.committed.inode.0, open)).collect();
+            for open in by_device.values() {
+                let synced = nix::unistd::syncfs(&open.file);
+                synced.map_err(|errno| FileError::new("sync the file system of", &open.path)(errno.into()))?;
             }
-            return Ok(());
+            if syncfs_reports_errors() {
+                return Ok(());
+            }
         }
-        let mut by_device: BTreeMap<u64, &OpenFile> = BTreeMap::new();
-        by_device.extend(dirty().map(|open| (open.committed.inode.0, open)));
-        for open in by_device.values() {
-            let synced = nix::unistd::syncfs(&open.file);
-            synced.map_err(|errno| FileError::new("sync the file system of", &open.path)(errno.into()))?;
+        for open in dirty() {
+            open.file.sync_data().map_err(FileError::new("fsync", &open.path))?;
         }
         Ok(())
     }
@@ -355,11 +356,40 @@ pub fn truncate_uncommitted(state: &State) -> Result<u64, FileError> {
     Ok(removed)
 }
 
+/// Before Linux 5.8, `syncfs` succeeds even if a file could not be written. Only a sync of that file reports it.
+fn syncfs_reports_errors() -> bool {
+    let Ok(system) = nix::sys::utsname::uname() else { return false };
+    let release = system.release().to_string_lossy();
+    let version: Vec<u32> = release.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    version >= vec![5, 8]
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::state::Changes;
     use super::*;
+
+    #[test]
+    fn old_kernel_syncs_each_of_many_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = State::open(&dir.path().join("state"), "m").unwrap();
+        let mut files = Files::new(Claims::default());
+        let options = FileOptions { file: 0o640, dir: 0o750, max_open: 100, max_idle: Duration::from_secs(60) };
+        for number in 0..MAX_FILE_SYNCS {
+            let path = dir.path().join(number.to_string());
+            files.open(&path, &state, options).unwrap();
+            files.add(&path, [(1, &b"line"[..])].into_iter());
+        }
+        #[allow(unsafe_code)] // nix has it behind a feature for one call.
+        // SAFETY: the call takes a number. Afterwards the kernel reports itself to this thread as Linux 2.6.
+        let _ = unsafe { libc::personality(libc::UNAME26.unsigned_abs().into()) };
+        files.sync().unwrap();
+        // A device stands for a file whose sync fails.
+        files.open.get_mut(&dir.path().join("0")).unwrap().file = File::open("/dev/null").unwrap();
+        let error = files.sync().unwrap_err();
+        assert!(error.to_string().contains("fsync"), "{error}");
+    }
 
     #[test]
     fn file_of_failed_attempt_stays_uncommitted() {

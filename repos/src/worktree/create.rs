@@ -1,5 +1,6 @@
 //! Creates working copies, and finds them.
 
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use super::error::{At, Result, WorktreeError};
@@ -136,12 +137,16 @@ fn check_exchange(root: &Path, parent: &Path) -> Result<()> {
 
 /// A bind mount has the device number of its parent directory, but another mount id.
 fn is_mount_point(root: &Path, parent: &Path) -> Result<bool> {
-    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-    let of = |path: &Path| {
-        statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::MNT_ID | StatxFlags::INO).at("examine", path)
-    };
-    let (a, b) = (of(root)?, of(parent)?);
-    Ok((a.stx_dev_major, a.stx_dev_minor) != (b.stx_dev_major, b.stx_dev_minor) || a.stx_mnt_id != b.stx_mnt_id)
+    Ok(mount_of(root).at("examine", root)? != mount_of(parent).at("examine", parent)?)
+}
+
+/// Returns the device number and the mount id. The id is from `/proc`, because `statx` has it only since Linux 5.8.
+fn mount_of(path: &Path) -> std::io::Result<(u64, Option<String>)> {
+    use rustix::fs::{Mode, OFlags, fstat, open};
+    let opened = open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+    let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).unwrap_or_default();
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"));
+    Ok((fstat(&opened)?.st_dev, id.map(str::to_owned)))
 }
 
 fn build(
