@@ -68,19 +68,25 @@ impl Wanted {
 /// Makes the chains of the own table.
 fn rules(ports: &[u16], cluster_ports: &[u16]) -> String {
     let list = |ports: &[u16]| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-    let closed = if ports.is_empty() { String::new() } else { format!("th dport {{ {} }} ", list(ports)) };
+    // nft 0.9.0 knows neither `th dport` nor the names of priorities.
+    let closed = |protocol: &str| match ports {
+        [] => format!("meta l4proto {protocol}"),
+        _ => format!("{protocol} dport {{ {} }}", list(ports)),
+    };
+    let closed_tcp = closed("tcp");
+    let closed_udp = closed("udp");
     let cluster_ports = list(cluster_ports);
     // TCP by its flags: connection tracking takes a connection that is older than itself for a new one.
     format!(
-        "add chain inet {TABLE} input {{ type filter hook input priority filter - 5; policy accept; }}
+        "add chain inet {TABLE} input {{ type filter hook input priority -5; policy accept; }}
 add chain inet {TABLE} offenders
 flush chain inet {TABLE} input
 flush chain inet {TABLE} offenders
 add rule inet {TABLE} input iifname \"lo\" accept
 add rule inet {TABLE} input tcp dport {{ {cluster_ports} }} accept
 add rule inet {TABLE} input udp dport {{ {cluster_ports} }} accept
-add rule inet {TABLE} input tcp flags & (syn | ack) == syn {closed}jump offenders
-add rule inet {TABLE} input meta l4proto udp {closed}ct state new jump offenders
+add rule inet {TABLE} input {closed_tcp} tcp flags & (syn | ack) == syn jump offenders
+add rule inet {TABLE} input {closed_udp} ct state new jump offenders
 add rule inet {TABLE} offenders ip saddr @blocked_v4 counter drop
 add rule inet {TABLE} offenders ip6 saddr @blocked_v6 counter drop
 add rule inet {TABLE} offenders ip saddr @listed_v4 counter drop
