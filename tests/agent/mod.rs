@@ -5,6 +5,7 @@ mod health;
 mod install;
 #[cfg(debug_assertions)] // a release has no fault points
 mod kill;
+mod old_kernel;
 mod templates;
 mod trial;
 mod undo;
