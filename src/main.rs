@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use cluster::command_line;
+use cluster::control::record_panics;
 use cluster::plan::templates;
 
 /// A program in this binary. `main` takes the arguments, beginning with the program's name.
@@ -63,8 +64,10 @@ fn main() -> ExitCode {
     }
     templates::use_workers();
     if let Some((program, rest)) = chosen_program(&arguments) {
+        record_panics(program.name);
         return (program.main)(rest);
     }
+    record_panics("eccluster");
     let arguments = match command_line::parse::<Arguments>(arguments) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,

@@ -87,6 +87,7 @@ impl User {
         };
         let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
         command.env_clear().env("PATH", path).env("HOME", self.home.path()).env("LANG", "C.UTF-8");
+        command.envs(tiers::panic_log());
         // The system's git configuration may have a CA bundle or a credential helper of its own.
         command.env("GIT_CONFIG_NOSYSTEM", "1").env("GIT_TERMINAL_PROMPT", "0");
         command.current_dir(self.work()).stdin(Stdio::null());

@@ -50,6 +50,7 @@ pub const OF_SETTINGS: &[Fault] = &[
     fault("secret-expiring", |f| store_certificate(f, 1), |f| store_certificate(f, 90), "Renew the certificate"),
     fault("secret-expired", |f| store_certificate(f, 0), |f| store_certificate(f, 90), "Renew the certificate"),
     fault("secret-missing", sh!("eccfg subcluster copy default copy"), sh!("eccfg secret delete tls --repo copy"), "Store a value"),
+    fault("program-panicked", panic_at_start, sh!("rm n1/run/ecconfigd.panic"), "ecconfigd.panic` on n1"),
     fault("repository-frozen", sh!("eccfg subcluster conflict default"), NOTHING, "eccfg subcluster resolve"),
     fault("certificate-expiring", enroll_for_a_day, sh!("eccfg node remove brief"), "Start eccfg-agent"),
 ];
@@ -121,6 +122,22 @@ fn set_clock_ahead(fleet: &mut Fleet) {
     let library = lab::faketime().display().to_string();
     let environment = [("LD_PRELOAD", &*library), ("FAKETIME", "+120s"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
     fleet.restart_with("n3", "ecconfigd", &environment);
+}
+
+/// Tokio panics at this setting. The server's next start goes well.
+fn panic_at_start(fleet: &mut Fleet) {
+    let environment = [("TOKIO_WORKER_THREADS", "0"), (tiers::PANIC_LOG_VARIABLE, "/dev/null")];
+    fleet.restart_with("n1", "ecconfigd", &environment);
+    wait("the panic", || fleet.path("n1/run/ecconfigd.panic").exists().then_some(()));
+    fleet.restart("n1", "ecconfigd");
+    let is_panic = |finding: &serde_json::Value| finding["code"] == "program-panicked";
+    wait("the server", || fleet.get("/readyz").contains(r#""ok""#).then_some(()));
+    let finding = wait("the finding", || fleet.doctor().into_iter().find(is_panic));
+    let message = finding["message"].as_str().unwrap();
+    assert!(
+        message.starts_with("ecconfigd has panicked at ") && message.contains("/src/loom/std/mod.rs:"),
+        "{message}"
+    );
 }
 
 fn stays_silent_after_restart(fleet: &mut Fleet) {

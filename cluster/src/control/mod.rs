@@ -53,6 +53,11 @@ pub fn socket_path(program: &str) -> PathBuf {
     run_dir().join(format!("{program}.sock"))
 }
 
+/// Makes every panic of this process a finding that names the program and the place. Call it first in `main`.
+pub fn record_panics(program: &str) {
+    crate::os::panics::install_hook(run_dir(), program);
+}
+
 /// A request to a daemon.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

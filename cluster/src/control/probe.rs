@@ -1,4 +1,4 @@
-//! Collects the [`Condition`] of this machine from its control sockets and disks.
+//! Collects the [`Condition`] of this machine from its control sockets, its disks and its records of panics.
 //!
 //! Every change of a condition becomes an entry of the replicated log. So a symptom's beginning and end count at once,
 //! but a change of its text only from time to time.
@@ -11,9 +11,10 @@ use futures::future::join_all;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use tokio::time::{Instant, timeout};
 
-use super::{ControlError, call};
+use super::{ControlError, call, run_dir};
 use crate::api::diagnosis::{Condition, DaemonState};
 use crate::api::symptoms::{self, Symptom};
+use crate::os::panics::{self, Panic};
 use crate::sync::blocking;
 
 /// On a busy machine, a daemon takes seconds to answer.
@@ -46,8 +47,7 @@ impl Probe {
             symptoms.extend(answer.unwrap_or_default());
         }
         let dirs = self.dirs.clone();
-        let disks = blocking(move || dirs.iter().filter_map(|dir| of_disk(dir)).collect::<Vec<_>>());
-        symptoms.extend(disks.await.unwrap_or_default());
+        symptoms.extend(blocking(move || of_machine(&dirs)).await.unwrap_or_default());
         self.update(bounded(symptoms), Instant::now());
         Condition { daemons, symptoms: self.symptoms.clone(), ..Condition::default() }
     }
@@ -80,6 +80,16 @@ async fn ask(program: &str) -> Result<Vec<Symptom>, DaemonState> {
         program.clone_into(&mut symptom.subject);
     }
     Ok(symptoms)
+}
+
+/// Returns the symptoms that no running program reports. Blocks.
+fn of_machine(dirs: &[PathBuf]) -> Vec<Symptom> {
+    let mut symptoms: Vec<Symptom> = dirs.iter().filter_map(|dir| of_disk(dir)).collect();
+    for Panic { program, place } in panics::recent(&run_dir()) {
+        let message = format!("{program} has panicked at {place}");
+        symptoms.push(Symptom::new("program-panicked", program, message));
+    }
+    symptoms
 }
 
 fn of_disk(dir: &Path) -> Option<Symptom> {

@@ -8,6 +8,7 @@ pub mod mounts;
 pub mod new_files;
 pub mod node_files;
 pub mod node_orders;
+pub(crate) mod panics;
 pub mod process_group;
 pub mod program_error;
 pub mod service_manager;

@@ -25,6 +25,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use self::log_queue::{Line, LogQueue};
+use crate::os::panics;
 pub use exposition::Exposition;
 pub use metrics::{CONTENT_TYPE, Metrics};
 pub use request_id::RequestId;
@@ -93,6 +94,7 @@ pub fn init(options: &TelemetryOptions) -> Result<(), TelemetryError> {
     lines.start(File::from(stderr)).map_err(TelemetryError::Writer)?;
     if QUEUE.set(lines.clone()).is_ok() {
         std::panic::set_hook(Box::new(move |panic| {
+            panics::record(&panics::place_of(panic));
             lines.push_always(panic_message(panic).into_bytes());
             lines.flush(PANIC_FLUSH_TIMEOUT);
         }));
@@ -133,7 +135,7 @@ fn panic_message(panic: &PanicHookInfo<'_>) -> String {
     let payload = panic.payload();
     let message =
         payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref::<String>().map(|text| &**text));
-    let location = panic.location().map(ToString::to_string).unwrap_or_default();
+    let location = panics::place_of(panic);
     let trace = Backtrace::capture();
     let trace = if trace.status() == BacktraceStatus::Captured { format!("{trace}\n") } else { String::new() };
     format!("\nthread '{name}' panicked at {location}:\n{}\n{trace}", message.unwrap_or("(no message)"))

@@ -37,12 +37,12 @@ pub fn git(dir: &Path) -> Command {
     git
 }
 
-/// Replaces the inherited environment: only PATH stays, with the directory of nginx. Node-local files are in
-/// `etc/` below `home`, never in the machine's `/etc`.
+/// Replaces the inherited environment: only the log of panics stays, and PATH with the directory of nginx.
+/// Node-local files are in `etc/` below `home`, never in the machine's `/etc`.
 pub fn clean(command: &mut Command, home: &Path) {
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
     command.env_clear().env("PATH", path).env("HOME", home).env("LANG", "C.UTF-8").stdin(Stdio::null());
-    command.env("ECCLUSTER_CONFIG", home.join("etc"));
+    command.env("ECCLUSTER_CONFIG", home.join("etc")).envs(tiers::panic_log());
 }
 
 pub fn signal(pid: u32, signal: nix::sys::signal::Signal) {

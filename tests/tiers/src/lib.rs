@@ -15,6 +15,8 @@ use std::str::FromStr;
 pub const TIER_VARIABLE: &str = "ECCLUSTER_TIER";
 /// The runner sets this variable to a directory in memory, which it removes after the test.
 pub const MEMORY_VARIABLE: &str = "ECCLUSTER_TEST_MEMORY";
+/// The runner sets this variable to a file, to which programs append their panics. A line there fails the test.
+pub const PANIC_LOG_VARIABLE: &str = "ECCLUSTER_PANIC_LOG";
 
 /// Something that the quick tier cannot count on.
 #[derive(Debug, Clone, Copy)]
@@ -97,6 +99,12 @@ pub fn setting<T: FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(name).ok()?;
     let Ok(value) = text.parse() else { panic!("{name}={text} is not a valid value") };
     Some(value)
+}
+
+/// The variable that a program with a cleared environment needs, so that its panics fail the test. `None` without the
+/// runner.
+pub fn panic_log() -> Option<(&'static str, PathBuf)> {
+    Some((PANIC_LOG_VARIABLE, std::env::var_os(PANIC_LOG_VARIABLE)?.into()))
 }
 
 /// Runs a function of this test program in a process of its own.

@@ -83,6 +83,18 @@ fn failures_and_early_exits_are_not_repeated() {
 }
 
 #[test]
+fn panic_of_a_program_fails_its_test() {
+    let suite = Suite::compile(
+        r#"#[test] fn starts_a_daemon() {
+               std::fs::write(std::env::var("ECCLUSTER_PANIC_LOG").unwrap(), "logd panicked at a.rs:1:1\n").unwrap();
+           }"#,
+    );
+    let (passed, printed) = suite.run(&["--tier=quick"]);
+    assert!(!passed && printed.contains("0 passed; 1 failed"), "{printed}");
+    assert!(printed.contains("logd panicked at a.rs:1:1"), "{printed}");
+}
+
+#[test]
 fn simulations_end_before_other_tests_begin() {
     let tests = r#"#[test] fn a_timer() { note("timer") }
                    mod z { mod simulation { #[test] fn seeds() { crate::note("begin"); crate::note("end") } } }"#;

@@ -37,12 +37,16 @@ pub async fn run(test: &Test, tier: Tier, timeout: Duration) -> anyhow::Result<O
     let in_memory = scratch_dir(Path::new("/dev/shm")).or_else(|_| scratch_dir(on_disk.path()))?;
     // A file, because a pipe stays open as long as any process that the test has left behind.
     let log = NamedTempFile::new()?;
+    // Programs of all users append to it. The kernel may forbid that in a sticky directory only with `O_CREAT`.
+    let panic_log = NamedTempFile::new()?;
+    fs::set_permissions(panic_log.path(), Permissions::from_mode(0o666))?;
 
     let mut command = tokio::process::Command::new(&test.program);
     command.args(["--exact", &test.name, "--include-ignored", "--nocapture", "--color=never"]);
     command.current_dir(&test.dir).env("CARGO_MANIFEST_DIR", &test.dir).env("INSTA_WORKSPACE_ROOT", tiers::checkout());
     command.env("TMPDIR", on_disk.path()).env(tiers::MEMORY_VARIABLE, in_memory.path());
     command.env(tiers::TIER_VARIABLE, tier.name()).env("ECCLUSTER_CONFIG", on_disk.path().join("etc"));
+    command.env(tiers::PANIC_LOG_VARIABLE, panic_log.path());
     command.stdin(Stdio::null()).stdout(log.as_file().try_clone()?).stderr(log.as_file().try_clone()?);
     let begun = Instant::now();
     let mut child = command.process_group(0).spawn().with_context(|| format!("cannot start {}", test.title))?;
@@ -50,10 +54,14 @@ pub async fn run(test: &Test, tier: Tier, timeout: Duration) -> anyhow::Result<O
 
     let ended = tokio::time::timeout(timeout, child.wait()).await;
     let mut output = String::from_utf8_lossy(&fs::read(log.path())?).into_owned();
+    let panics = fs::read_to_string(panic_log.path())?;
+    if !panics.is_empty() {
+        let _ = write!(output, "\n--- panics of its programs\n{panics}");
+    }
     let verdict = match ended {
         Ok(status) => {
             let status = status?;
-            let has_passed = status.success() && tiers::has_passed(&output);
+            let has_passed = status.success() && tiers::has_passed(&output) && panics.is_empty();
             let _ = writeln!(output, "{status}");
             if has_passed { Verdict::Passed } else { Verdict::Failed }
         }

@@ -15,6 +15,7 @@ use super::protocol::{self, Task, ToParent, ToWorker, Work};
 use super::serve::NO_SANDBOX;
 use super::{Limits, WORKER_ARGUMENT};
 use crate::documents::{ConfError, FileKind, Files, FilesError, Findings};
+use crate::os::panics;
 use crate::sync::locked;
 use crate::units::{HumanDuration, HumanSize};
 
@@ -187,6 +188,12 @@ impl Worker {
                     let mut refusal = Findings::new();
                     refusal.extend(findings);
                     return Ok(Err(unreadable.map_or(ConfError::Refused(refusal), ConfError::from)));
+                }
+                (ToParent::Panicked(place), _) => {
+                    panics::record(&place);
+                    // The socket ends when the worker has its exit status.
+                    io::copy(&mut self.socket, &mut io::sink())?;
+                    return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 (ToParent::Read(path), _) => files.read(&path).map(content),
                 (ToParent::Kind(path), _) => files.kind(&path).map(kind),

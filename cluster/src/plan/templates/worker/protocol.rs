@@ -77,6 +77,8 @@ pub(super) enum ToParent {
     /// The text follows.
     Rendered,
     Refused(Vec<Finding>),
+    /// The place of a panic, which the worker cannot record itself. It ends afterwards.
+    Panicked(String),
 }
 
 /// Sends a message with one write, so that it wakes its reader once.

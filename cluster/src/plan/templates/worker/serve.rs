@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::{self, BufReader};
-use std::mem::ManuallyDrop;
 use std::os::fd::FromRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -14,6 +13,7 @@ use nix::unistd::alarm;
 use super::protocol::{self, Node, Task, ToParent, ToWorker};
 use super::sandbox;
 use crate::documents::{ConfError, FileKind, Files, FilesError, Finding};
+use crate::os::panics;
 use crate::plan::templates::Renderer;
 
 /// The exit status of a worker that could not give up its rights.
@@ -27,7 +27,11 @@ pub fn main(memory_bytes: Option<&OsString>) -> ExitCode {
     // SAFETY: it is open, and nothing else in this process uses it.
     let socket = unsafe { UnixStream::from_raw_fd(0) };
     // Never closed before the process has its exit status, which the parent reads when the socket ends.
-    let parent = ManuallyDrop::new(Parent(RefCell::new(BufReader::new(socket))));
+    let socket: &'static UnixStream = Box::leak(Box::new(socket));
+    std::panic::set_hook(Box::new(move |panic| {
+        drop(protocol::send(socket, &ToParent::Panicked(panics::place_of(panic)), &[]));
+    }));
+    let parent = Parent(RefCell::new(BufReader::new(socket)));
     if sandbox::enter(memory_bytes).is_err() {
         return ExitCode::from(NO_SANDBOX);
     }
@@ -78,11 +82,11 @@ impl Renderers<'_> {
     }
 }
 
-struct Parent(RefCell<BufReader<UnixStream>>);
+struct Parent(RefCell<BufReader<&'static UnixStream>>);
 
 impl Parent {
     fn send(&self, message: &ToParent, bytes: &[u8]) -> io::Result<()> {
-        protocol::send(self.0.borrow().get_ref(), message, bytes)
+        protocol::send(*self.0.borrow().get_ref(), message, bytes)
     }
 
     fn receive(&self) -> io::Result<(ToWorker, Vec<u8>)> {

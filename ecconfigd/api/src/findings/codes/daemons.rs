@@ -22,6 +22,11 @@ kinds! {
         "Commit a correction of its document. If the cause was on {NODE}, remove it and run `systemctl reload \
          {SUBJECT}` there.")
         .reported();
+    PROGRAM_PANICKED = bad("program-panicked", topic::DAEMONS,
+        "A program has met a bug of its own, and may have left work undone",
+        "Report the place as a bug. The log of {SUBJECT} on {NODE} has the details. The finding ends a day after the \
+         last panic, or with `rm /run/eccluster/{SUBJECT}.panic` on {NODE}.")
+        .reported();
     PROGRAM_WARNING = warn("program-warning", topic::DAEMONS,
         "A program reports a code that this server does not know",
         "Read the program's log on {NODE}, and upgrade the servers.")
