@@ -5,10 +5,12 @@
 //! page. Blocks that follow each other on one machine are one session. `TOKEN` stands for the last line that
 //! the previous session printed. `transcript.rs` compares the output that a block shows.
 
+mod firewalls;
 mod guides;
 mod links;
 mod manual;
 mod packages;
+mod portable;
 mod transcript;
 
 use lab::machines::{Debian, Image, Machines, PACKAGES};
