@@ -102,6 +102,9 @@ fn install(options: &Options) -> Result<Vec<PathBuf>, Failure> {
         written.map_err(|cause| (path.clone(), cause))?;
         files.push(path);
     }
+    if options.destdir.is_none() {
+        eccfg::selinux::restore_labels(&root, &files).map_err(|cause| (root.clone(), cause))?;
+    }
     if options.destdir.is_none() && Path::new("/run/systemd/system").exists() {
         activate(&prefix);
     }

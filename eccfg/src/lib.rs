@@ -38,6 +38,7 @@ pub mod ownership;
 mod plain_tree;
 pub mod prompt;
 mod push;
+pub mod selinux;
 pub mod settings;
 mod trees;
 pub mod update;

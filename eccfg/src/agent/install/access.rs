@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::agent::fault;
+use crate::selinux::Label;
 
 /// The largest file that is read, far above those of repositories. The user of a service could make one that
 /// does not fit into memory.
@@ -232,7 +233,13 @@ pub(crate) enum Ownership {
 }
 
 /// Creates or replaces a file or link atomically. It is durable after [`sync`].
-pub(crate) fn put(path: &str, state: &FileState, data: &[u8], ownership: Ownership) -> Result<(), AccessError> {
+pub(crate) fn put(
+    path: &str,
+    state: &FileState,
+    data: &[u8],
+    ownership: Ownership,
+    label: Option<&Label>,
+) -> Result<(), AccessError> {
     let (directory, name) = parent(path)?;
     let temporary = temporary_name(name);
     let _ = fs::unlinkat(&directory, temporary.as_str(), AtFlags::empty());
@@ -240,6 +247,7 @@ pub(crate) fn put(path: &str, state: &FileState, data: &[u8], ownership: Ownersh
         Kind::File { mode, .. } => create(&directory, name, &temporary, state, *mode, data, ownership),
         Kind::Link { target } => link(&directory, &temporary, state, target, ownership),
     };
+    let written = written.map(|made| set_label(&made, label, path));
     fault::point("agent.installing");
     let renamed =
         written.and_then(|()| fs::renameat(&directory, temporary.as_str(), &directory, name).map_err(io::Error::from));
@@ -258,7 +266,7 @@ fn create(
     mode: u32,
     data: &[u8],
     ownership: Ownership,
-) -> io::Result<()> {
+) -> io::Result<OwnedFd> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut file = std::fs::File::from(fs::openat(directory, temporary, flags, Mode::RUSR | Mode::WUSR)?);
     file.write_all(data)?;
@@ -268,10 +276,11 @@ fn create(
         copy_attributes(&replaced, &file);
     }
     // After the owner: changing that removes some bits.
-    Ok(fs::fchmod(&file, Mode::from_raw_mode(mode))?)
+    fs::fchmod(&file, Mode::from_raw_mode(mode))?;
+    Ok(file.into())
 }
 
-fn link(directory: &OwnedFd, name: &str, state: &FileState, target: &str, ownership: Ownership) -> io::Result<()> {
+fn link(directory: &OwnedFd, name: &str, state: &FileState, target: &str, ownership: Ownership) -> io::Result<OwnedFd> {
     fs::symlinkat(target, directory, name)?;
     let made = fs::openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
     let stat = fs::fstat(&made)?;
@@ -280,11 +289,24 @@ fn link(directory: &OwnedFd, name: &str, state: &FileState, target: &str, owners
         return Err(io::Error::other("another process has replaced the new link"));
     }
     if (stat.st_uid, stat.st_gid) == (state.uid, state.gid) {
-        return Ok(());
+        return Ok(made);
     }
     let (uid, gid) = (Uid::from_raw(state.uid), Gid::from_raw(state.gid));
     let owned = fs::chownat(&made, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH);
-    if ownership == Ownership::Required { Ok(owned?) } else { Ok(()) }
+    if ownership == Ownership::Required {
+        owned?;
+    }
+    Ok(made)
+}
+
+/// A failure is only logged: some file systems have one label for all their files.
+fn set_label(made: &OwnedFd, label: Option<&Label>, path: &str) {
+    if let Some(label) = label
+        && let Err(error) = label.apply(made)
+        && error.kind() != io::ErrorKind::Unsupported
+    {
+        tracing::warn!(path, %error, "a file cannot get the label of the SELinux policy");
+    }
 }
 
 pub(crate) fn own(file: impl AsFd, uid: u32, gid: u32, ownership: Ownership) -> io::Result<()> {
@@ -350,9 +372,13 @@ pub(crate) struct NewDirectory {
     pub(crate) mode: u32,
 }
 
-/// Creates a directory, unless it exists. An empty one gets owner and mode in any case, because an agent that
-/// was killed may not have come to that.
-pub(crate) fn make_directory(new: &NewDirectory, ownership: Ownership) -> Result<(), AccessError> {
+/// Creates a directory, unless it exists. An empty one gets owner, mode and label in any case, because an agent
+/// that was killed may not have come to that.
+pub(crate) fn make_directory(
+    new: &NewDirectory,
+    ownership: Ownership,
+    label: Option<&Label>,
+) -> Result<(), AccessError> {
     let (above, name) = parent(&new.path)?;
     let failed = |error: io::Error| AccessError::io("create", &new.path)(error);
     match fs::mkdirat(&above, name, Mode::RWXU) {
@@ -366,6 +392,7 @@ pub(crate) fn make_directory(new: &NewDirectory, ownership: Ownership) -> Result
         return Ok(());
     }
     own(&made, new.uid, new.gid, ownership).map_err(failed)?;
+    set_label(&made, label, &new.path);
     fs::fchmod(&made, Mode::from_raw_mode(new.mode)).map_err(|error| failed(error.into()))
 }
 
@@ -427,7 +454,7 @@ mod tests {
         let data = b"new";
         for result in [
             state(&path("conf/secret")).map(drop),
-            put(&path("conf/secret"), &file(data, 0o644), data, Ownership::Required),
+            put(&path("conf/secret"), &file(data, 0o644), data, Ownership::Required, None),
             remove(&path("conf/secret")),
             remove_directory(&path("conf/sub")).map(drop),
         ] {
@@ -437,7 +464,7 @@ mod tests {
         let linked = state(&path("link")).unwrap().unwrap();
         assert_eq!(linked.kind, Kind::Link { target: "outside/secret".into() });
         // The link itself is replaced.
-        put(&path("link"), &file(data, 0o640), data, Ownership::Required).unwrap();
+        put(&path("link"), &file(data, 0o640), data, Ownership::Required, None).unwrap();
         assert_eq!(state(&path("link")).unwrap(), Some(file(data, 0o640)));
         assert_eq!(std::fs::read(root.join("outside/secret")).unwrap(), b"secret");
     }
@@ -451,7 +478,7 @@ mod tests {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
         std::fs::hard_link(&path, root.join("other")).unwrap();
         // Even if only the mode changes.
-        put(&path, &file(b"old", 0o644), b"old", Ownership::Required).unwrap();
+        put(&path, &file(b"old", 0o644), b"old", Ownership::Required, None).unwrap();
         assert_eq!(root.join("other").metadata().unwrap().mode() & 0o777, 0o600);
         assert_eq!(read(&path).unwrap(), Some((file(b"old", 0o644), b"old".to_vec())));
         assert_eq!(entries(directory(root.to_str().unwrap()).unwrap().unwrap()).unwrap().len(), 2);

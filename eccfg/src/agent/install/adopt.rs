@@ -92,7 +92,7 @@ impl AdoptedFile {
         let (uid, gid) = (owner.st_uid, owner.st_gid);
         for (end, _) in self.layer.match_indices('/') {
             let path = format!("{root}/{}", &self.layer[..end]);
-            access::make_directory(&NewDirectory { path, uid, gid, mode: 0o755 }, Ownership::Required)?;
+            access::make_directory(&NewDirectory { path, uid, gid, mode: 0o755 }, Ownership::Required, None)?;
         }
         let (kind, data) = match &self.content {
             Content::Link(target) => {
@@ -103,7 +103,7 @@ impl AdoptedFile {
                 (Kind::File { sha256: access::hash(data), mode }, data.as_slice())
             }
         };
-        access::put(&format!("{root}/{}", self.layer), &FileState { uid, gid, kind }, data, Ownership::Required)
+        access::put(&format!("{root}/{}", self.layer), &FileState { uid, gid, kind }, data, Ownership::Required, None)
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::access::{self, AccessError, FileState, Ownership};
 use super::journal::Journal;
+use super::labels::Labels;
 use super::plan::Change;
 use super::saved::Saved;
 use super::whole;
@@ -21,11 +22,16 @@ pub(super) enum Side {
 pub(super) struct Changer<'a> {
     pub(super) journal: &'a Journal,
     /// `None` where changes are only tried.
-    pub(super) saved: Option<&'a Saved>,
-    pub(super) ownership: Ownership,
+    saved: Option<&'a Saved>,
+    ownership: Ownership,
+    labels: Labels,
 }
 
-impl Changer<'_> {
+impl<'a> Changer<'a> {
+    pub(super) fn new(journal: &'a Journal, saved: Option<&'a Saved>, ownership: Ownership) -> Self {
+        Changer { journal, saved, ownership, labels: Labels::of(&journal.plan) }
+    }
+
     /// Brings all files to one side.
     pub(super) fn bring_to(&self, side: Side) -> Result<(), AccessError> {
         for root in &self.journal.plan.whole {
@@ -63,8 +69,9 @@ impl Changer<'_> {
             }
         }
         for directory in new.iter().filter(|directory| applies(&directory.path)) {
+            let label = self.labels.of_directory(&directory.path);
             let directory = access::NewDirectory { path: place_of(&directory.path), ..directory.clone() };
-            access::make_directory(&directory, self.ownership)?;
+            access::make_directory(&directory, self.ownership, label)?;
             fault::point("agent.installing");
         }
         for change in last {
@@ -96,15 +103,15 @@ impl Changer<'_> {
             self.save(&change.path, place)?;
         }
         match wanted {
-            Some(state) => self.put(place, state)?,
+            Some(state) => self.put(&change.path, place, state)?,
             None => access::remove(place)?,
         }
         fault::point("agent.installing");
         Ok(())
     }
 
-    fn put(&self, place: &str, state: &FileState) -> Result<(), AccessError> {
-        access::put(place, state, self.journal.content(state), self.ownership)
+    fn put(&self, path: &str, place: &str, state: &FileState) -> Result<(), AccessError> {
+        access::put(place, state, self.journal.content(state), self.ownership, self.labels.of_file(path, state))
     }
 
     pub(super) fn save(&self, path: &str, place: &str) -> Result<(), AccessError> {

@@ -25,6 +25,7 @@ mod former;
 mod inventory;
 mod journal;
 mod kept;
+mod labels;
 mod mounts;
 mod plan;
 pub(crate) mod preview;
@@ -313,7 +314,7 @@ impl Installer {
     fn bring_to(&self, side: Side) -> Result<(), AccessError> {
         let Some(journal) = &self.begun else { return Ok(()) };
         let saved = Saved::new(&self.data);
-        Changer { journal, saved: Some(&saved), ownership: Ownership::Required }.bring_to(side)
+        Changer::new(journal, Some(&saved), Ownership::Required).bring_to(side)
     }
 
     /// What an operator should know about the files that were there before the installation.

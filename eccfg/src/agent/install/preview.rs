@@ -11,13 +11,16 @@ use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
 
-use nix::mount::{MsFlags, mount};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{self, FileType, Mode, OFlags};
 
 use super::access::{self, AccessError, Ownership};
 use super::change::{Changer, Side, is_within};
 use super::journal::{Journal, JournalError};
 use super::mounts;
+use crate::selinux::Label;
+
+const RUNTIME: &str = "/run";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PreviewError {
@@ -46,6 +49,16 @@ pub(crate) fn show(journal: &Path, scratch: &Path) -> Result<(), PreviewError> {
     install(journal, scratch, &[])
 }
 
+/// Covers `/run`, so that no file remains which this process and its children create there. Sockets stay connected.
+/// `borrowed` is any directory, which is hidden until this returns.
+pub(crate) fn cover_runtime_directory(borrowed: &Path) -> Result<(), PreviewError> {
+    let failed = |source: io::Error| PreviewError::Mount { directory: RUNTIME.to_owned(), source };
+    mount_scratch(borrowed)?;
+    cover(RUNTIME, borrowed, Otherwise::Leave).map_err(failed)?;
+    // The overlay keeps its own reference to the memory.
+    umount2(borrowed, MntFlags::MNT_DETACH).map_err(|error| failed(error.into()))
+}
+
 /// Mounts a directory in memory for what covers others.
 pub(super) fn mount_scratch(scratch: &Path) -> Result<(), PreviewError> {
     let mounted = mount(Some("tmpfs"), scratch, Some("tmpfs"), MsFlags::empty(), Some("mode=0755"));
@@ -67,8 +80,7 @@ pub(super) fn install(journal: &Path, scratch: &Path, covered: &[&str]) -> Resul
     let mut single = journal;
     // What no other process sees need not change at once.
     single.plan.whole.clear();
-    let changer = Changer { journal: &single, saved: None, ownership: Ownership::IfPossible };
-    Ok(changer.bring_to(Side::New)?)
+    Ok(Changer::new(&single, None, Ownership::IfPossible).bring_to(Side::New)?)
 }
 
 /// The outermost existing directories in which something changes.
@@ -154,15 +166,25 @@ fn path_of(opened: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", opened.as_raw_fd())
 }
 
-/// Gives a directory the owner, as far as possible, and the mode of another one.
+/// Gives a file or directory the mode of another one, and as far as possible its owner and label.
 fn like(model: &OwnedFd, made: &OwnedFd) -> io::Result<()> {
     let stat = fs::fstat(model)?;
     access::own(made, stat.st_uid, stat.st_gid, Ownership::IfPossible)?;
+    copy_label(model, made);
     Ok(fs::fchmod(made, Mode::from_raw_mode(stat.st_mode & 0o7777))?)
+}
+
+/// With the label of a directory in memory, SELinux would keep a confined check out.
+fn copy_label(model: &OwnedFd, made: &OwnedFd) {
+    if let Some(label) = Label::of(model) {
+        let _ = label.apply(made);
+    }
 }
 
 /// Copies files, links and directories.
 fn copy_tree(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+    // First, because links inherit it.
+    copy_label(from, to);
     for (name, kind) in access::entries(from)? {
         match kind {
             FileType::Directory => {

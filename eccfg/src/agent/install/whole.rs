@@ -115,7 +115,7 @@ fn build(changer: &Changer<'_>, root: &str, next: &str) -> Result<(), AccessErro
         gid: nix::unistd::getegid().as_raw(),
         kind: Kind::File { sha256: access::hash(b""), mode: 0o600 },
     };
-    access::put(&marker(next), &marked, b"", Ownership::IfPossible)?;
+    access::put(&marker(next), &marked, b"", Ownership::IfPossible, None)?;
     fault::point("agent.installing");
     let place_of = |path: &str| format!("{next}{}", &path[root.len()..]);
     changer.change(Side::New, &|path| is_within(path, root), &place_of)?;

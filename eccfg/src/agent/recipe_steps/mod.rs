@@ -30,6 +30,7 @@ use std::ffi::{OsStr, OsString};
 use cluster::error::Chain;
 
 use error::{Error, Result};
+pub(crate) use machine::note::notes_directory;
 use machine::program::print;
 use step::{Kind, Step};
 

@@ -23,6 +23,7 @@ use crate::agent::install::Preview;
 use crate::agent::install::preview::{self, PreviewError};
 use crate::agent::install::sealed::{self, Tree};
 use crate::agent::recipe_steps;
+use crate::selinux;
 
 /// The hidden command of `eccfg` that runs this module.
 pub const NAME: &str = "agent-isolate";
@@ -142,6 +143,9 @@ fn isolate(options: &Options) -> Result<Infallible, Error> {
             sealed::seal(tree, journal.as_deref(), scratch)?;
         }
         (journal, scratch) => {
+            if selinux::is_enabled() {
+                discard_runtime_files(&options.over)?;
+            }
             // First: the working copy may be inside of a directory that it covers.
             if let (Some(journal), Some(scratch)) = (journal, scratch) {
                 preview::show(journal, scratch)?;
@@ -153,6 +157,16 @@ fn isolate(options: &Options) -> Result<Infallible, Error> {
     std::env::set_current_dir(&options.over).map_err(|cause| Error::Enter(options.over.clone(), cause))?;
     let (program, arguments) = options.command.split_first().expect("clap requires the command");
     Err(Error::Start(program.clone(), Command::new(program).args(arguments).exec()))
+}
+
+/// A check may run in another SELinux domain than its service. The pid file that `nginx -t` creates would then keep a
+/// label with which nginx cannot start.
+fn discard_runtime_files(working_copy: &Path) -> Result<(), Error> {
+    // The reload reads the notes of the check. As a mount of their own, they stay outside of the overlay.
+    if let Some(notes) = recipe_steps::notes_directory() {
+        bind(notes, notes)?;
+    }
+    Ok(preview::cover_runtime_directory(working_copy)?)
 }
 
 /// Enters a mount namespace from which nothing propagates. A process that may not create one directly (also

@@ -12,6 +12,12 @@ use super::program::print;
 
 const DIRECTORY: &str = "/run/eccluster-recipes";
 
+/// Creates the directory of the notes if it is missing. Returns it, unless this user may not create it.
+pub(crate) fn notes_directory() -> Option<&'static Path> {
+    let _ = std::fs::DirBuilder::new().mode(0o700).create(DIRECTORY);
+    Some(Path::new(DIRECTORY)).filter(|directory| directory.is_dir())
+}
+
 pub(crate) struct Note(PathBuf);
 
 impl Note {
@@ -24,7 +30,7 @@ impl Note {
     }
 
     pub(crate) fn write(&self, value: &impl Serialize) {
-        let _ = std::fs::DirBuilder::new().mode(0o700).create(DIRECTORY);
+        notes_directory();
         let text = serde_json::to_vec(value).expect("notes have only strings as keys");
         if let Err(error) = cluster::os::files::write_atomic(&self.0, &text, 0o600) {
             print(&format!("warning: {}", Chain(&error)));
