@@ -17,6 +17,7 @@ mod first_steps;
 mod git;
 mod help;
 mod imports;
+mod kernels;
 mod layout;
 mod logd;
 mod managed;

@@ -68,11 +68,20 @@ rm -rf partial lock /var/lib/apt/lists/* /var/cache/apt/*.bin /etc/apt/sources.l
 echo 'deb [trusted=yes] file:/srv/packages ./' > /etc/apt/sources.list
 "#;
 
+/// Unpacks the release's kernel for virtual machines. It finds an NVMe disk without the initrd that apt would build.
+const KERNEL: &str = r#"
+cd /tmp; apt-get update -qq
+apt-get download -qq "$(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: //p')"
+dpkg-deb --fsys-tarfile linux-image-*.deb | tar -x --keep-directory-symlink -C /
+depmod "$(ls /lib/modules)"
+rm -r /var/lib/apt/lists/*
+"#;
+
 /// The files with which a machine begins.
 #[derive(Debug, Clone)]
 pub struct Image {
     /// The directory of the uppermost layer.
-    top: PathBuf,
+    pub(super) top: PathBuf,
     /// All directories, as `mount` wants them for an overlay.
     pub(super) layers: String,
 }
@@ -100,6 +109,12 @@ impl Image {
         Image::layer(self.top.join(format!("offer+{}", packages.join("+"))), &self.layers, OFFER, packages)
     }
 
+    /// Adds the kernel of the release. The image needs the package `kmod`.
+    #[must_use]
+    pub fn with_kernel(&self) -> Image {
+        Image::layer(self.top.join("kernel"), &self.layers, KERNEL, &[])
+    }
+
     fn layer(top: PathBuf, below: &str, script: &str, packages: &[&str]) -> Image {
         make(&top, LAYER, &[&[below, script][..], packages].concat());
         Image { layers: format!("{}/upper:{below}", top.display()), top }
@@ -107,7 +122,7 @@ impl Image {
 }
 
 /// Runs a script that fills a new directory, unless it exists. The directory is the script's first argument.
-fn make(path: &Path, script: &str, arguments: &[&str]) {
+pub(super) fn make(path: &Path, script: &str, arguments: &[&str]) {
     let lock = File::create(format!("{}.lock", path.display())).unwrap();
     lock.lock().unwrap();
     if path.exists() {

@@ -3,8 +3,11 @@
 //! A machine starts from a tree that `debootstrap` makes once and that stays below `target/`; packages are a
 //! layer on it, one for each set of them. What a machine writes is in a layer of its own. All of it hangs on
 //! processes: mounts, networks and containers end with the test, also when that is killed.
+//!
+//! Containers have the kernel of the host. A [`VirtualMachine`] has that of its distribution.
 
 mod debian;
+mod qemu;
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -19,10 +22,14 @@ use crate::process::{children_of, systemd_below};
 use crate::{binary, eventually};
 
 pub use debian::{Debian, Image};
+pub use qemu::{Boot, VirtualMachine};
 
 /// What most tests need: a service, and what the pages of the documentation use.
 pub const PACKAGES: &[&str] =
     &["ca-certificates", "curl", "git", "netcat-openbsd", "nftables", "nginx-light", "openssl"];
+
+/// Where a machine has the file of [`tiers::panic_log`].
+const PANIC_LOG: &str = "/opt/eccluster-panics";
 
 /// Machines on one network segment. Each has the addresses of its name in `/etc/hosts`, and root's HOME as
 /// the current directory.
@@ -179,6 +186,12 @@ impl Machines {
         container.args(["--quiet", "--boot", "--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"]);
         container.args(["--console=pipe", "--capability=CAP_NET_ADMIN"]).arg(format!("--machine={name}"));
         container.arg(format!("--bind-ro={}:/opt/eccluster", binary()));
+        if let Some((variable, file)) = tiers::panic_log() {
+            std::fs::create_dir_all(dir.join("upper/etc/systemd/system.conf.d")).unwrap();
+            let settings = format!("[Manager]\nDefaultEnvironment={variable}={PANIC_LOG}\n");
+            write("systemd/system.conf.d/panics.conf", &settings);
+            container.arg(format!("--bind={}:{PANIC_LOG}", file.display()));
+        }
         let container = container.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         self.booted.push(Machine { name: name.to_owned(), container, console, group, leader: 0 });
     }
@@ -206,6 +219,7 @@ impl Machines {
             "HOME=/root",
         ]);
         shell.args(["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"]);
+        shell.args(tiers::panic_log().map(|(variable, _)| format!("{variable}={PANIC_LOG}")));
         shell.args(["bash", "-e"]);
         with_input(shell, script)
     }
@@ -262,16 +276,10 @@ fn with_input(mut shell: Command, script: &str) -> Output {
 impl Drop for Machines {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let running = || self.booted.iter().filter(|machine| machine.leader != 0);
-            // First, because a panic on one machine explains the failure on another, and may be long ago.
-            for machine in running() {
-                let panics = self.shell(&machine.name, "journalctl --output cat | grep -A1 'panicked at'").stdout;
-                eprintln!("--- panics on {}\n{}", machine.name, String::from_utf8_lossy(&panics));
-            }
             for Machine { name, console, .. } in &self.booted {
                 eprintln!("--- console of {name}\n{}", std::fs::read_to_string(console).unwrap_or_default());
             }
-            for machine in running() {
+            for machine in self.booted.iter().filter(|machine| machine.leader != 0) {
                 let journal =
                     self.shell(&machine.name, "journalctl --no-pager --lines 300 --output short-precise").stdout;
                 eprintln!("--- journal of {}\n{}", machine.name, String::from_utf8_lossy(&journal));
