@@ -133,7 +133,7 @@ fn panic_at_start(fleet: &mut Fleet) {
     let is_panic = |finding: &serde_json::Value| finding["code"] == "program-panicked";
     wait("the server", || fleet.get("/readyz").contains(r#""ok""#).then_some(()));
     let finding = wait("the finding", || fleet.doctor().into_iter().find(is_panic));
-    let message = finding["message"].as_str().unwrap();
+    let message = finding["words"].as_str().unwrap();
     assert!(
         message.starts_with("ecconfigd has panicked at ") && message.contains("/src/loom/std/mod.rs:"),
         "{message}"
