@@ -33,6 +33,7 @@ stories! {
     trial_checks_new_services_and_installs_nothing,
     declarations_and_their_inputs_need_control,
     planted_files_wait_for_acceptance,
+    acceptance_covers_later_rings,
     ring_gets_a_witness_for_a_declaration,
     enrolment_commits_only_harmless_facts,
     replaced_node_holds_until_it_has_its_services,

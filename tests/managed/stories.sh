@@ -149,6 +149,19 @@ planted_files_wait_for_acceptance() {
   has reviewed < a/jobs/job
 }
 
+acceptance_covers_later_rings() {
+  server; add_dev
+  node a --managed; node b --managed
+  as_dev put default/app/conf planted --wait
+  put .rollout.toml "[[ring]]\nnodes = ['a']" --wait
+  put default/services.toml "[service.app]\n$(keys app a app | grep -v ^install)\npaths = ['default/app/**']"
+  eventually "eccfg service accept a --list | has 'a: default/app/conf'"
+  # The rollout has not reached b, whose target has no such service.
+  eccfg service accept b --list | has 'b: default/app/conf'
+  eccfg service accept a b
+  eventually 'has app < b/steps'
+}
+
 ring_gets_a_witness_for_a_declaration() {
   server
   node a --managed; node b --managed; node c

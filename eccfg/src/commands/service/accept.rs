@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::RevisionSpec;
 use cluster_api::managed::{Clearance, ClearanceRequest};
+use cluster_api::{Head, NodeInfo, RevisionSpec};
 use cluster_daemon::client::escape;
 use cluster_plan::services::accepted;
 use repos::{Mode, RepoPath};
@@ -19,7 +19,7 @@ use crate::error::CommandError;
 ///
 /// A managed node waits if a new service would use files that were last changed without the permission control. Read
 /// those files first: they can decide what runs as root. This command commits their names and checksums as
-/// NODE/.accepted, which needs control.
+/// NODE/.accepted, which needs control. It also covers the files that a rollout has not brought to the node yet.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The nodes
@@ -32,8 +32,10 @@ pub struct Args {
     delivery: Delivery,
 }
 
-/// Digests by path.
-type Waiting = BTreeMap<String, String>;
+/// The digests of each path, in the order in which a node gets these contents.
+type Waiting = BTreeMap<String, Vec<String>>;
+/// Revisions by repository.
+type Heads = BTreeMap<String, Head>;
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
@@ -42,12 +44,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let mut by_repo: BTreeMap<String, BTreeMap<String, Waiting>> = BTreeMap::new();
     for name in &args.nodes {
         let node = known.iter().find(|node| node.name == *name).ok_or_else(|| super::no_node(name))?;
-        // Behind a running rollout, `main` may have other contents than those that the node waits for.
-        let repos = node.target.as_ref().map(|target| target.repos.clone()).unwrap_or_default();
-        let request = ClearanceRequest { repos, systems: Vec::new() };
-        let path = format!("/api/v1/nodes/{}/clearance", escape(name));
-        let clearance: Clearance = client.api().post_json_idempotent(&path, &request, &random_key()).await?;
-        let files: Waiting = clearance.unreviewed.into_iter().map(|file| (file.path, file.sha256)).collect();
+        let files = waiting(&client, name, coming_targets(node, &known)).await?;
         if !cx.ui.json() {
             files.keys().try_for_each(|path| cx.ui.line(format!("{name}: {}", path.escape_debug())))?;
         }
@@ -57,7 +54,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
     if args.list {
         if cx.ui.json() {
-            cx.ui.json_document(&by_repo.values().flatten().collect::<BTreeMap<_, _>>())?;
+            cx.ui.json_document(&by_repo.values().flatten().map(first_digests).collect::<BTreeMap<_, _>>())?;
         }
         return Ok(0);
     }
@@ -72,6 +69,38 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     commit::deliver(&args.delivery, request, message, &client, wc.as_ref(), cx).await
 }
 
+/// Returns the node's target, that of the rings before it, and `main`, which has no heads here. Each of them may have other
+/// services and other contents.
+fn coming_targets(node: &NodeInfo, all: &[NodeInfo]) -> Vec<Heads> {
+    let own_serial = node.target.as_ref().map_or(0, |target| target.serial);
+    let neighbours = all.iter().filter(|other| other.subcluster == node.subcluster);
+    let targets = neighbours.filter_map(|other| other.target.as_ref()).filter(|target| target.serial >= own_serial);
+    let by_serial: BTreeMap<u64, &Heads> = targets.map(|target| (target.serial, &target.repos)).collect();
+    by_serial.into_values().cloned().chain([Heads::new()]).collect()
+}
+
+/// Returns the files that a node waits for at any of these targets.
+async fn waiting(client: &ConfigClient, node: &str, targets: Vec<Heads>) -> Result<Waiting, CommandError> {
+    let path = format!("/api/v1/nodes/{}/clearance", escape(node));
+    let mut files = Waiting::new();
+    for repos in targets {
+        let request = ClearanceRequest { repos, systems: Vec::new() };
+        let clearance: Clearance = client.api().post_json_idempotent(&path, &request, &random_key()).await?;
+        for file in clearance.unreviewed {
+            let digests = files.entry(file.path).or_default();
+            if !digests.contains(&file.sha256) {
+                digests.push(file.sha256);
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// `--json` has one digest for each path.
+fn first_digests<'a>((node, files): (&'a String, &'a Waiting)) -> (&'a String, BTreeMap<&'a String, &'a String>) {
+    (node, files.iter().filter_map(|(path, digests)| Some((path, digests.first()?))).collect())
+}
+
 /// The nodes' lists, with these files added.
 async fn lists(client: &ConfigClient, repo: &str, nodes: &BTreeMap<String, Waiting>) -> Result<RepoPart, CommandError> {
     let revision = client.head(repo).await?.revision;
@@ -84,7 +113,9 @@ async fn lists(client: &ConfigClient, repo: &str, nodes: &BTreeMap<String, Waiti
             // It was written without `control`.
             lines.clear();
         }
-        lines.extend(files.iter().map(|(path, digest)| accepted::line(path, digest)));
+        for (path, digests) in files {
+            lines.extend(digests.iter().map(|digest| accepted::line(path, digest)));
+        }
         let content = format!("{}\n", lines.join("\n")).into_bytes();
         let path = RepoPath::new(name.as_bytes())
             .map_err(|error| CommandError::caused_by("a node has an invalid name", error))?;
