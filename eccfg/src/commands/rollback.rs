@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use cluster_api::{REVERTS_TRAILER, Revert, RevisionSpec};
 use cluster_documents::schema::version_plan;
+use cluster_documents::secrets::{Reference, name_at};
 use cluster_plan::gate::GLOBAL;
 use repos::RepoPath;
 use repos::worktree::WorkingCopy;
 
-use super::commit::{self, Delivery};
+use super::commit::{self, Delivery, RepoPart};
 use super::stored::{self, Subject, name_of};
 use crate::client::ConfigClient;
 use crate::connect::Access;
@@ -18,7 +19,8 @@ use crate::error::CommandError;
 /// Return to an earlier revision
 ///
 /// Makes a new commit with the files that the repository had at REV, or only with those at PATH. The revisions
-/// in between stay in the history, and `eccfg rollback` leads back to them, too.
+/// in between stay in the history, and `eccfg rollback` leads back to them, too. Secrets return to their earlier values,
+/// with a warning for each.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg rollback 45 --wait
@@ -72,11 +74,19 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = wc.as_ref();
     let (repo, subjects) = subjects(&args.paths, args.repo.as_deref(), wc, cx)?;
     let client = cx.connect(wc, Access::User).await?;
-    let head = RevisionSpec::Number(client.head(&repo).await?.revision);
+    let newest = client.head(&repo).await?.revision;
+    let head = RevisionSpec::Number(newest);
     let paths = paths_of(&subjects);
     // A hold of the cluster version must not end in passing: the version cannot be lowered again.
     let hold = (repo == GLOBAL && paths.is_empty()).then_some(version_plan::FILE);
     let part = stored::restore(&client, &repo, (&head, &to), &paths, hold, wc).await?;
+    for name in replaced_secrets(&client, &repo, newest, &part).await? {
+        cx.ui.warning(format!(
+            "this brings back the value that the secret {name} had in {}, which has been replaced since; if that value \
+             has leaked, run `eccfg secret set {name}` again",
+            name_of(&to)
+        ));
+    }
     let request = stored::request_of(&repo, part);
     if request.is_empty() {
         require_existing(&client, &subjects, [&head, &to], wc).await?;
@@ -91,6 +101,26 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     });
     let message = revert_message(message, &repo, &to, &head);
     commit::deliver(&args.undo.delivery(), request, message, &client, wc, cx).await
+}
+
+/// Returns the secrets to which these changes give another version than they have in this revision.
+async fn replaced_secrets(
+    client: &ConfigClient,
+    repo: &str,
+    revision: u64,
+    part: &RepoPart,
+) -> Result<Vec<String>, CommandError> {
+    let mut names = Vec::new();
+    for change in &part.changes {
+        let path = change.request.path.as_str();
+        let Some(content) = change.content.as_ref().filter(|_| name_at(path).is_some()) else { continue };
+        let Ok(restored) = Reference::parse(path, content) else { continue };
+        let present = client.file(repo, path, revision).await?.and_then(|data| Reference::parse(path, &data).ok());
+        if present.is_some_and(|present| present.version != restored.version) {
+            names.push(restored.name);
+        }
+    }
+    Ok(names)
 }
 
 /// The repository that a command with revisions is about, and the paths in it. A whole repository is no limit.
