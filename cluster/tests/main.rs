@@ -13,6 +13,7 @@ mod http_client;
 mod identity;
 mod layering;
 mod schemas;
+mod secret_variables;
 mod secrets;
 mod subscription;
 mod templates;

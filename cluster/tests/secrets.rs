@@ -4,6 +4,7 @@ use cluster::api::SecretValue;
 use cluster::documents::secrets::{Reference, private_key_line};
 use cluster::documents::{FileKind, MemoryFiles};
 use cluster::plan::templates::{LayerFile, Renderer};
+use cluster_api::SecretBytes;
 
 const REFERENCE: &str = "version = \"0123456789abcdef\"\nservices = [\"app\"]\ngroups = [\"all\"]\n";
 const RULES: [&str; 2] = ["rules = \"basic\"", "rules = \"ansible\""];
@@ -43,6 +44,46 @@ fn values_pass_through_filters_and_includes() {
             let planned = render(rules, template, "a", None).unwrap();
             assert!(planned.contains("<secret pw@0123456789abcdef"), "{rules}: {planned}");
         }
+    }
+}
+
+#[test]
+fn bytes_are_printed_or_encoded_only() {
+    const KEYTAB: &[u8] = b"\x05\x02\0\xff\r";
+    let reveal = |rules: &str, template: &str| {
+        let files = MemoryFiles::from_texts([
+            (".templates.toml", rules),
+            (".secrets/pw.ref.toml", REFERENCE),
+            ("default/vars.yml", "keytab: \"{{ secret('pw') }}\""),
+            ("default/app/a.j2", template),
+        ]);
+        let file = LayerFile::new("default/app/a.j2".into(), FileKind::File { executable: false });
+        let values = [("pw".to_owned(), SecretBytes(KEYTAB.to_vec()))].into();
+        Renderer::new(&files, "n1", None).unwrap().reveal_bytes(&file, values).ok().map(|revealed| revealed.content.0)
+    };
+    for rules in RULES {
+        assert_eq!(reveal(rules, "{{ secret('pw') }}\n").as_deref(), Some(KEYTAB), "{rules}");
+        assert_eq!(reveal(rules, "a{{ secret('pw') }}b\n"), Some([b"a", KEYTAB, b"b\n"].concat()), "{rules}");
+        for template in ["{{ secret('pw') | upper }}", "{{ 'a' ~ secret('pw') }}", "{{ secret('pw') | to_json }}"] {
+            assert_eq!(reveal(rules, template), None, "{rules}: {template}");
+        }
+    }
+    let ansible = RULES[1];
+    assert_eq!(reveal(ansible, "{{ keytab }}\n").as_deref(), Some(KEYTAB));
+    assert_eq!(
+        reveal(ansible, "{{ keytab | b64encode }} {{ secret('pw') | b64encode }}").unwrap(),
+        b"BQIA/w0= BQIA/w0="
+    );
+    assert_eq!(reveal(ansible, "{{ keytab | hash }}"), None);
+}
+
+#[test]
+fn text_keeps_its_released_json() {
+    let released = serde_json::to_string(&SecretValue { value: "ä\n".into() }).unwrap();
+    assert_eq!(serde_json::to_string(&SecretBytes("ä\n".into())).unwrap(), released);
+    assert_eq!(serde_json::to_string(&SecretBytes(vec![255])).unwrap(), r#"{"value_base64":"/w=="}"#);
+    for invalid in ["{}", r#"{"value":"a","value_base64":"YQ=="}"#, r#"{"value_base64":"*"}"#] {
+        assert!(serde_json::from_str::<SecretBytes>(invalid).is_err(), "{invalid}");
     }
 }
 

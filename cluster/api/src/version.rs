@@ -79,6 +79,10 @@ pub enum Feature {
     DuravipRecovery,
     /// Reports whose declarations, health and causes are fields, and the route that lists what nodes have declared.
     TypedReports,
+    /// The route on which a node asks which of its values a restore has lost.
+    LostSecrets,
+    /// Values of secrets that are not text, and `secret()` in a `vars.yml`.
+    SecretForms,
 }
 
 impl Feature {
@@ -110,7 +114,7 @@ impl Feature {
             | Self::RequiredHooks
             | Self::LogRetention
             | Self::ClusterBlocks => 3,
-            Self::DuravipRecovery | Self::TypedReports => 4,
+            Self::DuravipRecovery | Self::TypedReports | Self::LostSecrets | Self::SecretForms => 4,
         }
     }
 }

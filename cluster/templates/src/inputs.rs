@@ -29,6 +29,8 @@ pub(super) enum Input {
     Template(String),
     /// An effective document.
     Document(String),
+    /// The version of a secret that a variable stands for.
+    Secret(String),
     /// The variables of the node's layers, by Ansible's rules.
     Layers,
     Facts,
@@ -74,6 +76,8 @@ pub(super) struct Inputs {
     documents: BTreeMap<String, Option<Value>>,
     variables: Option<Value>,
     addresses: Option<Value>,
+    /// Versions by name; `None`: there is no such secret.
+    pub secrets: BTreeMap<String, Option<String>>,
     pub layers: Option<Variables>,
     pub facts: Option<Parsed<Option<Value>>>,
     pub groups: Option<Value>,
@@ -95,6 +99,7 @@ impl Inputs {
             documents: BTreeMap::new(),
             variables: None,
             addresses: None,
+            secrets: BTreeMap::new(),
             layers: None,
             facts: None,
             groups: None,
@@ -227,6 +232,16 @@ impl Scope {
         }
         let document = self.input(Input::Document(name.to_owned()), self.inputs.documents.get(name))?;
         document.clone().map_or_else(|| refused(format!("no layer of this node has {name}")), Ok)
+    }
+
+    /// The version of a secret. If that is not known yet, the attempt is void. It goes on, so that one attempt asks for
+    /// all secrets of a loop.
+    pub(super) fn secret_version(&self, name: &str) -> Result<String, Error> {
+        match self.input(Input::Secret(name.to_owned()), self.inputs.secrets.get(name)) {
+            Ok(Some(version)) => Ok(version.clone()),
+            Ok(None) => Err(Error::new(ErrorKind::InvalidOperation, super::secrets::unknown(name))),
+            Err(_) => Ok(String::new()),
+        }
     }
 
     pub(super) fn node(&self) -> Value {

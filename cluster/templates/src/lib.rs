@@ -20,6 +20,7 @@ mod install;
 mod reads;
 mod references;
 mod rules;
+mod secret_variables;
 mod secrets;
 mod shared;
 mod worker;
@@ -41,7 +42,7 @@ pub use self::inputs::VARIABLES;
 pub use self::inputs::YAML_VARIABLES;
 pub use self::install::{LayerFile, install_set};
 pub use self::rules::{ANSIBLE_RULES, RULES_FILE, Rules};
-pub use self::secrets::{PlannedContent, Revealed, SecretValues};
+pub use self::secrets::{PlannedContent, Revealed, RevealedBytes, SecretValues};
 pub use self::worker::{JobError, JobHandler, Limits, WORKER_ARGUMENT, run_job, use_workers, worker_main};
 
 use self::ansible::{Snippet, Subject};
@@ -49,6 +50,7 @@ use self::inputs::{Input, Inputs, Scope, Used};
 use self::secrets::Printer;
 use self::shared::{Identity, Shared};
 use self::worker::{Node, Task, Work, WorkerError};
+use cluster_api::SecretBytes;
 use cluster_documents::secrets::Reference;
 use cluster_documents::{ConfError, DocumentKind, FileKind, Files, FilesError, Finding, NodeConf, Position};
 
@@ -167,8 +169,21 @@ impl<'a> Renderer<'a> {
 
     /// Renders a template with the values of its secrets. An error has only file and line.
     pub fn reveal(&mut self, file: &LayerFile, values: SecretValues) -> Result<Revealed, ConfError> {
-        let revealed: Revealed = self.ask(Work::Reveal(file.path.clone(), file.item.clone(), values))?;
-        self.count(&file.path, revealed.text.len())?;
+        let values = values.into_iter().map(|(name, value)| (name, SecretBytes(value.value.into_bytes())));
+        let RevealedBytes { content, forms } = self.reveal_bytes(file, values.collect())?;
+        let text = String::from_utf8(content.0).expect("a template makes text of texts");
+        Ok(Revealed { text, forms })
+    }
+
+    /// The same, with values that need not be text.
+    #[doc(hidden)]
+    pub fn reveal_bytes(
+        &mut self,
+        file: &LayerFile,
+        values: BTreeMap<String, SecretBytes>,
+    ) -> Result<RevealedBytes, ConfError> {
+        let revealed: RevealedBytes = self.ask(Work::Reveal(file.path.clone(), file.item.clone(), values))?;
+        self.count(&file.path, revealed.content.0.len())?;
         Ok(revealed)
     }
 
@@ -287,8 +302,9 @@ impl<'a> Renderer<'a> {
             }
             Work::Reveal(path, item, values) => {
                 let printer = Arc::new(Printer::new(values.clone()));
-                let text = render(path, item.as_ref(), &printer).map_err(secrets::without_reason)?.to_string();
-                let revealed = Revealed { text, forms: printer.forms() };
+                let result = render(path, item.as_ref(), &printer).map_err(secrets::without_reason)?;
+                let content = SecretBytes(result.as_bytes().unwrap_or_default().to_vec());
+                let revealed = RevealedBytes { content, forms: printer.forms() };
                 serde_json::json!(revealed).to_string()
             }
             Work::Check(templates) => {
@@ -418,6 +434,10 @@ impl<'a> Renderer<'a> {
             Input::Document(name) => {
                 let loaded = self.shared.document(&name, &self.conf)?;
                 inputs.add_document(name, &loaded);
+            }
+            Input::Secret(name) => {
+                let version = Reference::find(self.shared.files, &name)?.map(|reference| reference.version);
+                inputs.secrets.insert(name, version);
             }
             Input::Layers => inputs.layers = Some(self.shared.variables(&self.conf)?),
             Input::Facts => inputs.facts = Some(self.shared.facts(self.conf.node())?),

@@ -29,6 +29,16 @@ pub(super) enum Role {
     FileRules,
 }
 
+impl Role {
+    pub(super) fn of(path: &str) -> Self {
+        match path.split_once('/') {
+            Some((_, YAML_VARIABLES)) => Self::Variables,
+            _ if is_file_rules(path) => Self::FileRules,
+            _ => Self::Template,
+        }
+    }
+}
+
 fn is_file_rules(name: &str) -> bool {
     name.rsplit('/').next() == Some(FILE_RULES)
 }
@@ -70,11 +80,7 @@ impl Renderer<'_> {
         if !self.follows_ansible()? {
             return self.may_read_by_basic_rules(path, names);
         }
-        let role = match path.split_once('/') {
-            Some((_, YAML_VARIABLES)) => Role::Variables,
-            _ if is_file_rules(path) => Role::FileRules,
-            _ => Role::Template,
-        };
+        let role = Role::of(path);
         if role == Role::FileRules && self.has_rule_for(path, names)? {
             return Ok(true);
         }
@@ -98,14 +104,16 @@ impl Renderer<'_> {
         self.may_use(path, &scans, names)
     }
 
-    /// Whether the text of a template calls `secret()`, or includes one by a literal name that does.
+    /// Whether the text of a template calls `secret()` or names a variable with a secret, or includes one by a literal name
+    /// that does.
     #[doc(hidden)]
     pub fn names_secret(&self, path: &str) -> Result<bool, ConfError> {
+        let variables = self.secret_variables(path)?;
         let (mut seen, mut rest) = (BTreeSet::new(), vec![path.to_owned()]);
         while let Some(file) = rest.pop() {
             let data = self.shared.read(&file)?.unwrap_or_default();
             let text = String::from_utf8_lossy(&data);
-            if secrets_in(&text).next().is_some() {
+            if secrets_in(&text).next().is_some() || self.names_one_of(&file, &variables)? {
                 return Ok(true);
             }
             let names = text.split("{%").skip(1).filter_map(included).flatten();
@@ -127,7 +135,8 @@ impl Renderer<'_> {
     /// Whether the variables that these files mention, or those that they refer to, come from one of the names.
     fn may_use(&self, path: &str, scans: &[Rc<Scan>], names: &BTreeSet<&str>) -> Result<bool, ConfError> {
         let changed: BTreeSet<Source> = names.iter().copied().filter_map(source_of).collect();
-        if changed.is_empty() {
+        let has_secrets = names.iter().any(|name| secrets::name_at(name).is_some());
+        if changed.is_empty() && !has_secrets {
             return Ok(false);
         }
         let all_of =
@@ -156,11 +165,17 @@ impl Renderer<'_> {
                 if layers.is_none() {
                     layers = Some(self.scan_layers(YAML_VARIABLES, Role::Variables)?);
                 }
-                for scan in layers.iter().flatten() {
-                    match name {
-                        "vars" | "hostvars" => rest.extend(all_of(scan)),
-                        _ => rest.extend(scan.get(name).into_iter().flat_map(|mentions| mentions.variables.clone())),
+                for mentions in layers.iter().flatten().flat_map(|scan| values_of(name, scan)) {
+                    if may_be_among(mentions, names) {
+                        return Ok(true);
                     }
+                    rest.extend(mentions.variables.iter().cloned());
+                }
+            }
+            if has_secrets && sources.contains(&Source::OtherNodes) {
+                let all = self.scan_all_variables()?;
+                if all.iter().flat_map(|scan| scan.values()).any(|mentions| may_be_among(mentions, names)) {
+                    return Ok(true);
                 }
             }
         }
@@ -204,11 +219,20 @@ impl Renderer<'_> {
         Ok(self.scan(path, Role::Variables)?.keys().cloned().collect())
     }
 
-    fn scan_layers(&self, name: &str, role: Role) -> Result<Vec<Rc<Scan>>, ConfError> {
+    /// Scans the `vars.yml` of every layer, also of those that this node does not have.
+    pub(super) fn scan_all_variables(&self) -> Result<Rc<[Rc<Scan>]>, ConfError> {
+        self.shared.all_variables.get_or_try((), || {
+            let paths = self.shared.files.list("")?;
+            let variables = paths.iter().filter(|path| Role::of(path) == Role::Variables);
+            variables.map(|path| self.scan(path, Role::Variables)).collect()
+        })
+    }
+
+    pub(super) fn scan_layers(&self, name: &str, role: Role) -> Result<Vec<Rc<Scan>>, ConfError> {
         self.shared.layers(name, &self.conf)?.iter().map(|path| self.scan(path, role)).collect()
     }
 
-    fn scan(&self, path: &str, role: Role) -> Result<Rc<Scan>, ConfError> {
+    pub(super) fn scan(&self, path: &str, role: Role) -> Result<Rc<Scan>, ConfError> {
         self.shared
             .scans
             .get_or_try((path.to_owned(), role), || self.ask(Work::Scan(path.to_owned(), role)).map(Rc::new))
@@ -253,6 +277,14 @@ impl Renderer<'_> {
     }
 }
 
+/// What the values mention to which a name can lead in one `vars.yml`.
+fn values_of<'s>(name: &str, scan: &'s Scan) -> Vec<&'s Mentions> {
+    match name {
+        "vars" | "hostvars" => scan.values().collect(),
+        _ => scan.get(name).into_iter().collect(),
+    }
+}
+
 /// Whether a text reads a document of these names, or a template that cannot be told.
 fn may_be_among(mentions: &Mentions, names: &BTreeSet<&str>) -> bool {
     let is_changed = |document: &Option<String>| match document {
@@ -265,7 +297,7 @@ fn may_be_among(mentions: &Mentions, names: &BTreeSet<&str>) -> bool {
 }
 
 /// The names in the layers of the rules that may be about a file.
-fn file_rules_above(path: &str) -> impl Iterator<Item = String> {
+pub(super) fn file_rules_above(path: &str) -> impl Iterator<Item = String> {
     let name = path.split_once('/').map_or(path, |(_, name)| name);
     name.match_indices('/').map(move |(end, _)| format!("{}/{FILE_RULES}", &name[..end]))
 }

@@ -60,6 +60,8 @@ pub(super) struct Shared<'a> {
     /// By path.
     existing: Cache<String, bool>,
     pub scans: Cache<(String, Role), Rc<Scan>>,
+    /// Those of every `vars.yml` in the tree.
+    pub all_variables: Cache<(), Rc<[Rc<Scan>]>>,
     /// By directory.
     templates: Cache<String, Rc<[String]>>,
     variables: Cache<String, Arc<Parsed<Layer>>>,
@@ -90,6 +92,7 @@ impl<'a> Shared<'a> {
             ansible: OnceCell::new(),
             existing: Cache::new(),
             scans: Cache::new(),
+            all_variables: Cache::new(),
             templates: Cache::new(),
             variables: Cache::new(),
             file_rules: Cache::new(),
@@ -228,6 +231,7 @@ impl<'a> Shared<'a> {
             Input::Template(name) => Ok(self.locate(name, conf.search_path())?.into_iter().collect()),
             Input::Document(name) => self.layers(name, conf),
             Input::Layers => Ok([self.layers(VARIABLES, conf)?, self.layers(YAML_VARIABLES, conf)?].concat().into()),
+            Input::Secret(_) => Ok([].into()),
             Input::Facts => Ok([conf.node().to_owned()].into()),
             Input::Groups | Input::Hosts => Ok([conf.subcluster().to_owned()].into()),
         }

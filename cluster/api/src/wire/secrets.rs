@@ -1,7 +1,10 @@
-//! Secrets: their versions, grants and uses. Only [`SecretValue`] has a value, and no account ever receives one.
+//! Secrets: their versions, grants and uses. Only [`SecretBytes`] and [`SecretValue`] have a value, and no account
+//! ever receives one.
 
 use std::fmt;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 /// In a grant, the group that has every node.
@@ -87,7 +90,7 @@ pub struct SecretUse {
     pub approved: bool,
 }
 
-/// A value, on its way to a voter or to a node.
+/// A value that is text. It has the same JSON as [`SecretBytes`] with that text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -100,6 +103,89 @@ impl fmt::Debug for SecretValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SecretValue(…)")
     }
+}
+
+/// Any value, on its way to a voter or to a node.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "EncodedSecret", try_from = "EncodedSecret")]
+pub struct SecretBytes(pub Vec<u8>);
+
+impl SecretBytes {
+    /// `None` if the value is not UTF-8.
+    pub fn as_text(&self) -> Option<&str> {
+        std::str::from_utf8(&self.0).ok()
+    }
+}
+
+impl fmt::Debug for SecretBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretBytes(…)")
+    }
+}
+
+/// The value of a secret. Exactly one of the fields is set.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+struct EncodedSecret {
+    /// The text. A server answers with this field whenever the value is UTF-8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// The bytes in standard base64. A value that is not UTF-8 needs cluster version 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+impl From<SecretBytes> for EncodedSecret {
+    fn from(bytes: SecretBytes) -> Self {
+        match String::from_utf8(bytes.0) {
+            Ok(text) => Self { value: Some(text), value_base64: None },
+            Err(error) => Self { value: None, value_base64: Some(STANDARD.encode(error.as_bytes())) },
+        }
+    }
+}
+
+impl TryFrom<EncodedSecret> for SecretBytes {
+    type Error = &'static str;
+
+    fn try_from(encoded: EncodedSecret) -> Result<Self, Self::Error> {
+        match (encoded.value, encoded.value_base64) {
+            (Some(text), None) => Ok(Self(text.into_bytes())),
+            // The decoder's message would quote a byte of the value.
+            (None, Some(text)) => STANDARD.decode(text).map(Self).map_err(|_| "value_base64 is not standard base64"),
+            _ => Err("expected exactly one of `value` and `value_base64`"),
+        }
+    }
+}
+
+#[cfg(feature = "schema")]
+impl utoipa::PartialSchema for SecretBytes {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        <EncodedSecret as utoipa::PartialSchema>::schema()
+    }
+}
+
+#[cfg(feature = "schema")]
+impl utoipa::ToSchema for SecretBytes {}
+
+/// A version of a secret whose value a node has.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct HeldSecret {
+    /// The secret.
+    pub name: String,
+    /// Its version.
+    pub version: String,
+}
+
+/// A node's question which of its values a restore has lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct LostSecretsRequest {
+    /// The versions whose values the node has.
+    pub held: Vec<HeldSecret>,
 }
 
 /// A node's request for a value. The server verifies each field against the node's target.

@@ -6,6 +6,7 @@
 //! Invariant: what cannot give Ansible's result is refused. Non-goals: lookups, randomness and the clock. The engine
 //! counts no steps here, so only a worker bounds the time.
 
+mod deferred;
 mod library;
 mod python;
 mod scope;
@@ -22,6 +23,7 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Rest;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
+use self::deferred::{Deferred, Misuse};
 pub(super) use self::scope::{Source, sources_of};
 pub(super) use self::source::Snippet;
 pub(super) use self::translate::Mentions;
@@ -160,7 +162,18 @@ impl Engine {
             .add_function(format!("{INTERNAL}document"), move |name: &str| shared.current().inputs.document(name));
         let shared = Arc::clone(&store);
         environment.add_function(format!("{INTERNAL}result"), move |value: &Value| {
+            if Deferred::of(value).is_some() {
+                return Err(python::error(Misuse::Decided.message()));
+            }
             python::copy(value).map(|value| *locked(&shared.current().result) = value)
+        });
+        environment.add_function(format!("{INTERNAL}deferred"), |name: &str| Deferred::secret(name));
+        let shared = Arc::clone(&store);
+        environment.add_filter("operator_shown", move |value: &Value| {
+            match deferred::watching(|| python::printed(value)) {
+                (Ok(_), Some(_)) => shared.current().show_secret(value),
+                (text, _) => text,
+            }
         });
         let shared = Arc::clone(&store);
         environment.set_path_join_callback(move |name, parent| shared.included(name, parent).into());
@@ -191,6 +204,8 @@ impl Engine {
             inputs: Arc::clone(inputs),
             path: path.to_owned(),
             item: item.cloned(),
+            is_template: matches!(subject, Subject::Template),
+            shown: Mutex::default(),
             memory: Mutex::default(),
             result: Mutex::default(),
         });
@@ -208,6 +223,10 @@ struct Rendering {
     inputs: Arc<Scope>,
     path: String,
     item: Option<Value>,
+    /// False for a file name and a condition, which may print no secret.
+    is_template: bool,
+    /// For each variable that is being evaluated, the values with secrets that it has printed.
+    shown: Mutex<Vec<Vec<Value>>>,
     memory: Mutex<scope::Memory>,
     /// That of an expression.
     result: Mutex<Value>,
@@ -237,14 +256,36 @@ impl Rendering {
             Subject::Text(snippet) => store.translate(&snippet.text, &snippet.text, Form::Value),
             Subject::Expression(snippet) => store.translate(&snippet.text, &snippet.text, Form::Expression),
         };
-        match environment.get_template(&name).and_then(|template| template.render(scope::root(self, host))) {
-            Ok(text) => Ok((translation.complete(text), translation)),
-            Err(error) => {
+        let render = || environment.get_template(&name)?.render(scope::root(self, host));
+        match deferred::watching(render) {
+            (Ok(text), None) => Ok((translation.complete(text), translation)),
+            (Ok(_), Some(misuse)) => {
+                let finding = match subject {
+                    Subject::Template => Finding::whole(&self.path, misuse.message()),
+                    Subject::Text(snippet) | Subject::Expression(snippet) => snippet.finding(misuse.message()),
+                };
+                Err(Failure { finding: finding.into(), is_undefined: false })
+            }
+            (Err(error), _) => {
                 let cause = innermost(&error);
                 let finding = self.finding(cause, cause.name().unwrap_or(&name), subject).into();
                 Err(Failure { finding, is_undefined: cause.kind() == ErrorKind::UndefinedError })
             }
         }
+    }
+
+    /// Returns the marker for a printed value that is or contains a deferred one.
+    fn show_secret(&self, value: &Value) -> Result<Value, Error> {
+        // Before the lock is taken: a copy may evaluate further variables.
+        let value = deferred::snapshot(value)?;
+        if let Some(of_variable) = locked(&self.shown).last_mut() {
+            of_variable.push(value);
+            return Ok(secrets::MARKER.into());
+        }
+        if !self.is_template {
+            return Err(python::error(Misuse::Read.message()));
+        }
+        deferred::print(&value, &self.inputs).map(Value::from)
     }
 
     fn finding(&self, error: &Error, name: &str, subject: Subject<'_>) -> Finding {

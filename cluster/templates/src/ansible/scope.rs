@@ -10,6 +10,7 @@ use minijinja::value::{Enumerator, Object};
 use minijinja::{Error, ErrorKind, Value};
 
 use super::super::facts;
+use super::deferred::Deferred;
 use super::python::{Result, copy, copy_with, dict, error, items, list, literal, operators};
 use super::translate::INTERNAL;
 use super::variables::{Host, Parsed, Variables};
@@ -309,13 +310,19 @@ impl Names {
         if let Some(value) = self.aliased_scalar(&snippet.text)? {
             return Ok(value);
         }
-        let (text, translation) = self.rendering.run(Subject::Text(snippet), self.host.clone()).map_err(|failure| {
+        locked(&self.rendering.shown).push(Vec::new());
+        let result = self.rendering.run(Subject::Text(snippet), self.host.clone());
+        let with_secrets = locked(&self.rendering.shown).pop().unwrap_or_default();
+        let (text, translation) = result.map_err(|failure| {
             if !failure.is_undefined {
                 return self.failed(*failure.finding);
             }
             locked(&self.rendering.memory).undefined.insert(name.to_owned(), *failure.finding);
             ErrorKind::UndefinedError.into()
         })?;
+        if !with_secrets.is_empty() {
+            return Deferred::joined(&text, &with_secrets);
+        }
         let is_literal = !translation.gives_text && (text.starts_with(['[', '{']) || text == "True" || text == "False");
         Ok(is_literal.then(|| literal(&text)).flatten().unwrap_or_else(|| text.into()))
     }

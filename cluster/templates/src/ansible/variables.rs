@@ -42,13 +42,14 @@ impl Layer {
         Ok(Self { literal: Serde(print::json(&toml)).into(), toml, yaml })
     }
 
-    /// What each variable of `vars.yml` refers to.
+    /// What each variable of `vars.yml` refers to. The only documents that a value reads are those of secrets.
     pub fn mentions(&self) -> BTreeMap<String, Mentions> {
         let of_value = |value: &Value| {
             let all = RefCell::new(Mentions::default());
             drop(python::copy_with(value, &|leaf| {
                 let found = leaf.downcast_object_ref::<Snippet>().map(Mentions::of_value).unwrap_or_default();
                 all.borrow_mut().variables.extend(found.variables);
+                all.borrow_mut().documents.extend(found.documents);
                 Ok(Value::UNDEFINED)
             }));
             all.into_inner()

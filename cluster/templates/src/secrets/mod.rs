@@ -1,48 +1,53 @@
 //! `secret("NAME")` in templates.
 //!
 //! Each `{{ … }}` with a secret is [rewritten](rewrite) so that it prints only a marker. When the engine is done, the
-//! marker is replaced: on a node by the result of the expression, and everywhere else by a placeholder.
+//! marker is replaced: on a node by the result of the expression, and everywhere else by a placeholder. A variable
+//! that stands for a secret prints the same markers (`ansible/deferred.rs`).
 //!
 //! Invariants:
 //! * No value leaves its braces. So it decides nothing, and the plan has the same files as the node.
 //! * Without values the expression is not evaluated, so no filter fails on a placeholder.
 //! * The placeholder differs whenever the result may differ: by the version, the expression or its variables.
 
+mod binary;
 mod rewrite;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use minijinja::{Error, ErrorKind, Value};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+pub(super) use self::binary::Binary;
 pub(super) use self::rewrite::Rewriter;
-use cluster_api::SecretValue;
 use cluster_api::sync::locked;
+use cluster_api::{SecretBytes, SecretValue};
 use cluster_documents::secrets::Reference;
 use cluster_documents::{ConfError, Finding};
 
 /// The error of a call that was not rewritten.
-pub(super) const MISPLACED: &str = "secret() works only between the {{ and }} of a template: a secret cannot be put \
-    into a variable, and cannot decide a condition, a loop or a file name";
+pub(super) const MISPLACED: &str = "secret() works only between the {{ and }} of a template, or in a value of \
+    vars.yml: a template cannot assign a secret, and a secret cannot decide a condition, a loop or a file name";
+pub(super) const COMPUTED_NAME: &str = "secret() takes one name in quotes, which cannot be computed";
 
 /// Begins the names of [`FUNCTIONS`]. No committed text may use them.
 pub(super) const PREFIX: &str = "__secret_";
 /// The function that takes the place of `secret`.
 const VALUE: &str = "__secret_value";
 /// Has a noncharacter, and letters of both cases, so that most filters damage it noticeably.
-const MARKER: &str = "\u{fdd0}<\"Secret\">\u{fdd0}";
+pub(super) const MARKER: &str = "\u{fdd0}<\"Secret\">\u{fdd0}";
 
 type Function = fn(&Printer, &[Value]) -> Result<Value, Error>;
 
 /// What rewritten templates call.
 pub(super) const FUNCTIONS: [(&str, Function); 5] = [
-    ("__secret_known", |printer, _| Ok(Value::from(!printer.values.is_empty()))),
+    ("__secret_known", |printer, _| Ok(Value::from(printer.has_values()))),
     ("__secret_refuse", |_, arguments| Err(error(text(arguments, 0)))),
-    ("__secret_print", |printer, arguments| Ok(printer.print(text(arguments, 0).to_owned()))),
+    ("__secret_print", |printer, arguments| Ok(printer.print(arguments.first().unwrap_or(&Value::UNDEFINED)))),
     ("__secret_placeholder", Printer::placeholder),
-    (VALUE, Printer::value),
+    (VALUE, |printer, arguments| printer.value(text(arguments, 0))),
 ];
 
 /// Values by the names of their secrets.
@@ -64,14 +69,26 @@ pub struct Revealed {
     pub forms: Vec<String>,
 }
 
+/// A file as the node has it, which need not be text.
+#[derive(Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RevealedBytes {
+    pub content: SecretBytes,
+    /// The texts that expressions with a secret have printed. What is not text is a value itself.
+    pub forms: Vec<String>,
+}
+
 /// The secrets of one rendering.
 #[derive(Default)]
 pub(super) struct Printer {
     /// Empty for a plan.
-    values: SecretValues,
+    values: BTreeMap<String, SecretBytes>,
     names: Mutex<BTreeSet<String>>,
+    /// Each `NAME@VERSION` that a variable has printed.
+    of_variables: Mutex<BTreeSet<String>>,
+    has_made_binary_text: Arc<AtomicBool>,
     /// What the markers stand for, in their order.
-    forms: Mutex<Vec<String>>,
+    forms: Mutex<Vec<Vec<u8>>>,
 }
 
 impl std::fmt::Debug for Printer {
@@ -81,14 +98,21 @@ impl std::fmt::Debug for Printer {
 }
 
 impl Printer {
-    pub fn new(values: SecretValues) -> Self {
+    pub fn new(values: BTreeMap<String, SecretBytes>) -> Self {
         Self { values, ..Self::default() }
     }
 
     /// Forgets an attempt that was void.
     pub fn reset(&self) {
         locked(&self.names).clear();
+        locked(&self.of_variables).clear();
         locked(&self.forms).clear();
+        self.has_made_binary_text.store(false, Relaxed);
+    }
+
+    /// False for a plan.
+    pub fn has_values(&self) -> bool {
+        !self.values.is_empty()
     }
 
     /// The secrets that a plan has placeholders for, with spaces between them.
@@ -97,10 +121,10 @@ impl Printer {
     }
 
     pub fn forms(&self) -> Vec<String> {
-        locked(&self.forms).clone()
+        locked(&self.forms).iter().filter_map(|form| String::from_utf8(form.clone()).ok()).collect()
     }
 
-    /// Replaces the markers in the engine's result.
+    /// Replaces the markers in the engine's result. If a value is not text, the result is bytes.
     pub fn complete(&self, path: &str, result: Value) -> Result<Value, Box<Finding>> {
         let forms = locked(&self.forms);
         let Some(last) = forms.last() else { return Ok(result) };
@@ -109,30 +133,72 @@ impl Printer {
             let message = "a part with a secret is imported, filtered or put into a variable";
             return Err(Finding::whole(path, message).with_hint("include that part as it is").into());
         }
-        // A file that ends with a key has the key's newline, and no second one.
-        let end = parts.pop().filter(|end| *end != "\n" || !last.ends_with('\n')).unwrap_or_default();
-        let pieces = parts.into_iter().zip(forms.iter()).flat_map(|(part, form)| [part, form.as_str()]);
-        Ok(Value::from(pieces.chain([end]).collect::<String>()))
+        if self.has_made_binary_text.load(Relaxed) {
+            return Err(Finding::whole(path, "a value that is not text is used as text").into());
+        }
+        if self.imitates_placeholder(&parts) {
+            return Err(Finding::whole(path, "a text in this file looks like the placeholder of its secret").into());
+        }
+        // A file that ends with a key has the key's newline, and no second one. A newline would damage a binary file.
+        let is_complete = last.ends_with(b"\n") || std::str::from_utf8(last).is_err();
+        let end = parts.pop().filter(|end| *end != "\n" || !is_complete).unwrap_or_default();
+        let mut content = Vec::new();
+        for (part, form) in parts.iter().zip(forms.iter()) {
+            content.extend_from_slice(part.as_bytes());
+            content.extend_from_slice(form);
+        }
+        content.extend_from_slice(end.as_bytes());
+        Ok(String::from_utf8(content).map_or_else(|error| Value::from_bytes(error.into_bytes()), Value::from))
     }
 
-    fn print(&self, form: String) -> Value {
+    /// A variable with such a text could take the place of one with the secret, and the plan would stay the same.
+    fn imitates_placeholder(&self, parts: &[&str]) -> bool {
+        let of_variables = locked(&self.of_variables);
+        let mut beginnings = of_variables.iter().map(|version| format!("<secret {version}"));
+        beginnings.any(|beginning| parts.iter().any(|part| part.contains(&beginning)))
+    }
+
+    /// Returns the marker for a text, or for a value that is not text.
+    pub fn print(&self, form: &Value) -> Value {
+        let form = match form.downcast_object_ref::<Binary>() {
+            Some(binary) => binary.bytes.0.clone(),
+            None => form.as_str().unwrap_or_default().as_bytes().to_vec(),
+        };
         locked(&self.forms).push(form);
         Value::from(MARKER)
     }
 
-    fn value(&self, arguments: &[Value]) -> Result<Value, Error> {
-        let known = self.values.get(text(arguments, 0)).ok_or_else(|| error("the value was not fetched"))?;
-        Ok(Value::from(known.value.clone()))
+    pub fn value(&self, name: &str) -> Result<Value, Error> {
+        let known = self.values.get(name).ok_or_else(|| error("the value was not fetched"))?;
+        Ok(match known.as_text() {
+            Some(text) => Value::from(text),
+            None => Value::from_object(Binary {
+                bytes: known.clone(),
+                was_made_text: Arc::clone(&self.has_made_binary_text),
+            }),
+        })
+    }
+
+    /// Returns the marker for the placeholder of a variable. Each of `versions` is `NAME@VERSION`.
+    pub fn variable_placeholder(&self, versions: &[String], hash: Option<&[u8]>) -> Value {
+        locked(&self.of_variables).extend(versions.iter().cloned());
+        self.print_placeholder(&versions.join(" "), hash)
+    }
+
+    /// `hash` stands for what is done to the values, if anything is.
+    fn print_placeholder(&self, versions: &str, hash: Option<&[u8]>) -> Value {
+        let names = versions.split(' ').filter_map(|word| word.split_once('@'));
+        locked(&self.names).extend(names.map(|(name, _)| name.to_owned()));
+        let filtered = hash.map(|hash| format!(" filtered {}", hex::encode(&hash[..12]))).unwrap_or_default();
+        self.print(&Value::from(format!("<secret {versions}{filtered}>")))
     }
 
     /// The arguments: words of the form `NAME@VERSION`; the hash of the expression, unless it is a plain call; then two
     /// for each variable: its name if it has to be defined, and its value.
     fn placeholder(&self, arguments: &[Value]) -> Result<Value, Error> {
         let (versions, expression) = (text(arguments, 0), text(arguments, 1));
-        let names = versions.split(' ').filter_map(|word| word.split_once('@'));
-        locked(&self.names).extend(names.map(|(name, _)| name.to_owned()));
         if expression.is_empty() {
-            return Ok(self.print(format!("<secret {versions}>")));
+            return Ok(self.print_placeholder(versions, None));
         }
         let mut hash = Sha256::new_with_prefix(expression);
         for pair in arguments.chunks_exact(2).skip(1) {
@@ -143,8 +209,13 @@ impl Printer {
             let json = serde_json::to_string(value).unwrap_or_else(|_| format!("{value:?}"));
             hash.update(format!("{} {json}\n", value.is_undefined()));
         }
-        Ok(self.print(format!("<secret {versions} filtered {}>", hex::encode(&hash.finalize()[..12]))))
+        Ok(self.print_placeholder(versions, Some(&hash.finalize())))
     }
+}
+
+/// The message for a name that no secret has.
+pub(super) fn unknown(name: &str) -> String {
+    format!("there is no secret {name}; `eccfg secret set {name}` creates it")
 }
 
 /// The error of a rendering with values, which keeps only its place: a filter's message may quote its input.

@@ -14,7 +14,7 @@ use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;
 use sha2::{Digest as _, Sha256};
 
-use super::{PREFIX, VALUE};
+use super::{COMPUTED_NAME, PREFIX, VALUE};
 use cluster_documents::secrets::{Reference, name_error};
 use cluster_documents::{ConfError, Files, Finding};
 
@@ -63,9 +63,11 @@ impl Rewriter<'_> {
             let arguments = if captures > 0 { Err(CAPTURED.to_owned()) } else { self.placeholder(&words)? };
             out += &text[copied..whole.start];
             copied = whole.end;
+            // The value itself may be bytes.
+            let to_text = if is_plain(&words) { "" } else { "|string" };
             out += &match arguments {
                 Ok(arguments) => format!(
-                    "{PREFIX}print(({})|string) if {PREFIX}known() else {PREFIX}placeholder({arguments})",
+                    "{PREFIX}print(({}){to_text}) if {PREFIX}known() else {PREFIX}placeholder({arguments})",
                     with_values(text, &tag, &words)
                 ),
                 Err(why) => format!("{PREFIX}refuse({}){}", quoted(&why), String::from_iter(text[whole].matches('\n'))),
@@ -102,11 +104,10 @@ impl Rewriter<'_> {
         for name in &parts.secrets {
             match Reference::find(self.files, name)? {
                 Some(reference) => versions.push(format!("{name}@{}", reference.version)),
-                None => return Ok(Err(format!("there is no secret {name}; `eccfg secret set {name}` creates it"))),
+                None => return Ok(Err(super::unknown(name))),
             }
         }
-        let is_plain = matches!(words, [FUNCTION, "(", _, ")"]);
-        let hash = if is_plain { String::new() } else { hex::encode(Sha256::digest(words.join(" "))) };
+        let hash = if is_plain(words) { String::new() } else { hex::encode(Sha256::digest(words.join(" "))) };
         let mut arguments = vec![quoted(&versions.join(" ")), quoted(&hash)];
         let has_default = parts.filters.iter().any(|name| matches!(name.rsplit('.').next(), Some("default" | "d")));
         for variable in parts.variables {
@@ -151,7 +152,7 @@ impl Parts {
                     parts.secrets.push(name.to_owned());
                     after
                 }
-                [FUNCTION, "(", ..] => return Err("secret() takes one name in quotes, which cannot be computed".into()),
+                [FUNCTION, "(", ..] => return Err(COMPUTED_NAME.into()),
                 [")" | "]", "(", ..] => return Err(PASSED_ON.into()),
                 ["(", after @ ..] => {
                     open.push(false);
@@ -206,6 +207,11 @@ fn with_values(text: &str, tag: &Words<'_>, words: &[&str]) -> String {
         copied = place.end;
     }
     out
+}
+
+/// Whether an expression is nothing but the call.
+fn is_plain(words: &[&str]) -> bool {
+    matches!(words, [FUNCTION, "(", _, ")"])
 }
 
 fn is_call(words: &[&str], at: usize) -> bool {

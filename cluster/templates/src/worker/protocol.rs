@@ -2,13 +2,15 @@
 //!
 //! A message is two parts, each behind its length as 8 bytes, little-endian: JSON, and the bytes of a file.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read as _, Write};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::reads::Role;
-use crate::{Item, Rule, SecretValues};
+use crate::{Item, Rule};
+use cluster_api::SecretBytes;
 use cluster_documents::Finding;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,7 +25,7 @@ pub(crate) enum Work {
     /// The answer is the text, and a last line with the names of its secrets.
     Render(String, Option<Item>),
     /// With the values of secrets. The worker ends afterwards.
-    Reveal(String, Option<Item>, SecretValues),
+    Reveal(String, Option<Item>, BTreeMap<String, SecretBytes>),
     /// Only a failure is of interest.
     Check(Vec<(String, Option<Item>)>),
     /// The names that a rule of `.files.toml` gives.

@@ -10,6 +10,7 @@ use super::super::python::operators::sorted;
 use super::super::python::{Result, copy, defined, error, items, pairs, repr, text};
 use super::super::yaml;
 use super::{Call, Entry};
+use crate::secrets::Binary;
 
 const JSON: &str = "indent sort_keys ensure_ascii separators";
 const YAML: &str = "indent width sort_keys default_flow_style explicit_start explicit_end";
@@ -34,7 +35,10 @@ pub(super) const FILTERS: &[Entry] = &[
         let data: serde_json::Value = serde_json::from_str(&to_json(call, None, false)?).map_err(error)?;
         toml::to_string(&data).map(Value::from).map_err(error)
     }),
-    ("b64encode", "", |call| Ok(STANDARD.encode(call.subject()?).into())),
+    ("b64encode", "", |call| match call.value.downcast_object_ref::<Binary>() {
+        Some(binary) => Ok(STANDARD.encode(&binary.bytes.0).into()),
+        None => Ok(STANDARD.encode(call.subject()?).into()),
+    }),
     ("b64decode", "", |call| {
         let bytes = STANDARD.decode(call.subject()?.replace(char::is_whitespace, "")).map_err(error)?;
         String::from_utf8(bytes)

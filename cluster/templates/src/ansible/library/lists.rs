@@ -6,6 +6,7 @@ use std::sync::Arc;
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object, ObjectRepr};
 
+use super::super::deferred;
 use super::super::python::operators::{add, sorted};
 use super::super::python::{Result, defined, error, expected, is_list, items, list, none, text, try_list, tuple};
 use super::{Call, Entry, Kind};
@@ -178,7 +179,7 @@ fn map(call: &Call<'_>) -> Result {
         return try_list(all.iter().map(|item| chosen(call, item)));
     };
     let filter = Kind::Filter.find(&text(name)?).map_err(error)?;
-    try_list(all.iter().map(|item| Call::run(filter, item, &call.arguments[1..])))
+    try_list(all.iter().map(|item| deferred::run(filter, item, &call.arguments[1..])))
 }
 
 fn select(call: &Call<'_>, path: Option<&Value>, wanted: bool) -> Result {
@@ -190,7 +191,7 @@ fn select(call: &Call<'_>, path: Option<&Value>, wanted: bool) -> Result {
     let mut kept = Vec::new();
     for item in items_if_any(call.value)? {
         let tested = path.map_or_else(|| Ok(item.clone()), |path| attribute(&item, path))?;
-        if Call::run(test, &tested, arguments)?.is_true() == wanted {
+        if deferred::test(test, &tested, arguments)?.is_true() == wanted {
             kept.push(item);
         }
     }

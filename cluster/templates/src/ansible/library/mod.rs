@@ -19,7 +19,8 @@ use minijinja::value::{Rest, ValueOrKwargs};
 use minijinja::{Environment, Value};
 
 pub(super) use self::functions::is_function;
-use super::python::{Result, defined, error, integer, pairs, text};
+use super::deferred;
+use super::python::{Result, defined, error, integer, pairs, printed, text};
 use super::translate::INTERNAL;
 use cluster_documents::hint::nearest;
 
@@ -131,20 +132,19 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     let plain = |arguments: Rest<ValueOrKwargs>| arguments.0.into_iter().map(Value::from).collect::<Vec<_>>();
     for kind in [Kind::Filter, Kind::Test, Kind::Operator] {
         for entry in kind.entries() {
-            let filter =
-                move |value: &Value, arguments: Rest<ValueOrKwargs>| Call::run(entry, value, &plain(arguments));
+            let run = if kind == Kind::Test { deferred::test } else { deferred::run };
+            let filter = move |value: &Value, arguments: Rest<ValueOrKwargs>| run(entry, value, &plain(arguments));
             environment.add_filter(format!("{}_{}", kind.word(), entry.0), filter);
         }
     }
     // Nearly every expression ends in one of these, so they do without a `Call`.
     environment.add_filter("operator_required", |value: &Value| defined(value).cloned());
-    environment.add_filter("operator_printed", |value: &Value| match value {
-        _ if value.as_str().is_some() || value.is_integer() => Ok(value.clone()),
-        _ if value.is_none() => Ok(Value::from("")),
-        _ => text(value).map(Value::from),
+    environment.add_filter("operator_printed", |value: &Value| match deferred::watching(|| printed(value)) {
+        (_, Some(misuse)) => Err(error(misuse.message())),
+        (text, None) => text,
     });
     for entry in functions::FUNCTIONS {
-        let function = move |arguments: Rest<ValueOrKwargs>| Call::run(entry, &Value::from(()), &plain(arguments));
+        let function = move |arguments: Rest<ValueOrKwargs>| deferred::run(entry, &Value::from(()), &plain(arguments));
         environment.add_function(format!("{INTERNAL}{}", entry.0), function);
     }
     environment.add_function(format!("{INTERNAL}namespace"), minijinja::functions::namespace);
@@ -165,7 +165,8 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    pub fn run(entry: &Entry, value: &'a Value, arguments: &'a [Value]) -> Result {
+    /// Knows nothing of secrets. Templates call it through [`deferred`].
+    pub fn run_now(entry: &Entry, value: &'a Value, arguments: &'a [Value]) -> Result {
         let (name, parameters, function) = *entry;
         if !value.is_undefined() || !takes_undefined(entry) {
             defined(value)?;

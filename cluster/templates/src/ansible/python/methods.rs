@@ -3,6 +3,7 @@
 use minijinja::{State, Value};
 use minijinja_contrib::pycompat;
 
+use super::super::deferred;
 use super::super::library::{Call, Entry};
 use super::operators::{refuse_padded, sorted};
 use super::{
@@ -83,7 +84,7 @@ pub fn call(state: &mut State<'_, '_>, value: &Value, name: &str, arguments: &[V
         None => &[],
     };
     if let Some(entry) = own.iter().find(|entry| entry.0 == name) {
-        return Call::run(entry, value, arguments);
+        return deferred::run(entry, value, arguments);
     }
     if value.as_str().is_some() {
         // The library would print an undefined argument as nothing.

@@ -184,6 +184,15 @@ pub(super) fn text(value: &Value) -> Result<String> {
     value.as_str().map_or_else(|| repr(value), |text| Ok(text.to_owned()))
 }
 
+/// What `{{ value }}` prints.
+pub(super) fn printed(value: &Value) -> Result {
+    match value {
+        _ if value.as_str().is_some() || value.is_integer() => Ok(value.clone()),
+        _ if value.is_none() => Ok(Value::from("")),
+        _ => text(value).map(Value::from),
+    }
+}
+
 /// Python's `repr`.
 pub(super) fn repr(value: &Value) -> Result<String> {
     let inner = || Ok::<_, Error>(items(value)?.iter().map(repr).collect::<Result<Vec<_>>>()?.join(", "));

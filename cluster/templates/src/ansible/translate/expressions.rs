@@ -6,9 +6,9 @@ use minijinja::machinery::Span;
 use minijinja::machinery::ast::{BinOp, BinOpKind, Call, CallArg, Compare, CompareOpKind, Expr, UnaryOpKind};
 
 use super::super::library::{Kind, is_function, takes_undefined};
-use super::{INTERNAL, NO_FILES, Writer, quoted};
+use super::{Form, INTERNAL, NO_FILES, Writer, quoted};
 use crate::secrets;
-use cluster_documents::secrets::path_of;
+use cluster_documents::secrets::{name_error, path_of};
 
 fn range(span: Span) -> Range<usize> {
     span.start_offset as usize..span.end_offset as usize
@@ -220,6 +220,9 @@ impl<'a> Writer<'a> {
                 if function.id.starts_with(secrets::PREFIX) && !self.may_read_files() {
                     return self.refuse(secrets::MISPLACED, at);
                 }
+                if function.id == "secret" && self.form == Form::Value {
+                    return self.secret_in_value(&call.args, at);
+                }
                 if let ("secret", [CallArg::Pos(name)]) = (function.id, &call.args[..]) {
                     self.out.mentions.documents.extend(constant_text(name).map(|name| Some(path_of(&name))));
                 }
@@ -242,6 +245,17 @@ impl<'a> Writer<'a> {
                 .arguments(&call.args, true),
             other => self.base(other, None).arguments(&call.args, true),
         }
+    }
+
+    /// `secret("NAME")` in the value of a variable.
+    fn secret_in_value(&mut self, arguments: &[CallArg<'a>], at: Range<usize>) -> &mut Self {
+        let name = if let [CallArg::Pos(name)] = arguments { constant_text(name) } else { None };
+        let Some(name) = name else { return self.refuse(secrets::COMPUTED_NAME, at) };
+        if let Some(why) = name_error(&name) {
+            return self.refuse(&why, at);
+        }
+        self.out.mentions.documents.insert(Some(path_of(&name)));
+        self.mark(at).put(INTERNAL).put("deferred(").put(&quoted(&name)).put(")")
     }
 
     fn arguments(&mut self, arguments: &[CallArg<'a>], may_be_undefined: bool) -> &mut Self {

@@ -137,6 +137,8 @@ struct Writer<'a> {
     assigned: BTreeSet<&'a str>,
     /// Between the `{{` and `}}` of a value, a backslash in quotes is a plain character.
     keeps_backslashes: bool,
+    /// What is printed here goes into a value, as in a macro.
+    is_captured: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -150,6 +152,7 @@ impl<'a> Writer<'a> {
             bound: Vec::new(),
             assigned: BTreeSet::new(),
             keeps_backslashes: false,
+            is_captured: false,
         };
         if form == Form::Expression {
             writer.put("{{ ").put(INTERNAL).put("result(").required(&parse_expr(text)?).put(") }}");

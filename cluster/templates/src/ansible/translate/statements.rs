@@ -28,7 +28,7 @@ impl<'a> Writer<'a> {
                 if let Some(filter) = &set.filter {
                     self.put("|").optional(filter);
                 }
-                self.put(" %}").scoped(&set.body).put("{% endset %}").bind(&set.target)
+                self.put(" %}").captured(|out| out.scoped(&set.body)).put("{% endset %}").bind(&set.target)
             }
             Stmt::WithBlock(with) => {
                 // All values are evaluated before the first is assigned.
@@ -40,7 +40,8 @@ impl<'a> Writer<'a> {
                 self.put(" %}").body(&with.body).put("{% endwith %}").unbind(outer)
             }
             Stmt::FilterBlock(block) => {
-                self.put("{% filter ").optional(&block.filter).put(" %}").scoped(&block.body).put("{% endfilter %}")
+                self.put("{% filter ").optional(&block.filter).put(" %}");
+                self.captured(|out| out.scoped(&block.body)).put("{% endfilter %}")
             }
             Stmt::AutoEscape(block) => {
                 self.put("{{ ").refuse("autoescape is not supported; write `| escape`", extent(&block.enabled));
@@ -108,8 +109,9 @@ impl<'a> Writer<'a> {
         let is_text = |name: &str| TEXT_FILTERS.contains(&name.trim_start_matches("ansible.builtin."));
         self.out.gives_text &= matches!(value, Expr::Filter(filter) if is_text(filter.name));
         self.keeps_backslashes = self.form == Form::Value;
-        self.put("{{ ").optional(value).put("|").mark(extent(value)).put("operator_printed }}").keeps_backslashes =
-            false;
+        // Only what goes straight into the result may have a secret.
+        let operator = if self.is_captured { "operator_printed }}" } else { "operator_shown }}" };
+        self.put("{{ ").optional(value).put("|").mark(extent(value)).put(operator).keeps_backslashes = false;
         self
     }
 
@@ -195,8 +197,15 @@ impl<'a> Writer<'a> {
                 out.put("{% if ").target(parameter).put("|operator_missing %}{% set ");
                 out.assignment(parameter, default).put(" %}{% endif %}");
             }
-            out.body(&definition.body)
+            out.captured(|out| out.body(&definition.body))
         })
+    }
+
+    /// Writes code whose output goes into a value.
+    fn captured(&mut self, write: impl FnOnce(&mut Self) -> &mut Self) -> &mut Self {
+        let outer = std::mem::replace(&mut self.is_captured, true);
+        write(self).is_captured = outer;
+        self
     }
 
     /// Writes code that runs elsewhere, and so may not see what is set here.

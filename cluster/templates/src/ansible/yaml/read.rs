@@ -13,7 +13,8 @@ use super::scalars::typed;
 use cluster_documents::{Finding, Position};
 
 const MAX_DEPTH: usize = 128;
-const VAULT_HINT: &str = "decrypt it with ansible-vault, and keep it out of the repository: see secret()";
+const VAULT_HINT: &str =
+    "decrypt it with ansible-vault, store it with `eccfg secret set NAME`, and write \"{{ secret('NAME') }}\" here";
 
 /// A value that Ansible Vault has encrypted.
 #[derive(Debug)]
