@@ -1,10 +1,12 @@
 //! The rules for secrets that no plan shows. A newer version of a secret needs `control` over its file alone
 //! ([`by_path`](super::by_path)), and what a change does to a file with a secret is judged [by effect](super::by_effect).
 
+use std::collections::BTreeSet;
+
 use cluster_documents::schema::cluster::Cluster;
 use cluster_documents::secrets::Reference;
 use cluster_documents::{Files, FilesError, conf};
-use cluster_templates::rendered_name;
+use cluster_templates::{FILE_RULES, YAML_VARIABLES, rendered_name};
 
 use super::Verdict;
 use crate::error::unless_mistake;
@@ -59,8 +61,8 @@ fn is_granted(comparison: Comparison<'_>, cluster: &Cluster, secret: &Reference,
     secret.grant.covers(node, entry.map(|entry| entry.groups.as_slice()).unwrap_or_default())
 }
 
-/// A template that names a secret before or after the change needs `control`, and so does one that includes such a
-/// template. No node need install it yet. The reason is its path.
+/// A template that names a secret before or after the change needs `control`. So does one that includes such a
+/// template, or names a variable with a secret. No node need install it yet. The reason is its path.
 pub fn templates_name_no_secret(comparison: Comparison<'_>) -> Result<Verdict<String>, FilesError> {
     let templates: Vec<&String> = comparison.changed.iter().filter(|path| rendered_name(path).is_some()).collect();
     if templates.is_empty() {
@@ -76,4 +78,37 @@ pub fn templates_name_no_secret(comparison: Comparison<'_>) -> Result<Verdict<St
         }
     }
     Ok(Verdict::Free)
+}
+
+/// A `vars.yml` or a `.files.toml` needs `control` if one of its keys gains or loses a way to a secret. No node need use
+/// it yet. The reason is its path.
+pub fn variables_keep_their_secrets(comparison: Comparison<'_>) -> Result<Verdict<String>, FilesError> {
+    let mut paths = comparison.changed.iter().filter(|path| has_expressions(path)).peekable();
+    if paths.peek().is_none() {
+        return Ok(Verdict::Free);
+    }
+    let before = unless_mistake(Planner::new(comparison.before))?;
+    let after = unless_mistake(Planner::new(comparison.after))?;
+    for path in paths {
+        let earlier = ways_to_secrets(before.as_ref(), path, comparison.subcluster)?;
+        if earlier != ways_to_secrets(after.as_ref(), path, comparison.subcluster)? {
+            return Ok(Verdict::NeedsControl(path.clone()));
+        }
+    }
+    Ok(Verdict::Free)
+}
+
+fn has_expressions(path: &str) -> bool {
+    matches!(path.rsplit('/').next(), Some(YAML_VARIABLES | FILE_RULES))
+}
+
+fn ways_to_secrets(
+    planner: Option<&Planner<'_>>,
+    path: &str,
+    subcluster: &str,
+) -> Result<BTreeSet<(String, String)>, FilesError> {
+    let Some(planner) = planner else { return Ok(BTreeSet::new()) };
+    let layer = path.split('/').next().unwrap_or_default();
+    let ways = planner.tree(layer, subcluster).renderer().ways_to_secrets(path);
+    Ok(unless_mistake(ways.map_err(PlanError::from))?.unwrap_or_default())
 }

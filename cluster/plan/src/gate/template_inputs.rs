@@ -108,14 +108,21 @@ impl Checker<'_> {
     }
 
     fn switch(&self, data: &[u8]) -> Result<(), ConfError> {
-        let (needed, reached) = (Feature::AnsibleRules.version(), &self.proposal.version);
-        if Rules::parse(data)? == Rules::Basic || reached.version >= needed {
+        if Rules::parse(data)? == Rules::Basic {
             return Ok(());
         }
-        let message =
-            format!("Ansible's rules need cluster version {needed}, and the cluster is at {}", reached.version);
+        self.require(Feature::AnsibleRules, "Ansible's rules", RULES_FILE)
+    }
+
+    /// Refuses a file until the cluster has a feature. `what` is a plural.
+    fn require(&self, feature: Feature, what: &str, path: &str) -> Result<(), ConfError> {
+        let (needed, reached) = (feature.version(), &self.proposal.version);
+        if reached.version >= needed {
+            return Ok(());
+        }
+        let message = format!("{what} need cluster version {needed}, and the cluster is at {}", reached.version);
         let hint = reached.obstacle.as_ref().map(ToString::to_string);
-        Err(ConfError::Refused(Finding { hint, ..Finding::whole(RULES_FILE, message) }.into()))
+        Err(ConfError::Refused(Finding { hint, ..Finding::whole(path, message) }.into()))
     }
 
     /// The `vars.toml` of a layer, and the names in its `vars.yml`.
@@ -131,6 +138,9 @@ impl Checker<'_> {
         if let Some((name, item)) = names.iter().find_map(|name| toml.root.entries.get_key_value(name)) {
             let finding = Finding::at_location(&item.location(), format!("{name} is also set in {yaml}"));
             return Err(ConfError::Refused(finding.with_hint("remove one of them").into()));
+        }
+        if !names.is_empty() && self.renderer.calls_secret(&yaml)? {
+            self.require(Feature::SecretForms, "secrets in variables", &yaml)?;
         }
         let hidden = |name| {
             Finding::whole(&yaml, format!("in templates, {name} is not this variable"))
@@ -149,6 +159,7 @@ impl Checker<'_> {
         let is_known = |name: &str| {
             known.contains(name)
                 || OWN_NAMES.contains(&name)
+                || name == "secret"
                 || name.starts_with("ansible_")
                 || name.starts_with("inventory_")
         };

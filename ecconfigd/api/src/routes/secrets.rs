@@ -6,7 +6,9 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::units::HumanSize;
-use cluster_api::{NodeRole, Problem, SecretFetch, SecretInfo, SecretValue, SecretVersion};
+use cluster_api::{
+    HeldSecret, LostSecretsRequest, NodeRole, Problem, SecretBytes, SecretFetch, SecretInfo, SecretVersion,
+};
 use cluster_documents::secrets::{name_error, path_of, version_error};
 use ecconfigd_replica::entry::{GrantRecord, Limits, NodeName, RepoName, Role, SecretId};
 use http::{HeaderValue, StatusCode, header};
@@ -18,7 +20,8 @@ use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
 
-impl Payload for SecretValue {}
+impl Payload for SecretBytes {}
+impl Payload for LostSecretsRequest {}
 impl Payload for SecretFetch {}
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
@@ -28,6 +31,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(destroy))
         .routes(routes!(approve))
         .routes(routes!(fetch))
+        .routes(routes!(lost))
 }
 
 /// Lists the secrets of the repositories that the caller may read as a whole, without their values.
@@ -46,7 +50,7 @@ async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Ve
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/secrets/{secret}", tag = "secrets", operation_id = "storeSecret", params(
     ("repo" = String, Path, description = "The repository"),
     ("secret" = String, Path, description = "The name of the secret"),
-), request_body = SecretValue, responses(
+), request_body = SecretBytes, responses(
     (status = 201, description = "The new version", body = SecretVersion),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
@@ -54,13 +58,13 @@ async fn store(
     State(app): State<Arc<App>>,
     caller: Caller,
     Path((repo, name)): Path<(RepoName, String)>,
-    Json(request): Json<SecretValue>,
+    Json(request): Json<SecretBytes>,
 ) -> Result<Response, ApiError> {
     refuse(name_error(&name))?;
     authorize_setting(&caller, &repo, &name)?;
-    refuse(request.value.is_empty().then(|| "the value is empty".to_owned()))?;
+    refuse(request.0.is_empty().then(|| "the value is empty".to_owned()))?;
     let limit = HumanSize::from_bytes(app.limits.current().secret_bytes);
-    if request.value.len() as u64 > limit.bytes() {
+    if request.0.len() as u64 > limit.bytes() {
         let error = ApiError::new(Code::TooLarge, format!("the value of {name} has more than {limit}"));
         return Err(error.hint("secret_size under [limits] in ecconfigd.toml sets that limit"));
     }
@@ -114,7 +118,7 @@ async fn approve(
 #[utoipa::path(post, path = "/api/v1/nodes/{node}/secret", tag = "secrets", operation_id = "fetchSecret", params(
     ("node" = String, Path, description = "The calling node"),
 ), request_body = SecretFetch, responses(
-    (status = 200, description = "The value", body = SecretValue),
+    (status = 200, description = "The value", body = SecretBytes),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn fetch(
@@ -129,6 +133,25 @@ async fn fetch(
     let is_client = matches!(caller.principal, Principal::Node { role: NodeRole::Client, .. });
     let value = app.core.secrets().fetch(&caller.actor(), node, is_client, request).await?;
     Ok(([(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))], JsonBody(value)).into_response())
+}
+
+/// Returns those of a node's values that a restore has lost. The servers do not have such a version, and the node's
+/// target has no value for its secret that was set since the restore. Needs cluster version 4.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/lost-secrets", tag = "secrets", operation_id = "findLostSecrets", params(
+    ("node" = String, Path, description = "The calling node"),
+), request_body = LostSecretsRequest, responses(
+    (status = 200, description = "The lost versions", body = Vec<HeldSecret>),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn lost(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+    Json(LostSecretsRequest { held }): Json<LostSecretsRequest>,
+) -> Result<JsonBody<Vec<HeldSecret>>, ApiError> {
+    authorize(&caller, Action::FetchSecret(&node))?;
+    refuse(held.iter().find_map(|secret| name_error(&secret.name).or_else(|| version_error(&secret.version))))?;
+    Ok(JsonBody(app.core.secrets().lost(node, held).await?))
 }
 
 /// The limit of a token that may only set new values of these secrets, each given as `REPO:NAME`. Everything else about

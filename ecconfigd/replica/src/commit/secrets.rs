@@ -2,6 +2,7 @@
 //!
 //! [`cluster_plan::control::by_secret`] has the rules for `control`.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
@@ -11,12 +12,23 @@ use cluster_plan::control::Verdict;
 use cluster_plan::control::by_secret::{self, Stored};
 use cluster_plan::gate::{Finding, MAX_FINDINGS};
 use cluster_plan::secrets::ungranted;
+use repos::Oid;
 
 use super::authority::{Authority, mounted};
 use super::gate_check::Proposed;
+use crate::ahead::AheadRecord;
 use crate::entry::{RepoName, SecretId, SecretRecord};
 use crate::error::{Error, Result};
 use crate::tree_files::{TreeFiles, in_repository};
+
+/// What a commit that names a version without a value has to do with lost commits.
+enum Recovery {
+    /// It brings them back. Their nodes still have the value.
+    Recovers,
+    /// It brings them back, but would replace a newer value. The nodes have dropped the lost one for that.
+    Superseded,
+    Unrelated,
+}
 
 impl Authority<'_> {
     /// Returns what the gate refuses. An error if the client lacks a right.
@@ -60,12 +72,66 @@ impl Authority<'_> {
             self.require_all(repo, &format!("it does more to the secret {name} than to set a new value"))?;
         }
         let is_new = |is: &Reference| was.as_ref().is_none_or(|was| was.version != is.version);
-        Ok(is.filter(|is| later.is_none() && is_new(is)).map(|Reference { name, version, .. }| {
-            let message =
-                format!("the servers have no version {version} of this secret: it was destroyed, or never set");
-            let finding = Finding::whole(path, message).with_hint(format!("`eccfg secret set {name}` stores a value"));
-            Finding { repo: repo.to_string(), ..finding }
-        }))
+        let Some(is) = is.filter(|is| later.is_none() && is_new(is)) else { return Ok(None) };
+        let Reference { name, version, .. } = &is;
+        let finding = match self.recovery(repo, proposed, path, version, was.as_ref())? {
+            Recovery::Recovers => return Ok(None),
+            Recovery::Unrelated => Finding::whole(
+                path,
+                format!("the servers have no version {version} of this secret: it was destroyed, or never set"),
+            )
+            .with_hint(format!("`eccfg secret set {name}` stores a value")),
+            Recovery::Superseded => Finding::whole(
+                path,
+                format!("the servers have lost version {version} of this secret, and it has been set again since"),
+            )
+            .with_hint("keep the version that main has"),
+        };
+        Ok(Some(Finding { repo: repo.to_string(), ..finding }))
+    }
+
+    /// Whether a version without a value comes from commits that the cluster has lost. `was` is the secret on `main`.
+    fn recovery(
+        &self,
+        repo: &RepoName,
+        proposed: &Proposed<'_>,
+        path: &str,
+        version: &str,
+        was: Option<&Reference>,
+    ) -> Result<Recovery> {
+        let reader = proposed.reader;
+        let main = self.builder.view.head(repo).map_or(Oid::NULL, |head| head.commit);
+        // A node has reported the id of a lost head, so it need not be that of a commit.
+        let version_at = |commit: Oid| {
+            let files = TreeFiles::new(reader, reader.tree_of(commit).ok()?);
+            Some(Reference::read(&files, path).ok()??.version)
+        };
+        for lost in self.lost_heads(repo)?.into_iter().filter(|lost| reader.contains(*lost)) {
+            if version_at(lost).is_none_or(|named| named != version) {
+                continue;
+            }
+            let common = if main.is_null() { None } else { reader.merge_base(lost, main).map_err(Error::internal)? };
+            // Once `main` has the lost commits, their versions are like destroyed ones.
+            if common == Some(lost) {
+                continue;
+            }
+            let common_version = common.and_then(version_at);
+            let is_set_again = was.is_some_and(|was| common_version.as_ref() != Some(&was.version));
+            return Ok(if is_set_again { Recovery::Superseded } else { Recovery::Recovers });
+        }
+        Ok(Recovery::Unrelated)
+    }
+
+    /// The commits of a repository that the finding `commits-lost` names, or has named.
+    fn lost_heads(&self, repo: &RepoName) -> Result<BTreeSet<Oid>> {
+        let view = &self.builder.view;
+        let quarantined = view.rebuilds.values().filter_map(|rebuild| rebuild.lost.get(repo));
+        let mut heads: BTreeSet<Oid> = quarantined.map(|head| head.commit).collect();
+        for node in view.nodes.keys() {
+            let ahead = AheadRecord::parse(self.builder.state.report(node, AheadRecord::NAME)?);
+            heads.extend(ahead.lost.get(repo.as_str()).and_then(|head| head.commit.parse::<Oid>().ok()));
+        }
+        Ok(heads)
     }
 
     fn check_uses(&self, subcluster: &RepoName, deadline: Instant) -> Result<Vec<Finding>> {
@@ -94,10 +160,15 @@ impl Authority<'_> {
         }
         let client = &self.builder.client;
         let lacking = self.paths(subcluster, |repo, change| !client.controls(repo, change));
-        let verdict = by_secret::templates_name_no_secret(Comparison { changed: &lacking, ..comparison });
-        let Verdict::NeedsControl(path) = verdict.map_err(Error::internal)? else { return Ok(()) };
-        let (user, file) = (client.user(), self.shown(subcluster, &path));
-        Err(Error::Forbidden(format!("{user} needs the permission control for this change: {file} uses a secret")))
+        for rule in [by_secret::templates_name_no_secret, by_secret::variables_keep_their_secrets] {
+            let verdict = rule(Comparison { changed: &lacking, ..comparison }).map_err(Error::internal)?;
+            if let Verdict::NeedsControl(path) = verdict {
+                let (user, file) = (client.user(), self.shown(subcluster, &path));
+                let message = format!("{user} needs the permission control for this change: {file} uses a secret");
+                return Err(Error::Forbidden(message));
+            }
+        }
+        Ok(())
     }
 
     fn require_all(&self, repo: &RepoName, why: &str) -> Result<()> {

@@ -5,7 +5,7 @@ use cluster_documents::secrets::Reference;
 use repos::Oid;
 use serde::{Deserialize, Serialize};
 
-use super::{NodeName, RepoName};
+use super::{NodeName, RepoName, RestoreRecord};
 
 /// The order of the variants and of their fields is the format.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -55,6 +55,14 @@ pub struct SecretRecord {
 }
 
 impl SecretRecord {
+    /// Whether it was stored after the last of these restores. False if there was none.
+    pub(crate) fn is_set_since(&self, restores: &[RestoreRecord]) -> bool {
+        let Some(restore) = restores.last() else { return false };
+        // The clock of a machine that restores a backup may be behind that of the backup.
+        let is_in_backup = restore.backup_time_ms != RestoreRecord::NO_BACKUP && self.time_ms <= restore.backup_time_ms;
+        self.time_ms > restore.restored_time_ms && !is_in_backup
+    }
+
     pub fn api(self, in_use: bool) -> SecretVersion {
         let Self { id, time_ms, author, expires_ms, .. } = self;
         SecretVersion { id: id.version, time_ms, author, expires_ms, in_use }

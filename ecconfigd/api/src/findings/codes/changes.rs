@@ -18,7 +18,7 @@ kinds! {
         "A certificate among the secrets has expired",
         "Renew the certificate, and store it together with its key by `eccfg secret set`.");
     SECRET_MISSING = warn("secret-missing", topic::SERVICES,
-        "A repository names a secret without a value, as the copy of another repository does",
+        "A repository names a secret without a value, as after a restore, or in the copy of another repository",
         "Store a value with `eccfg secret set`, or run `eccfg secret delete`. Name the repository with `--repo`.");
     REPOSITORY_FROZEN = warn("repository-frozen", topic::ROLLOUT,
         "A repository is frozen, and takes no commits",

@@ -11,6 +11,11 @@ kinds! {
         "A machine has commits that the cluster has lost",
         "In a clone, fetch the commit from that machine, merge it and push. The finding ends with the push, or after a \
          week.");
+    SECRET_RESCUED = warn("secret-rescued", topic::SERVICES,
+        "A node has saved the value of a secret that the servers have lost",
+        "Store the file with `eccfg secret set --exact NAME=FILE`, with `--repo` and the grant that the secret had. If \
+         you do not need the value, delete the file on {NODE}.")
+        .reported();
     CONFIRMATION_PAUSED = warn("confirmation-paused", topic::ROLLOUT,
         "A restore has paused the confirmation of a commit",
         "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.");

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use cluster_api::SecretValue;
+use cluster_api::SecretBytes;
 use cluster_api::error::Chain;
 use cluster_daemon::identity::{Ca, IdentityError};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -37,22 +37,22 @@ impl Key {
         Ok(Self(LessSafeKey::new(UnboundKey::from(key))))
     }
 
-    pub(super) fn seal(&self, id: &SecretId, value: SecretValue) -> Result<Vec<u8>> {
+    pub(super) fn seal(&self, id: &SecretId, value: SecretBytes) -> Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(Error::internal)?;
-        let mut data = value.value.into_bytes();
+        let mut data = value.0;
         self.0
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(id.to_string()), &mut data)
             .map_err(Error::internal)?;
         Ok([&nonce[..], &data[..]].concat())
     }
 
-    pub(super) fn open(&self, id: &SecretId, sealed: Vec<u8>) -> Result<SecretValue> {
+    pub(super) fn open(&self, id: &SecretId, sealed: Vec<u8>) -> Result<SecretBytes> {
         let damaged = || Error::Internal(format!("the secret {id} cannot be decrypted"));
         let mut sealed = Zeroizing::new(sealed);
         let (nonce, data) = sealed.split_first_chunk_mut::<NONCE_LEN>().ok_or_else(damaged)?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let value = self.0.open_in_place(nonce, Aad::from(id.to_string()), data).map_err(|_| damaged())?;
-        Ok(SecretValue { value: String::from_utf8(value.to_vec()).map_err(|_| damaged())? })
+        Ok(SecretBytes(value.to_vec()))
     }
 }

@@ -9,11 +9,12 @@
 
 mod key;
 mod listing;
+mod lost;
 mod planned;
 
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
-use cluster_api::{SecretFetch, SecretValue};
+use cluster_api::{SecretBytes, SecretFetch};
 use cluster_documents::NodeConf;
 use cluster_documents::secrets::VERSION_DIGITS;
 use x509_parser::pem::Pem;
@@ -43,8 +44,11 @@ impl Core {
 
 impl Secrets<'_> {
     /// Stores a new version of a secret.
-    pub async fn store(self, actor: &Actor, repo: RepoName, name: String, value: SecretValue) -> Result<SecretRecord> {
-        if value.value.len() as u64 > MAX_VALUE_BYTES {
+    pub async fn store(self, actor: &Actor, repo: RepoName, name: String, value: SecretBytes) -> Result<SecretRecord> {
+        if value.as_text().is_none() {
+            self.core.replicated().require(Feature::SecretForms)?;
+        }
+        if value.0.len() as u64 > MAX_VALUE_BYTES {
             return Err(Error::TooLarge { what: "the value".into(), limit_bytes: MAX_VALUE_BYTES });
         }
         let random = self.core.replicated().state().environment().random().map_err(Error::internal)?;
@@ -52,7 +56,7 @@ impl Secrets<'_> {
         let author = actor.record().user;
         let (record, sealed) = self
             .off_thread(move |core| {
-                let expires_ms = expiry_ms(&value.value);
+                let expires_ms = expiry_ms(&value.0);
                 let sealed = Key::load(core.data_dir())?.seal(&id, value)?;
                 Ok((SecretRecord { id, index: 0, time_ms: now_ms(), author, expires_ms }, sealed))
             })
@@ -104,7 +108,7 @@ impl Secrets<'_> {
         node: NodeName,
         is_client: bool,
         request: SecretFetch,
-    ) -> Result<SecretValue> {
+    ) -> Result<SecretBytes> {
         // A server that lags may not know that a grant has ended.
         self.core.catch_up().await?;
         let detail = format!("for {}", request.service);
@@ -162,9 +166,9 @@ impl Secrets<'_> {
     }
 }
 
-/// When the first of the certificates in a text expires.
-fn expiry_ms(text: &str) -> Option<u64> {
-    let blocks = Pem::iter_from_buffer(text.as_bytes()).map_while(std::result::Result::ok);
+/// When the first of the PEM certificates in a value expires.
+fn expiry_ms(value: &[u8]) -> Option<u64> {
+    let blocks = Pem::iter_from_buffer(value).map_while(std::result::Result::ok);
     let ends = blocks.filter_map(|pem| Some(pem.parse_x509().ok()?.validity().not_after.timestamp()));
     ends.min().map(|seconds| u64::try_from(seconds).unwrap_or(0) * 1000)
 }
