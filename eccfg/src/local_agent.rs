@@ -4,7 +4,7 @@
 //! The first two are best effort: an agent that does not run, or does not answer within [`TIMEOUT`], is no
 //! error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -67,6 +67,12 @@ pub async fn edited() -> Vec<String> {
 /// What the agent has installed below these directories; `None` if no agent says so.
 pub(crate) async fn known<T: DeserializeOwned>(directories: &[&str]) -> Option<T> {
     let answer = control::call(PROGRAM, "known", serde_json::json!({ "paths": directories })).await.ok()?;
+    serde_json::from_value(answer).ok()
+}
+
+/// Those of these files, each given with its SHA-256, that contain no value of a secret; `None` if no agent says so.
+pub(crate) async fn without_secrets(files: &BTreeMap<String, String>) -> Option<BTreeSet<String>> {
+    let answer = control::call(PROGRAM, "without-secrets", serde_json::json!({ "files": files })).await.ok()?;
     serde_json::from_value(answer).ok()
 }
 

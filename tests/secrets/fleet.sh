@@ -11,7 +11,7 @@ FIRST=https://127.0.0.1:2001
 become() {
   mkdir -p "$W/$1"/{etc,run}
   exec env -i PATH="$PATH" HOME="$W/$1" ECCLUSTER_CONFIG="$W/$1/etc" ECCLUSTER_RUN="$W/$1/run" \
-    ECCLUSTER_PANIC_LOG="${ECCLUSTER_PANIC_LOG:-}" "$E" "${@:2}"
+    ECCLUSTER_PANIC_LOG="${ECCLUSTER_PANIC_LOG:-}" ECCLUSTER_AS_VERSION="${ECCLUSTER_AS_VERSION:-}" "$E" "${@:2}"
 }
 on() { (become "$@"); }
 start() { become "$@" >>"$W/$1/log" 2>&1 & PIDS[$1]=$!; }
@@ -53,6 +53,15 @@ fetch() {
 }
 join_group() {
     put global/cluster.toml "$(curl -s --cacert "$ECCFG_CA" -u "$ADMIN" $FIRST/api/v1/repos/global/files/cluster.toml | sed "/^\[node.$1\]/a groups = [\"$2\"]")"
+}
+# Runs `eccfg adopt` on a node, for its service `app`.
+adopt() { ECCLUSTER_CONFIG=$W/$1/etc ECCLUSTER_RUN=$W/$1/run eccfg adopt app "${@:2}" --wc "$W/$1/etc/conf"; }
+back_up() { eccfg backup --recipient "$(eccfg backup --new-key backup.key | grep -o 'age1[0-9a-z]*')" backup.age; }
+restore() {
+    stop n1
+    rm -r n1/data
+    on n1 ecconfigd restore backup.age --key backup.key --data "$W/n1/data" --node n1 --listen 127.0.0.1:2001
+    serve n1
 }
 
 on n1 ecconfigd init --data "$W/n1/data" --node n1 --listen 127.0.0.1:2001

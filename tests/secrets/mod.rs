@@ -2,12 +2,17 @@
 
 use std::process::Command;
 
-/// Runs a story in namespaces of its own, so that its ports are free and its processes end with it.
 fn play(story: &str) {
+    play_at(story, None);
+}
+
+/// Runs a story in namespaces of its own, so that its ports are free and its processes end with it.
+fn play_at(story: &str, cluster_version: Option<u32>) {
     let (dir, here) = (tempfile::tempdir().unwrap(), tiers::checkout().join("tests/secrets"));
     let mut command = Command::new("unshare");
     lab::clean(&mut command, dir.path());
     command.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash"]).arg(here.join("fleet.sh")).arg(story);
+    command.envs(cluster_version.map(|version| ("ECCLUSTER_AS_VERSION", version.to_string())));
     let output = lab::ok(command.env("E", lab::binary()).current_dir(&dir));
     assert!(output.ends_with("the story has ended\n"), "{output}");
 }
@@ -34,6 +39,31 @@ fn rotation_follows_rings_and_reverts() {
 #[ignore = "system tier"]
 fn voters_and_backups_have_the_key() {
     play("servers");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn restore_loses_no_value() {
+    play("rescue");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn values_leave_with_their_grant() {
+    play("leaving");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn bytes_and_variables_follow_all_rules() {
+    play("forms");
+}
+
+#[test]
+#[ignore = "system tier"]
+#[cfg(debug_assertions)] // a release cannot act as an older one
+fn older_cluster_rescues_and_refuses_new_forms() {
+    play_at("older", Some(3));
 }
 
 #[test]

@@ -34,9 +34,21 @@ says web eccfg try --wc copy --add-all
 
 # An edit is never committed, and its saved copy goes with the value.
 echo edit >>web/app/pw
-ECCLUSTER_CONFIG=$W/web/etc ECCLUSTER_RUN=$W/web/run refuses "it has a secret" eccfg adopt app "$W/web/app/pw" --wc web/etc/conf
-eccfg node discard web
-grep -rq $ONE web/agent/saved
+refuses "it has a secret" adopt web "$W/web/app/pw"
+# Neither is any other file with the value or a form of it.
+echo "password = $ONE" >>web/app/plain
+echo "Basic $ENCODED" >web/app/header
+install -m 644 web/app/pw web/app/copy
+for name in plain header copy; do refuses "$name: it contains the value of a secret" adopt web "$W/web/app/$name"; done
+echo harmless >web/app/new
+says "Would commit .*/new" adopt web --dry-run "$W/web/app/"{new,copy}
+[ "$(grep -c Would said)" = 1 ]
+stop web
+refuses "the agent has to run" adopt web "$W/web/app/copy"
+rm web/app/{header,copy,new}
+run_agent web
+eventually says web eccfg node discard web
+[ "$(grep -rl $ONE web/agent/saved | wc -l)" = 2 ]
 store pw $'\xef\xbb\xbf'$TWO$'\r\n' --wait
 has web/app/pw $TWO
 eventually nowhere $ONE

@@ -1,12 +1,14 @@
 //! A file of a plan. Its content is made when it is first asked for.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use cluster_api::SecretBytes;
 use cluster_api::spec::Destination;
 use cluster_documents::secrets::Reference;
 use cluster_documents::{FileKind, Finding};
-use cluster_templates::{LayerFile, PlannedContent, Revealed, SecretValues};
+use cluster_templates::{LayerFile, PlannedContent, RevealedBytes};
 
 use crate::PlanError;
 use crate::tree::NodeTree;
@@ -117,8 +119,8 @@ impl<'a> PlannedFile<'a> {
     }
 
     /// Renders it with the values of its secrets. An error has only file and line.
-    pub fn reveal(&self, values: SecretValues) -> Result<Revealed, PlanError> {
-        self.tree.evaluate(|renderer| renderer.reveal(&self.source, values))
+    pub fn reveal(&self, values: BTreeMap<String, SecretBytes>) -> Result<RevealedBytes, PlanError> {
+        self.tree.evaluate(|renderer| renderer.reveal_bytes(&self.source, values))
     }
 }
 

@@ -56,8 +56,8 @@ pub const CLUSTER_FILE: &str = "global/cluster.toml";
 /// What programs need to know about templates, apart from rendering them.
 pub mod templates {
     pub use cluster_templates::{
-        ANSIBLE_RULES, EXTENSION, LayerFile, Limits, PlannedContent, RULES_FILE, Revealed, Rules, SecretValues,
-        WORKER_ARGUMENT, YAML_VARIABLES, facts, rendered_name, use_workers, yaml,
+        ANSIBLE_RULES, EXTENSION, LayerFile, Limits, PlannedContent, RULES_FILE, Rules, WORKER_ARGUMENT,
+        YAML_VARIABLES, facts, rendered_name, use_workers, yaml,
     };
 }
 

@@ -9,26 +9,31 @@ use std::time::Duration;
 use cluster_api::ClientError;
 use cluster_api::backoff::Backoff;
 use cluster_api::diagnosis::Condition;
+use cluster_api::sync::blocking;
 use cluster_daemon::client::{ApiClient, Call, escape};
 use cluster_daemon::control::probe::Probe;
 use tokio::time::{Instant, sleep};
 
+use super::rescued::Rescued;
 use crate::client::random_key;
 
 const PROGRAMS: [&str; 4] = [super::PROGRAM, "duravip", "logd", "cidr"];
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(8);
 
-/// Runs until it is dropped. The agent writes to `dirs`.
-pub(super) async fn report(client: ApiClient, node: String, dirs: Vec<PathBuf>) {
+/// Runs until it is dropped. The agent writes to its data directory and its working copy.
+pub(super) async fn report(client: ApiClient, node: String, data: PathBuf, wc: PathBuf) {
     let path = format!("/api/v1/nodes/{}/condition", escape(&node));
     let instance = random_key();
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let mut probe = Probe::new(dirs);
+    let rescued = Rescued::new(&data);
+    let mut probe = Probe::new(vec![data, wc]);
     let mut backoff = Backoff::new(Duration::from_millis(500), REPEAT_INTERVAL);
     let mut sent: Option<(Condition, Instant)> = None;
     loop {
-        let observed = probe.observe(&PROGRAMS, Vec::new()).await;
+        let rescued = rescued.clone();
+        let symptoms = blocking(move || rescued.symptoms()).await.unwrap_or_default();
+        let observed = probe.observe(&PROGRAMS, symptoms).await;
         let condition = Condition { instance: instance.clone(), host: host.clone(), ..observed };
         if sent.as_ref().is_none_or(|(last, when)| *last != condition || when.elapsed() >= REPEAT_INTERVAL) {
             // Below cluster version 3 the servers refuse it.

@@ -44,6 +44,7 @@ pub(super) struct Agent {
     pub(super) config: Config,
     pub(super) identity: Arc<ReloadingIdentity>,
     pub(super) cluster: Cluster,
+    pub(super) rescue: super::rescue::Rescue,
     /// The earliest time at which the cluster reverts a commit that this node has.
     pub(super) deadline: watch::Sender<Option<Instant>>,
     /// When the services were last verified.
@@ -247,8 +248,9 @@ impl Agent {
     ) -> Result<Option<Duration>, UpdaterError> {
         // Also before the attempt, which may wait for a server that never answers.
         self.publish_deadline(updater);
+        let newest = self.targets.borrow_and_update().clone();
         let situation = Situation {
-            newest: self.targets.borrow_and_update().clone(),
+            newest: self.rescue.admit(newest, &self.cluster).await,
             has_waited: self.has_attempted,
             cut_off: self.cluster.cut_off.borrow_and_update().then(Instant::now),
         };

@@ -16,16 +16,24 @@ const REPLACEMENT: &[u8] = b"[secret]";
 
 static PATTERNS: Mutex<BTreeSet<Vec<u8>>> = Mutex::new(BTreeSet::new());
 
-/// Hides this text from now on.
-pub(crate) fn add(text: &str) {
+/// Hides this value from now on.
+pub(crate) fn add(value: &[u8]) {
     let mut patterns = locked(&PATTERNS);
-    for line in telling_lines(text) {
-        patterns.extend(line.as_bytes().windows(WINDOW.min(line.len())).map(<[u8]>::to_vec));
+    for part in telling_parts(value) {
+        patterns.extend(part.windows(WINDOW.min(part.len())).map(<[u8]>::to_vec));
     }
 }
 
-/// The lines by which a text is recognised. All keys have the same armour.
-pub(crate) fn telling_lines(text: &str) -> impl Iterator<Item = &str> {
+/// The parts by which a value is recognised: lines of a text, and any other value as a whole. None is empty.
+pub(crate) fn telling_parts(value: &[u8]) -> Vec<&[u8]> {
+    match std::str::from_utf8(value) {
+        Ok(text) => telling_lines(text).map(str::as_bytes).collect(),
+        Err(_) => vec![value],
+    }
+}
+
+/// All keys have the same armour.
+fn telling_lines(text: &str) -> impl Iterator<Item = &str> {
     let shortest = if text.trim().contains('\n') { SHORTEST_LINE } else { 1 };
     let is_armour = |line: &str| line.starts_with("-----") && line.matches("-----").count() == 2 && line.ends_with('-');
     text.lines().map(str::trim).filter(move |line| line.len() >= shortest && !is_armour(line))

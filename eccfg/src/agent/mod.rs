@@ -23,6 +23,8 @@ mod mask;
 pub(crate) mod recipe_steps;
 mod renewal;
 mod report;
+mod rescue;
+mod rescued;
 mod secrets;
 mod servers;
 mod services;
@@ -219,7 +221,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
             delegate.receive(&command);
         }
     });
-    let conditions = condition::report(client.clone(), node.clone(), vec![data.clone(), options.wc.clone()]);
+    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
     // Untracked, because a stop does not wait for it.
@@ -229,6 +231,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     shutdown.spawn(servers::listen(uplink.clone(), targets.clone(), deadlines, is_cut_off));
     let client = ConfigClient::new(client, identity.current().ca_pem().to_owned());
     let agent = Agent {
+        rescue: rescue::Rescue::open(&data, &node, Arc::clone(&installer)),
         node,
         config,
         identity,

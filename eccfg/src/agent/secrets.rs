@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use cluster_api::{ClientError, SecretFetch, SecretValue};
+use cluster_api::{ClientError, SecretBytes, SecretFetch};
 use cluster_daemon::client::escape;
 
 use super::install::{InstallError, Installer};
@@ -43,7 +43,7 @@ pub(super) async fn attempt(
     Ok(wait)
 }
 
-async fn fetch(cluster: &Cluster, node: &str, request: &SecretFetch) -> Result<SecretValue, ClientError> {
+async fn fetch(cluster: &Cluster, node: &str, request: &SecretFetch) -> Result<SecretBytes, ClientError> {
     let path = format!("/api/v1/nodes/{}/secret", escape(node));
     cluster.client.api().post_json_idempotent(&path, request, &random_key()).await
 }

@@ -25,8 +25,8 @@ use cluster_plan::preview::Content;
 ///
 /// Commits what was edited or deleted by hand in the directories that agent.toml installs for the service, and the
 /// files there that the repository does not have. An edited or deleted file is changed in the layer that it was
-/// installed from, a new one is added to default/. Private keys are left out. So are the leftovers of editors and package
-/// managers, and new files that not every user may read, unless you name them.
+/// installed from, a new one is added to default/. Private keys and files that contain a secret are left out. So are the
+/// leftovers of editors and package managers, and new files that not every user may read, unless you name them.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   eccfg adopt nginx --dry-run
@@ -72,12 +72,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let named = named.collect::<Result<_, _>>()?;
     let selection = Selection { known: local_agent::known(&directories).await, named, layer: args.layer.clone() };
     let (copy, of_node) = (wc.clone(), node.clone());
-    let found = blocking(move || {
+    let mut found = blocking(move || {
         let all: Vec<Target> = services.iter().flat_map(all_targets).collect();
         let found = search(&copy, &of_node, subcluster.as_deref(), &targets, &all, &selection)?;
         without_copy_edits(&copy, found)
     })
     .await?;
+    let clean = local_agent::without_secrets(&found.hashes()).await;
+    found.leave_out_secrets(clean.as_ref());
     for (path, why) in &found.left_out {
         cx.ui.note(format!("left out {path}: {why}"));
     }

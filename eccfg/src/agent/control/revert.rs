@@ -1,9 +1,10 @@
-//! The control commands about edits by hand: `edited` and `known` list them, `adopted` marks them as committed, and
-//! `revert` and `discard` drop them.
+//! The control commands about edits by hand: `edited` and `known` list them, `without-secrets` screens them,
+//! `adopted` marks them as committed, and `revert` and `discard` drop them.
 //!
 //! The agent's loop installs the repository's version like any other update, so it is checked first, and the
 //! service loads it. The edits are saved in the agent's data directory.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use cluster_api::error::Failure;
@@ -43,6 +44,13 @@ struct Arguments {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct Hashed {
+    /// SHA-256 by path.
+    files: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Adopted {
     paths: Vec<String>,
     adopted: bool,
@@ -67,11 +75,14 @@ pub(crate) fn add_commands(router: Router, installer: Arc<Mutex<Installer>>) -> 
     // One at a time: the loop handles a request with its next update.
     let (requests, reverts) = mpsc::channel(1);
     let edits = Edits { installer, requests };
-    let [edited, known, adopted, revert, discard] = [(); 5].map(|()| edits.clone());
+    let [edited, known, screened, adopted, revert, discard] = [(); 6].map(|()| edits.clone());
     let router = router
         .command("edited", "list installed files that were edited by hand", move |_, _| edited.clone().edited())
         .command("known", "list the installed files below directories, with their edits", move |arguments, _| {
             known.clone().known(arguments)
+        })
+        .command("without-secrets", "list those of some files that contain no secret", move |arguments, _| {
+            screened.clone().without_secrets(arguments)
         })
         .command("adopted", "let updates replace edits that were committed", move |arguments, _| {
             adopted.clone().adopted(arguments)
@@ -91,6 +102,11 @@ impl Edits {
     async fn known(self, arguments: Value) -> Result<Value, Failure> {
         let Arguments { paths } = parse(arguments)?;
         Ok(json!(with(&self.installer, move |installer| installer.known(&paths)).await?))
+    }
+
+    async fn without_secrets(self, arguments: Value) -> Result<Value, Failure> {
+        let Hashed { files } = parse(arguments)?;
+        Ok(json!(with(&self.installer, move |installer| installer.without_secrets(files)).await?))
     }
 
     async fn adopted(self, arguments: Value) -> Result<Value, Failure> {

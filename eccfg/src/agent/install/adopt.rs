@@ -4,8 +4,8 @@
 //! or an older version. Only the agent knows what was installed.
 //!
 //! Everyone who may read the repository will see the files. So a new file that not every user of the machine may read
-//! is left out unless it is named, and private keys always are. Of `/etc` itself only files that the layers give
-//! count: other nodes must not get this one's users, name and mounts.
+//! is left out unless it is named. Private keys and files with the value of a secret always are. Of `/etc` itself only
+//! files that the layers give count: other nodes must not get this one's users, name and mounts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -137,6 +137,8 @@ pub(crate) struct Found {
     pub(crate) left_out: Vec<LeftOut>,
     /// One of these is, or may be, an edit that blocks updates.
     pub(crate) misses_edit: bool,
+    /// The node's plan has secrets, so any file of the machine may contain a value.
+    pub(crate) node_has_secrets: bool,
 }
 
 impl Found {
@@ -145,7 +147,35 @@ impl Found {
         let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) =
             deleted.into_iter().partition(|file| wanted.get(&file.path).is_some_and(|wanted| wanted.is_template));
         let left_out = rendered.iter().map(|file| (file.path.clone(), from_template(&file.layer))).collect();
-        Found { files: Vec::new(), deleted, left_out, misses_edit: !rendered.is_empty() }
+        let node_has_secrets = wanted.values().any(|file| !file.secrets.is_empty());
+        Found { files: Vec::new(), deleted, left_out, misses_edit: !rendered.is_empty(), node_has_secrets }
+    }
+
+    /// Returns the SHA-256 of each regular file, by its path.
+    pub(crate) fn hashes(&self) -> BTreeMap<String, String> {
+        let hashed = |file: &AdoptedFile| match &file.content {
+            Content::File { data, .. } => Some((file.path.clone(), access::hash(data))),
+            Content::Link(_) => None,
+        };
+        self.files.iter().filter_map(hashed).collect()
+    }
+
+    /// Leaves out the files that may contain a value. `clean` are those that do not, or `None` if no agent has answered.
+    pub(crate) fn leave_out_secrets(&mut self, clean: Option<&BTreeSet<String>>) {
+        let why = match clean {
+            Some(_) => "it contains the value of a secret; commit a template with secret() in its place",
+            None if self.node_has_secrets => {
+                "only the agent knows whether it contains a secret, so the agent has to run"
+            }
+            None => return,
+        };
+        let is_doubtful = |file: &mut AdoptedFile| {
+            matches!(file.content, Content::File { .. }) && clean.is_none_or(|clean| !clean.contains(&file.path))
+        };
+        for file in self.files.extract_if(.., is_doubtful) {
+            self.left_out.push((file.path, why.to_owned()));
+            self.misses_edit = true;
+        }
     }
 }
 

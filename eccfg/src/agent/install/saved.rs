@@ -51,6 +51,22 @@ impl Saved {
         files.map(|entry| entry.path()).collect()
     }
 
+    /// All regular files.
+    pub(super) fn all(&self) -> Vec<PathBuf> {
+        let mut found = Vec::new();
+        let mut directories = vec![self.root.clone()];
+        while let Some(directory) = directories.pop() {
+            for entry in std::fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok) {
+                match entry.file_type() {
+                    Ok(kind) if kind.is_dir() => directories.push(entry.path()),
+                    Ok(kind) if kind.is_file() => found.push(entry.path()),
+                    _ => {}
+                }
+            }
+        }
+        found
+    }
+
     /// The directory for copies from this one. Where a copy of a file has its name, it gets another.
     fn directory(&self, path: &str) -> PathBuf {
         let mut directory = self.root.clone();

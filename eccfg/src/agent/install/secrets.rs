@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cluster_api::{SecretFetch, SecretValue};
+use cluster_api::{HeldSecret, SecretBytes, SecretFetch};
 use cluster_daemon::os::files::{self, FileError};
-use cluster_plan::templates::SecretValues;
+use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, Kind, hash};
@@ -18,13 +18,19 @@ use super::saved::Saved;
 use super::wanted::{Selected, Wanted, WantedError, WantedFile};
 use super::{InstallError, Installer};
 use crate::agent::mask;
+use crate::agent::rescued::{Rescued, versions_in};
 
 const DIRECTORY: &str = "secrets";
+/// A shorter value may be in any file by chance, so no saved file is removed for containing it alone.
+const SHORTEST_DISTINCT_BYTES: usize = 8;
 
 /// A file of the store. It has either a value, or the forms and paths of a set of values.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Held {
+    /// Empty if the value is not text.
     value: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    binary: Option<SecretBytes>,
     /// What filters have made of it.
     forms: BTreeSet<String>,
     /// The files of the machine that have had it, each with the placeholders that were replaced there.
@@ -32,19 +38,40 @@ struct Held {
 }
 
 impl Held {
-    fn texts(&self) -> impl Iterator<Item = &str> {
-        self.forms.iter().chain([&self.value]).map(String::as_str)
+    fn of(value: SecretBytes) -> Self {
+        match String::from_utf8(value.0) {
+            Ok(value) => Self { value, ..Self::default() },
+            Err(error) => Self { binary: Some(SecretBytes(error.into_bytes())), ..Self::default() },
+        }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        self.binary.as_ref().map_or(self.value.as_bytes(), |binary| &binary.0)
+    }
+
+    fn value_and_forms(&self) -> impl Iterator<Item = &[u8]> {
+        self.forms.iter().map(String::as_bytes).chain([self.bytes()])
     }
 
     fn is_in(&self, data: &[u8]) -> bool {
-        let content = String::from_utf8_lossy(data);
-        self.texts().flat_map(mask::telling_lines).any(|line| content.contains(line))
+        self.value_and_forms().flat_map(mask::telling_parts).any(|part| contains(data, part))
     }
+
+    /// What no file of the repository may have. A form counts only as a whole: most lines of a filtered table are public.
+    fn marks(&self) -> Vec<Vec<u8>> {
+        let forms = self.forms.iter().map(|form| form.trim().as_bytes()).filter(|form| !form.is_empty());
+        forms.chain(mask::telling_parts(self.bytes())).map(<[u8]>::to_vec).collect()
+    }
+}
+
+fn contains(data: &[u8], part: &[u8]) -> bool {
+    memmem::find(data, part).is_some()
 }
 
 #[derive(Debug)]
 pub(super) struct Store {
     directory: PathBuf,
+    rescued: Rescued,
 }
 
 /// The name of a version in the store and in the inventory.
@@ -54,11 +81,17 @@ pub(super) fn key(name: &str, version: &str) -> String {
 
 impl Store {
     pub(super) fn open(data: &Path) -> Self {
-        let store = Self { directory: data.join(DIRECTORY) };
-        for held in store.keys().iter().filter_map(|key| store.read(key)) {
-            held.texts().for_each(mask::add);
+        let store = Self { directory: data.join(DIRECTORY), rescued: Rescued::new(data) };
+        for held in store.all() {
+            held.value_and_forms().for_each(mask::add);
         }
         store
+    }
+
+    /// Returns the files of the store, and the rescued values.
+    fn all(&self) -> Vec<Held> {
+        let stored = self.keys().into_iter().filter_map(|key| self.read(&key));
+        stored.chain(self.rescued.values().into_iter().map(Held::of)).collect()
     }
 
     fn keys(&self) -> Vec<String> {
@@ -72,9 +105,20 @@ impl Store {
     }
 
     fn write(&self, key: &str, held: &Held) -> Result<(), FileError> {
-        held.texts().for_each(mask::add);
+        held.value_and_forms().for_each(mask::add);
         files::create_dirs(&self.directory, 0o700)?;
         files::write_atomic(&self.directory.join(key), &serde_json::to_vec(held).expect("texts are JSON"), 0o600)
+    }
+
+    /// Returns a value that the node has. A rescued one enters the store again, so that it stays with its files.
+    fn value(&self, secret: &HeldSecret) -> Result<Option<SecretBytes>, FileError> {
+        let key = key(&secret.name, &secret.version);
+        if let Some(held) = self.read(&key) {
+            return Ok(Some(SecretBytes(held.bytes().to_vec())));
+        }
+        let Some(value) = self.rescued.read(secret) else { return Ok(None) };
+        self.write(&key, &Held::of(value.clone()))?;
+        Ok(Some(value))
     }
 
     /// Replaces the placeholders of a plan. A trial run evaluates only expressions that a target has had in the same
@@ -89,24 +133,24 @@ impl Store {
         for (path, file) in wanted.files.iter_mut().filter(|(_, file)| !file.secrets.is_empty()) {
             let (_, planned) = &selected.files[path];
             let secrets = &planned.content()?.secrets;
-            let mut values = SecretValues::new();
+            let mut values = BTreeMap::new();
             for secret in secrets {
                 if let Some(finding) = planned.secret_refusal(secret, &file.service) {
                     return Err(WantedError::Plan(finding.into()));
                 }
-                let (name, version) = (secret.name.clone(), secret.version.clone());
-                if let Some(held) = self.read(&key(&name, &version)) {
-                    values.insert(name, SecretValue { value: held.value });
+                let held = HeldSecret { name: secret.name.clone(), version: secret.version.clone() };
+                if let Some(value) = self.value(&held).map_err(later)? {
+                    values.insert(held.name, value);
                 } else {
+                    let HeldSecret { name, version } = held;
                     let fetch = SecretFetch { name, version, service: file.service.clone(), from: file.from.clone() };
                     missing.insert(secret.name.clone(), fetch);
                 }
             }
             if values.len() == secrets.len() && (!is_trial || self.has_evaluated(path, file)) {
                 let revealed = planned.reveal(values)?;
-                self.remember(path, file, &revealed.forms)
-                    .map_err(|error| WantedError::Later(Box::new(error.into())))?;
-                file.data = revealed.text.into_bytes();
+                self.remember(path, file, &revealed.forms).map_err(later)?;
+                file.data = revealed.content.0;
                 if let Kind::File { sha256, .. } = &mut file.state.kind {
                     *sha256 = hash(&file.data);
                 }
@@ -134,6 +178,10 @@ impl Store {
     }
 }
 
+fn later(error: FileError) -> WantedError {
+    WantedError::Later(Box::new(error.into()))
+}
+
 /// What is between the brackets of each `<secret …>`.
 fn placeholders_in(file: &WantedFile) -> BTreeSet<String> {
     let text = String::from_utf8_lossy(&file.data);
@@ -149,6 +197,10 @@ impl Inventory {
     /// Notes the files with secrets that an update forgets, because no service has them any more. A file that the
     /// machine had before with the same content is the machine's.
     pub(super) fn note_abandoned(&mut self, plan: &Plan) {
+        // An update that installs such a file again has taken it for one of the machine, which would stay for ever.
+        for path in plan.inventory.files.keys().filter(|path| self.abandoned.contains(*path)) {
+            self.former.remove(path);
+        }
         for (path, file) in plan.earlier.files.iter().filter(|(_, file)| !file.secrets.is_empty()) {
             let is_handled = self.files.contains_key(path) || plan.services.values().any(|paths| paths.contains(path));
             let former = plan.earlier.former.get(path).and_then(|former| content_of(&former.state.kind));
@@ -164,8 +216,37 @@ fn content_of(kind: &Kind) -> Option<&str> {
 }
 
 impl Installer {
-    pub(crate) fn add_secret(&self, fetch: &SecretFetch, value: SecretValue) -> Result<(), InstallError> {
-        Ok(self.secrets.write(&key(&fetch.name, &fetch.version), &Held { value: value.value, ..Held::default() })?)
+    pub(crate) fn add_secret(&self, fetch: &SecretFetch, value: SecretBytes) -> Result<(), InstallError> {
+        Ok(self.secrets.write(&key(&fetch.name, &fetch.version), &Held::of(value))?)
+    }
+
+    /// Returns the versions whose values are in the store.
+    pub(crate) fn held_secrets(&self) -> Vec<HeldSecret> {
+        versions_in(&self.secrets.directory)
+    }
+
+    /// Copies values of the store to where no update removes them. Idempotent.
+    pub(crate) fn rescue_secrets(&self, lost: &[HeldSecret]) -> Result<(), FileError> {
+        for secret in lost {
+            if let Some(value) = self.secrets.value(secret)? {
+                self.secrets.rescued.save(secret, &value)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns those of these files, each given with its hash, that certainly contain no value of this node.
+    pub(crate) fn without_secrets(&self, files: BTreeMap<String, String>) -> BTreeSet<String> {
+        let marks: Vec<Vec<u8>> = self.secrets.all().iter().flat_map(Held::marks).collect();
+        let is_clean = |path: &str, sha256: &str| match access::read(path) {
+            Ok(Some((_, data))) => hash(&data) == sha256 && !marks.iter().any(|mark| contains(&data, mark)),
+            _ => false,
+        };
+        files
+            .into_iter()
+            .filter(|(path, sha256)| marks.is_empty() || is_clean(path, sha256))
+            .map(|(path, _)| path)
+            .collect()
     }
 
     /// Removes every copy of the values that no installed file has. The caller knows that no way back needs them.
@@ -201,9 +282,19 @@ impl Installer {
     fn remove_saved_copies(&self, held: &Held) -> Result<(), FileError> {
         let originals: BTreeSet<&str> =
             self.inventory.former.values().filter_map(|former| content_of(&former.state.kind)).collect();
-        for copy in held.paths.keys().flat_map(|path| Saved::new(&self.data).copies(path)) {
-            if std::fs::read(&copy).is_ok_and(|data| held.is_in(&data) && !originals.contains(hash(&data).as_str())) {
-                files::remove(&copy)?;
+        let saved = Saved::new(&self.data);
+        let remove_if = |copy: &Path, has_value: &dyn Fn(&[u8]) -> bool| match std::fs::read(copy) {
+            Ok(data) if has_value(&data) && !originals.contains(hash(&data).as_str()) => files::remove(copy),
+            _ => Ok(()),
+        };
+        for copy in held.paths.keys().flat_map(|path| saved.copies(path)) {
+            remove_if(&copy, &|data| held.is_in(data))?;
+        }
+        // An operator may have pasted the value into any other file.
+        let value = held.bytes().trim_ascii();
+        if value.len() >= SHORTEST_DISTINCT_BYTES {
+            for copy in saved.all() {
+                remove_if(&copy, &|data| contains(data, value))?;
             }
         }
         Ok(())

@@ -44,10 +44,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 }
 
 pub(super) async fn require_secrets(client: &ConfigClient) -> Result<(), CommandError> {
-    if client.supports(Feature::Secrets).await? {
+    require(client, Feature::Secrets, "secrets").await
+}
+
+/// `what` is a plural.
+async fn require(client: &ConfigClient, feature: Feature, what: &str) -> Result<(), CommandError> {
+    if client.supports(feature).await? {
         return Ok(());
     }
-    let error = CommandError::failed(format!("secrets need cluster version {}", Feature::Secrets.version()));
+    let error = CommandError::failed(format!("{what} need cluster version {}", feature.version()));
     Err(error.or_hint("`eccfg cluster version` shows what keeps it back"))
 }
 

@@ -1,6 +1,6 @@
 //! The secrets of one repository on the servers, and commits of their files.
 
-use cluster_api::{ClientError, RevisionSpec, SecretValue, SecretVersion};
+use cluster_api::{ClientError, RevisionSpec, SecretBytes, SecretVersion};
 use cluster_daemon::client::{Call, escape};
 use cluster_documents::secrets::{Reference, path_of};
 use repos::worktree::WorkingCopy;
@@ -51,7 +51,7 @@ impl Repository {
     }
 
     /// Returns the new version. A repeated request only leaves one that nothing uses.
-    pub async fn store(&self, name: &str, value: &SecretValue) -> Result<SecretVersion, ClientError> {
+    pub async fn store(&self, name: &str, value: &SecretBytes) -> Result<SecretVersion, ClientError> {
         self.client.api().post_json_idempotent(&self.url(name), value, &random_key()).await
     }
 

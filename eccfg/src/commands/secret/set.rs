@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal as _, Read};
 use std::path::Path;
 
-use cluster_api::SecretValue;
+use cluster_api::SecretBytes;
+use cluster_api::version::Feature;
 use cluster_documents::secrets::Reference;
 
 use super::grant::{EXAMPLE, GrantOptions};
@@ -20,7 +21,8 @@ const READ_LIMIT_BYTES: u64 = 1 << 20;
 /// All named secrets change in one commit, so a key and its certificate arrive together. A new secret needs a grant:
 /// --service with --group or --node. Without these options, a secret keeps the grant that it has.
 ///
-/// A value is text. It comes from FILE, or else from standard input. A value of one line loses its line ending.
+/// A value is any bytes. It comes from FILE, or else from standard input. One line of text loses its line ending, unless
+/// you give --exact.
 ///
 /// eccfg secret set tls-key=mail.key tls-cert=mail.pem --service postfix --group relays
 #[derive(clap::Args, Debug)]
@@ -31,6 +33,9 @@ pub struct Args {
     /// Give each secret without FILE a random value of 32 hex digits, which is never shown
     #[arg(long)]
     generate: bool,
+    /// Store text byte for byte, with its line ending and its byte order mark
+    #[arg(long)]
+    exact: bool,
     #[command(flatten)]
     grant: GrantOptions,
     #[command(flatten)]
@@ -49,8 +54,15 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             let message = format!("{} has no secret {name} that you may read, and a new one needs a grant", repo.name);
             CommandError::usage(message, EXAMPLE)
         })?;
-        let value = if file.is_none() && args.generate { random_key() } else { read(name, file, cx)? };
-        values.push((name, grant, SecretValue { value }));
+        let value = if file.is_none() && args.generate {
+            SecretBytes(random_key().into_bytes())
+        } else {
+            value_of(name, read(name, file, cx)?, args.exact)?
+        };
+        if value.as_text().is_none() {
+            super::require(&repo.client, Feature::SecretForms, "values that are not UTF-8 text").await?;
+        }
+        values.push((name, grant, value));
     }
     let mut secrets = Vec::new();
     for (name, grant, value) in values {
@@ -85,28 +97,38 @@ fn sources(args: &Args) -> Result<Vec<(&str, Option<&str>)>, CommandError> {
     }
 }
 
-fn read(name: &str, file: Option<&str>, cx: &mut Context<'_>) -> Result<String, CommandError> {
+fn read(name: &str, file: Option<&str>, cx: &mut Context<'_>) -> Result<Vec<u8>, CommandError> {
     let data = match (file, cx.ui.terminal().filter(|_| io::stdin().is_terminal())) {
         (Some(file), _) => std::fs::File::open(cx.environment.absolute(Path::new(file))).and_then(read_limited),
         (None, Some(terminal)) => terminal.ask_secret(&format!("Value of {name} (one line): ")).map(String::into_bytes),
         (None, None) => read_limited(io::stdin().lock()),
     };
     // The message has no path: what was typed as FILE may be the value.
-    let data = data.map_err(|error| {
+    data.map_err(|error| {
         CommandError::caused_by(format!("cannot read the value of {name}"), error)
             .or_hint("what follows the `=` is the name of a file; without it, the value is read from standard input")
-    })?;
-    let text = String::from_utf8(data).map_err(|_| {
-        CommandError::failed(format!("the value of {name} is not UTF-8 text"))
-            .or_hint("use a text format, such as PEM for a key")
-    })?;
-    // What an editor adds would become part of a password, where no command can show it.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
-    let line = text.trim_end_matches(['\r', '\n']);
-    if line.trim().is_empty() {
+    })
+}
+
+fn value_of(name: &str, data: Vec<u8>, is_exact: bool) -> Result<SecretBytes, CommandError> {
+    let value = match std::str::from_utf8(&data) {
+        Ok(text) if !is_exact => as_typed(text).as_bytes().to_vec(),
+        _ => data,
+    };
+    if value.is_empty() {
         return Err(CommandError::failed(format!("the value of {name} is empty")));
     }
-    Ok(if line.contains('\n') { text } else { line }.to_owned())
+    Ok(SecretBytes(value))
+}
+
+/// Removes what an editor adds. That would become part of a password, where no command can show it.
+fn as_typed(text: &str) -> &str {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    match text.trim_end_matches(['\r', '\n']) {
+        line if line.trim().is_empty() => "",
+        line if line.contains('\n') => text,
+        line => line,
+    }
 }
 
 fn read_limited(input: impl Read) -> io::Result<Vec<u8>> {
