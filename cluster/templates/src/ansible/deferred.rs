@@ -26,6 +26,9 @@ use crate::secrets::{Binary, MARKER, Printer};
 const TYPE_TESTS: [&str; 9] =
     ["none", "boolean", "number", "integer", "float", "string", "mapping", "sequence", "iterable"];
 
+/// Filters that compare the items of lists with each other.
+const SET_FILTERS: [&str; 5] = ["unique", "union", "intersect", "difference", "symmetric_difference"];
+
 /// A value that is computed from secrets when it is printed.
 #[derive(Debug)]
 pub(super) struct Deferred {
@@ -171,12 +174,16 @@ impl Deferred {
 
 /// Runs a filter, an operator, a method or a function, or defers it if it needs the value of a secret.
 pub(super) fn run(entry: &Entry, subject: &Value, arguments: &[Value]) -> Result {
-    match entry.0 {
-        _ if Deferred::of(subject).is_none() => {}
-        // Whether a macro has got its argument.
-        "missing" => return Ok(false.into()),
-        "ternary" => return Err(error(Misuse::Decided.message())),
-        _ => return Deferred::call(entry, subject, arguments),
+    if Deferred::of(subject).is_some() {
+        return match entry.0 {
+            // Whether a macro has got its argument.
+            "missing" => Ok(false.into()),
+            "ternary" => Err(error(Misuse::Decided.message())),
+            _ => Deferred::call(entry, subject, arguments),
+        };
+    }
+    if SET_FILTERS.contains(&entry.0) && (has_deferred_item(subject) || arguments.iter().any(has_deferred_item)) {
+        return Deferred::call(entry, subject, arguments);
     }
     // Many filters only move a value, such as `default` and `combine`.
     match watching(|| Call::run_now(entry, subject, arguments)) {
@@ -199,8 +206,41 @@ pub(super) fn test(entry: &Entry, subject: &Value, arguments: &[Value]) -> Resul
     }
 }
 
-fn has_deferred(arguments: &[Value]) -> bool {
-    arguments.iter().any(|argument| Deferred::of(argument).is_some())
+/// Python's `==`. It is a misuse if the answer depends on a secret, however deep that is in a list or a table.
+pub(super) fn equal(left: &Value, right: &Value) -> bool {
+    let is_equal = left == right;
+    if !is_equal && may_become_equal(left, right) {
+        note(Misuse::Decided);
+    }
+    is_equal
+}
+
+/// Whether two values are equal apart from the deferred values in them.
+fn may_become_equal(left: &Value, right: &Value) -> bool {
+    if Deferred::of(left).is_some() || Deferred::of(right).is_some() {
+        return true;
+    }
+    if is_dict(left) && is_dict(right) {
+        // Key by key: the entries of `hostvars` are evaluated when they are read.
+        let matches_at = |key: &Value| match (left.get_item(key), right.get_item(key)) {
+            (Ok(one), Ok(other)) => !other.is_undefined() && may_become_equal(&one, &other),
+            _ => false,
+        };
+        return left.len() == right.len() && items(left).is_ok_and(|keys| keys.iter().all(matches_at));
+    }
+    if is_list(left) && is_list(right) && left.is_tuple() == right.is_tuple() {
+        let (Ok(left), Ok(right)) = (items(left), items(right)) else { return false };
+        return left.len() == right.len() && left.iter().zip(&right).all(|(one, other)| may_become_equal(one, other));
+    }
+    left == right
+}
+
+fn has_deferred(values: &[Value]) -> bool {
+    values.iter().any(|value| Deferred::of(value).is_some())
+}
+
+fn has_deferred_item(value: &Value) -> bool {
+    is_list(value) && items(value).is_ok_and(|items| has_deferred(&items))
 }
 
 /// Returns what a template prints for a value that is or contains a deferred one: text with the printer's markers.

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use minijinja::Value;
 use minijinja::value::ValueKind;
 
+use super::super::deferred::equal;
 use super::super::python::operators::{compare, contains, is_number, remainder};
 use super::super::python::{Result, error, is_dict, is_list, is_undefined, items, list};
 use super::{Call, Entry, patterns};
@@ -29,8 +30,8 @@ pub(super) const TESTS: &[Entry] = &[
     ("odd", "", |call| Ok(remainder(call.value, &2.into())?.is_true().into())),
     ("even", "", |call| Ok((!remainder(call.value, &2.into())?.is_true()).into())),
     ("divisibleby", "num", |call| Ok((!remainder(call.value, call.need("num")?)?.is_true()).into())),
-    ("eq", "b", |call| Ok((call.value == call.need("b")?).into())),
-    ("ne", "b", |call| Ok((call.value != call.need("b")?).into())),
+    ("eq", "b", |call| Ok(equal(call.value, call.need("b")?).into())),
+    ("ne", "b", |call| Ok((!equal(call.value, call.need("b")?)).into())),
     ("lt", "b", |call| Ok(compare(call.value, call.need("b")?)?.is_lt().into())),
     ("le", "b", |call| Ok(compare(call.value, call.need("b")?)?.is_le().into())),
     ("gt", "b", |call| Ok(compare(call.value, call.need("b")?)?.is_gt().into())),
@@ -63,7 +64,7 @@ fn has_case(call: &Call<'_>, wanted: fn(char) -> bool, other: fn(char) -> bool) 
 
 fn is_subset(part: &Value, whole: &Value) -> Result {
     let whole = items(whole)?;
-    Ok(items(part)?.iter().all(|item| whole.contains(item)).into())
+    Ok(items(part)?.iter().all(|item| whole.iter().any(|other| equal(item, other))).into())
 }
 
 fn is_truthy(call: &Call<'_>) -> bool {

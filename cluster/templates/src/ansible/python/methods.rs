@@ -41,6 +41,10 @@ const OF_TEXT: &[Entry] = &[
 const OF_LISTS: &[Entry] = &[
     ("copy", "", |call| items(call.value).map(list)),
     ("index", "item", |call| position(call).map(Value::from)),
+    ("count", "item", |call| {
+        let wanted = call.need("item")?;
+        Ok(items(call.value)?.iter().filter(|item| deferred::equal(item, wanted)).count().into())
+    }),
     ("append", "item", |call| splice(call, usize::MAX, 0, vec![call.need("item")?.clone()])),
     ("extend", "items", |call| splice(call, usize::MAX, 0, items(call.need("items")?)?)),
     ("insert", "index item", |call| splice(call, index(call)?, 0, vec![call.need("item")?.clone()])),
@@ -129,7 +133,8 @@ fn index(call: &Call<'_>) -> Result<usize> {
 
 fn position(call: &Call<'_>) -> Result<usize> {
     let wanted = call.need("item")?;
-    items(call.value)?.iter().position(|item| item == wanted).ok_or_else(|| error("the list has no such item"))
+    let found = items(call.value)?.iter().position(|item| deferred::equal(item, wanted));
+    found.ok_or_else(|| error("the list has no such item"))
 }
 
 fn get(call: &Call<'_>) -> Result {

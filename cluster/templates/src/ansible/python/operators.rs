@@ -6,6 +6,7 @@ use minijinja::Value;
 use minijinja::formatting::{FormatStyle, format};
 use minijinja::value::ValueKind;
 
+use super::super::deferred::equal;
 use super::{Result, defined, described, error, expected, integer, is_dict, is_list, items, list, text, tuple};
 
 pub fn is_number(value: &Value) -> bool {
@@ -60,7 +61,7 @@ pub fn contains(container: &Value, value: &Value) -> Result<bool> {
     if is_dict(container) {
         return Ok(!container.get_item(value)?.is_undefined());
     }
-    Ok(items(container)?.contains(value))
+    Ok(items(container)?.iter().any(|item| equal(item, value)))
 }
 
 fn compute(
