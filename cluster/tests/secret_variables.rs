@@ -64,6 +64,8 @@ fn templates_need_no_edit() {
         ("{{ sites[1] | combine({'name': 1}) | to_json(sort_keys=true) }}", r#"{"key": "p w\"", "name": 1}"#),
         ("{{ sites[1] | dictsort | first }}", "('key', 'p w\"')"),
         ("{% set l = [password] %}{% set j = l | join %}{% set _ = l.append('x') %}{{ j }}", "p w\""),
+        ("{{ [password, user] | difference(['p w\"']) | join }}", "app"),
+        ("{% if sites != [] and sites[0] != sites[1] and user not in sites %}{{ password }}{% endif %}", "p w\""),
         ("{{ hostvars.n2.own }}\n", "KEY\n"),
         ("{{ password }} {{ secret('key') }}{{ password }}", "p w\" KEY\np w\""),
     ] {
@@ -104,6 +106,12 @@ fn variable_decides_nothing() {
         ("{% if password | length > 0 %}{% endif %}", "part of a condition"),
         ("{{ password == 'x' }}", "part of a condition"),
         ("{{ 'x' in password }}", "part of a condition"),
+        ("{{ 'x' in sites | map(attribute='key') }}", "part of a condition"),
+        ("{{ sites[1] == {'name': 'b', 'key': 'x'} }}", "part of a condition"),
+        ("{{ [password] != ['x'] }}", "part of a condition"),
+        ("{{ ['x'] is subset([password]) }}", "part of a condition"),
+        ("{{ [password].count('x') }}", "part of a condition"),
+        ("{{ [password, 'x'].index('x') }}", "part of a condition"),
         ("{{ password | ternary(1, 2) }}", "part of a condition"),
         ("{{ sites | selectattr('key') | list }}", "part of a condition"),
         ("{{ decided }}", "part of a condition"),
@@ -135,6 +143,17 @@ fn each_gives_every_site_its_key() {
         let files = with_rule(rule);
         let error = Renderer::new(&files, "n1", None).unwrap().install_set("app").unwrap_err().to_string();
         assert!(error.contains("a variable with a secret"), "{rule}: {error}");
+    }
+}
+
+#[test]
+fn invalid_files_hide_no_secret() {
+    for template in ["{{ secret('pw') }}", "{{ url }}"] {
+        let files = tree(template, &[("unused/vars.yml", "a: ["), ("default/app/.files.toml", "[")]);
+        let renderer = Renderer::new(&files, "n1", None).unwrap();
+        assert!(renderer.names_secret(TEMPLATE).unwrap(), "{template}");
+        let way = ("url".to_owned(), "password".to_owned());
+        assert!(renderer.ways_to_secrets("default/vars.yml").unwrap().contains(&way));
     }
 }
 

@@ -173,9 +173,10 @@ impl Renderer<'_> {
                 }
             }
             if has_secrets && sources.contains(&Source::OtherNodes) {
-                let all = self.scan_all_variables()?;
-                if all.iter().flat_map(|scan| scan.values()).any(|mentions| may_be_among(mentions, names)) {
-                    return Ok(true);
+                for file in self.variable_files()?.iter() {
+                    if self.scan(file, Role::Variables)?.values().any(|mentions| may_be_among(mentions, names)) {
+                        return Ok(true);
+                    }
                 }
             }
         }
@@ -219,16 +220,15 @@ impl Renderer<'_> {
         Ok(self.scan(path, Role::Variables)?.keys().cloned().collect())
     }
 
-    /// Scans the `vars.yml` of every layer, also of those that this node does not have.
-    pub(super) fn scan_all_variables(&self) -> Result<Rc<[Rc<Scan>]>, ConfError> {
-        self.shared.all_variables.get_or_try((), || {
+    /// Returns the `vars.yml` of every layer, also of those that this node does not have.
+    pub(super) fn variable_files(&self) -> Result<Rc<[String]>, ConfError> {
+        self.shared.variable_files.get_or_try((), || {
             let paths = self.shared.files.list("")?;
-            let variables = paths.iter().filter(|path| Role::of(path) == Role::Variables);
-            variables.map(|path| self.scan(path, Role::Variables)).collect()
+            Ok(paths.into_iter().filter(|path| Role::of(path) == Role::Variables).collect())
         })
     }
 
-    pub(super) fn scan_layers(&self, name: &str, role: Role) -> Result<Vec<Rc<Scan>>, ConfError> {
+    fn scan_layers(&self, name: &str, role: Role) -> Result<Vec<Rc<Scan>>, ConfError> {
         self.shared.layers(name, &self.conf)?.iter().map(|path| self.scan(path, role)).collect()
     }
 

@@ -2,12 +2,15 @@
 //!
 //! The rules for `control` ask this about files that no node installs yet, so the variables of all layers count.
 //!
+//! Invariant: a file with a mistake defines nothing, and hides nothing that other files define.
+//!
 //! Non-goals: computed names, as in `vars[name]`. The plans of the nodes show what those do.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use super::ansible::Mentions;
-use super::reads::{Role, file_rules_above};
+use super::reads::{Role, Scan, file_rules_above};
 use super::{FILE_RULES, Renderer, rendered_name};
 use cluster_documents::{ConfError, secrets};
 
@@ -24,7 +27,7 @@ impl Renderer<'_> {
             return Ok(ways);
         }
         let variables = self.variables_with_secrets()?;
-        for (key, mentions) in self.scan(path, role)?.iter() {
+        for (key, mentions) in self.scan_if_valid(path, role)?.iter() {
             ways.extend(steps(mentions, &variables).map(|step| (key.clone(), step.to_owned())));
         }
         Ok(ways)
@@ -46,7 +49,7 @@ impl Renderer<'_> {
         let name = rendered_name(name).unwrap_or(name);
         for rules in file_rules_above(template) {
             let key = name.strip_prefix(rules.trim_end_matches(FILE_RULES)).unwrap_or(name);
-            let scans = self.scan_layers(&rules, Role::FileRules)?;
+            let scans = self.scan_valid(&self.shared.layers(&rules, &self.conf)?, Role::FileRules)?;
             if scans.iter().filter_map(|scan| scan.get(key)).any(|rule| steps(rule, &variables).next().is_some()) {
                 variables.insert(ITEM.to_owned());
             }
@@ -59,7 +62,7 @@ impl Renderer<'_> {
         if variables.is_empty() {
             return Ok(false);
         }
-        let scan = self.scan(template, Role::Template)?;
+        let scan = self.scan_if_valid(template, Role::Template)?;
         Ok(scan.values().flat_map(names).any(|name| variables.contains(name)))
     }
 
@@ -68,7 +71,7 @@ impl Renderer<'_> {
         if !self.follows_ansible()? || secrets::paths(self.shared.files)?.is_empty() {
             return Ok(found);
         }
-        let scans = self.scan_all_variables()?;
+        let scans = self.scan_valid(&self.variable_files()?, Role::Variables)?;
         // Each turn adds the variables that refer to those of the turn before.
         loop {
             let values = scans.iter().flat_map(|scan| scan.iter());
@@ -80,6 +83,18 @@ impl Renderer<'_> {
                 return Ok(found);
             }
             found = next;
+        }
+    }
+
+    fn scan_valid(&self, paths: &[String], role: Role) -> Result<Vec<Rc<Scan>>, ConfError> {
+        paths.iter().map(|path| self.scan_if_valid(path, role)).collect()
+    }
+
+    /// The scan of a file with a mistake is empty.
+    fn scan_if_valid(&self, path: &str, role: Role) -> Result<Rc<Scan>, ConfError> {
+        match self.scan(path, role) {
+            Err(ConfError::Refused(_)) => Ok(Rc::default()),
+            result => result,
         }
     }
 }

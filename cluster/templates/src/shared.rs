@@ -60,8 +60,8 @@ pub(super) struct Shared<'a> {
     /// By path.
     existing: Cache<String, bool>,
     pub scans: Cache<(String, Role), Rc<Scan>>,
-    /// Those of every `vars.yml` in the tree.
-    pub all_variables: Cache<(), Rc<[Rc<Scan>]>>,
+    /// The path of every `vars.yml` in the tree.
+    pub variable_files: Cache<(), Rc<[String]>>,
     /// By directory.
     templates: Cache<String, Rc<[String]>>,
     variables: Cache<String, Arc<Parsed<Layer>>>,
@@ -92,7 +92,7 @@ impl<'a> Shared<'a> {
             ansible: OnceCell::new(),
             existing: Cache::new(),
             scans: Cache::new(),
-            all_variables: Cache::new(),
+            variable_files: Cache::new(),
             templates: Cache::new(),
             variables: Cache::new(),
             file_rules: Cache::new(),

@@ -100,7 +100,7 @@ impl Checker<'_> {
             _ if !counts => unread(SWITCH_HINT),
             _ if matches!(kind, FileKind::Link(_)) => unread("it is a link; commit the file itself"),
             Input::Switch => self.switch(&data()?).map(|()| Vec::new()),
-            Input::Variables(layer) => self.variables(layer),
+            Input::Variables(layer) => self.variables(layer, path),
             Input::Facts("default" | GLOBAL) => unread("facts belong into the directory of a node"),
             Input::Facts(_) => Ok(facts::parse(path, &data()?).map(|_| Vec::new())?),
             Input::FileRules(directory) => self.file_rules(Document::parse(path, &data()?)?, directory),
@@ -132,14 +132,15 @@ impl Checker<'_> {
         Ok((Document::parse(&toml, &self.files.read(&toml)?.unwrap_or_default())?, names))
     }
 
-    fn variables(&self, layer: &str) -> Result<Vec<Finding>, ConfError> {
+    /// `changed` is the one of the layer's two files that is checked.
+    fn variables(&self, layer: &str, changed: &str) -> Result<Vec<Finding>, ConfError> {
         let (toml, names) = self.layer(layer)?;
         let yaml = format!("{layer}/{YAML_VARIABLES}");
         if let Some((name, item)) = names.iter().find_map(|name| toml.root.entries.get_key_value(name)) {
             let finding = Finding::at_location(&item.location(), format!("{name} is also set in {yaml}"));
             return Err(ConfError::Refused(finding.with_hint("remove one of them").into()));
         }
-        if !names.is_empty() && self.renderer.calls_secret(&yaml)? {
+        if changed == yaml && self.renderer.calls_secret(&yaml)? {
             self.require(Feature::SecretForms, "secrets in variables", &yaml)?;
         }
         let hidden = |name| {
