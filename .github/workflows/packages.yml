@@ -7,6 +7,11 @@ on:
 permissions:
   contents: read
 
+# Only a shell that is named gets `pipefail`.
+defaults:
+  run:
+    shell: bash
+
 jobs:
   build:
     runs-on: ubuntu-24.04
