@@ -145,6 +145,30 @@ fn an_outage_ends_at_the_last_success() {
 
 #[test]
 #[ignore = "system tier"]
+fn commands_fail_during_an_outage() {
+    let hook = "[hook]\nrequired = true\nbackoff = '20ms'\nacquired = ['sh', '-c', '! test -e $ECCLUSTER_RUN/down']\n";
+    let mut lab = Lab::new(3, &format!("{PATIENT}{WWW}{hook}"));
+    lab.start_all();
+    wait_for_state(&lab, "n1", "safe");
+    lab.names().iter().for_each(|name| fs::write(lab.file(name, "run/down"), "").unwrap());
+    let cases =
+        [("move www to n2", "10.77.1.1 has not moved to n2"), ("drain n1", "no other node has taken 10.77.1.1")];
+    for (command, message) in cases {
+        let output = lab.duravip("n3", command);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{command}");
+        assert!(said.contains(message) && said.contains("hook failed for 10.77.1.1 on n2"), "{said}");
+        wait_for_state(&lab, "n1", "failing");
+    }
+
+    lab.names().iter().for_each(|name| fs::remove_file(lab.file(name, "run/down")).unwrap());
+    assert!(lab.duravip("n3", "drain n1").status.success());
+    let shown = lab.json("n3", "show").unwrap();
+    assert!(shown["vips"][0]["owner"] != "n1" && shown["vips"][0]["state"] == "safe", "{shown}");
+}
+
+#[test]
+#[ignore = "system tier"]
 fn an_orphaned_address_leaves_the_loopback() {
     let mut lab =
         Lab::new(1, &format!("{SETTINGS}[topology.'203.0.113.0/24']\ninterface = 'lo'\n[vip.'203.0.113.10']\n"));

@@ -58,7 +58,10 @@ fn the_provider_follows_the_owner() {
     start_with_script(&mut lab, CLOUD, "assign-address");
     wait_for_route(&lab, "10.77.0.11");
     fs::write(lab.file("n1", "refuse-n2"), "").unwrap();
-    move_to(&lab, "www", "n2");
+    eventually("the failure of the move", || {
+        let output = lab.duravip("n2", "move www to n2");
+        String::from_utf8_lossy(&output.stderr).contains("203.0.113.10 has not moved to n2").then_some(())
+    });
     block(&lab, CLOUD, "  lb2: candidate").lines().for_each(|line| wait_for_text(&lab, "n3", "explain www", line));
     wait_for_state(&lab, "n1", "safe");
     fs::remove_file(lab.file("n1", "refuse-n2")).unwrap();

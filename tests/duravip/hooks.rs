@@ -118,7 +118,7 @@ fn a_hook_that_fails_everywhere_is_diagnosed() {
     let lab = cluster(PATIENT, "required = true\nbackoff = '20ms'", "");
     wait_for_text(&lab, "n1", "history", "hook.acquired succeeded");
     lab.names().iter().for_each(|name| fs::write(lab.file(name, "acquired"), "exit 7").unwrap());
-    lab.run_command("n1", "move db to n2");
+    assert_eq!(lab.duravip("n1", "move db to n2").status.code(), Some(1));
     wait_for_runs(&lab, &["n2 acquired", "n3 acquired", "n3 released", "n1 acquired"]);
     assert!(wait_for_symptom(&lab, "address-hook-failing").contains("(n1: hook.acquired: sh ended"));
     wait_for_text(&lab, "n3", "history -n 200", "n2: a required hook has failed");

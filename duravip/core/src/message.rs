@@ -227,6 +227,8 @@ pub struct Setback {
     pub failed: FencingNumber,
     /// As in [`Outcome`](crate::Outcome).
     pub is_released: bool,
+    /// Nothing on the member can have undone its last success: no restart, and no hook of a release.
+    pub is_intact: bool,
 }
 
 impl Report {

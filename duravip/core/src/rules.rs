@@ -67,7 +67,7 @@ pub(crate) enum Rule {
     RepeatAfterTimeout,
     /// A required hook that ends on a former owner makes the present one repeat its own.
     ReportLateHooks,
-    /// While required hooks fail everywhere, no member gets a second turn if the provider still points to another.
+    /// While required hooks fail everywhere, the address rests with the member to which the provider still points.
     RestAtLastSuccess,
     /// A new check takes no address from its owner before it has a result there.
     KeepUntilTested,

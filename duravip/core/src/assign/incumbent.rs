@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use super::{Candidate, ClusterState, Eligibility, Liveness, Unit, fit};
 use crate::config::{Placement, VipSpec};
-use crate::ids::{FencingNumber, MemberId};
+use crate::ids::MemberId;
 use crate::message::{Difference, Report, Unservable};
 use crate::rules::{Rule, enforced};
 
@@ -71,29 +71,6 @@ impl ClusterState<'_> {
         owner.soft_weights.is_empty() || does_better_by(owner) && does_better_by(challenger)
     }
 
-    /// Whether a member has had its turn in an outage of the provider, which still points to another member. That is
-    /// the one on which the required hooks succeeded last, and they have since failed on both.
-    fn has_failed_in_outage(&self, member: MemberId, report: &Report, address: IpAddr, vip: &VipSpec) -> bool {
-        let Some(setback) = report.setbacks.get(&address).filter(|_| enforced(Rule::RestAtLastSuccess)) else {
-            return false;
-        };
-        let succeeded = |report: &Report| report.hooks.required.get(&address).map(|hooks| hooks.succeeded);
-        // The provider may point to a member that cannot have the address, or whose successes are not known.
-        let is_witness = |id| self.spec.members.get(&id).is_some_and(|spec| spec.witness);
-        if self.members.iter().any(|other| other.liveness != Liveness::Alive && !is_witness(other.id)) {
-            return false;
-        }
-        let able = self.members.iter().filter(|other| self.member_obstacle(other).is_none());
-        let reports = able.filter_map(|other| Some((succeeded(other.report?)?, other.id, other.report?)));
-        let Some((number, last, of_last)) = reports.max_by_key(|(number, ..)| *number) else { return false };
-        let may_own = |spec| fit(spec, of_last, vip, address).rank().is_some();
-        last != member
-            && FencingNumber::default() < number
-            && number < setback.failed
-            && of_last.setbacks.get(&address).is_some_and(|setback| !setback.is_released)
-            && self.spec.members.get(&last).is_some_and(may_own)
-    }
-
     /// The eligibility for one address of a member that is eligible in general.
     pub(super) fn fit(&self, member: Candidate<'_>, address: IpAddr, vip: &VipSpec) -> Eligibility {
         let Candidate { id, spec, report } = member;
@@ -104,7 +81,7 @@ impl ClusterState<'_> {
         if let Some(check) = self.awaited_check(id, report, address, vip) {
             return Eligibility::UntestedCheck(check.clone());
         }
-        if self.has_failed_in_outage(id, report, address, vip) { Eligibility::FailedHook } else { by_report }
+        if self.has_failed_in_outage(id, report, address) { Eligibility::FailedHook } else { by_report }
     }
 }
 

@@ -10,6 +10,7 @@
 //! Ties are broken by id and address, never by the order of the input.
 
 mod incumbent;
+mod outage;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -138,6 +139,10 @@ impl Rank {
     /// The class of members that fail nothing but soft checks.
     const SOFT: u8 = 1;
 
+    fn has_failed_as_owner(self) -> bool {
+        self.class == u8::MAX
+    }
+
     /// For addresses that move together; `None` if the member may not own all of them.
     fn of<'a>(
         cluster: &ClusterState<'_>,
@@ -210,6 +215,8 @@ pub enum Reason {
     Unchanged,
     /// Its owner is silent and may still hold it.
     OwnerSuspect,
+    /// Required hooks have failed since they last succeeded on this member.
+    LastSuccess,
     /// The member with the lowest load relative to its weight.
     Balance,
     /// No member is eligible.
@@ -304,7 +311,8 @@ impl ClusterState<'_> {
         member.report.is_none().then_some(Eligibility::Unreported)
     }
 
-    fn address_eligibility(&self, member: &MemberStatus<'_>, address: IpAddr) -> Eligibility {
+    /// The eligibility of a member if it were eligible in general.
+    pub(crate) fn address_eligibility(&self, member: &MemberStatus<'_>, address: IpAddr) -> Eligibility {
         let (Some(spec), Some(vip), Some(report)) =
             (self.spec.members.get(&member.id), self.spec.vips.get(&address), member.report)
         else {
@@ -350,6 +358,12 @@ impl ClusterState<'_> {
 
 /// The eligibility for one address, as far as the member's own report decides it.
 fn fit(member: &MemberSpec, report: &Report, vip: &VipSpec, address: IpAddr) -> Eligibility {
+    let eligibility = fit_without_hooks(member, report, vip, address);
+    let gave_up = report.hooks.required.get(&address).is_some_and(|hooks| hooks.gave_up);
+    if gave_up && eligibility.rank().is_some() { Eligibility::FailedHook } else { eligibility }
+}
+
+fn fit_without_hooks(member: &MemberSpec, report: &Report, vip: &VipSpec, address: IpAddr) -> Eligibility {
     if let Some(label) = vip.labels.iter().find(|label| !member.labels.contains(*label)) {
         return Eligibility::MissingLabel(label.clone());
     }
@@ -360,9 +374,6 @@ fn fit(member: &MemberSpec, report: &Report, vip: &VipSpec, address: IpAddr) -> 
     }
     if let Some(reason) = report.unservable.get(&address) {
         return Eligibility::Unservable(*reason);
-    }
-    if report.hooks.required.get(&address).is_some_and(|hooks| hooks.gave_up) {
-        return Eligibility::FailedHook;
     }
     let reach = report.impaired.get(&address).map_or(Eligibility::Eligible, |why| Eligibility::Impaired(*why));
     if report.ranking_checks.is_empty() {
@@ -390,6 +401,7 @@ struct Balancer<'a> {
     able: u64,
     /// The same members, with their indices.
     able_members: Vec<(usize, Candidate<'a>)>,
+    has_setbacks: bool,
 }
 
 struct UnitState<'a> {
@@ -405,6 +417,8 @@ struct UnitState<'a> {
     /// The members disagree about its preference, which may be changing. Then it stays with its owner, too.
     disputed: bool,
     excluded: Option<Reason>,
+    /// It rests with this member, because its required hooks fail.
+    resting_place: Option<usize>,
     pin: Option<usize>,
     preference: Option<usize>,
 }
@@ -443,6 +457,7 @@ impl<'a> Balancer<'a> {
             suspect: bits(&|index| cluster.is_suspect(index)),
             able: bits(&|index| able(&cluster.members[index])),
             able_members: able_members.filter_map(|(index, member)| Some((index, candidate(member)?))).collect(),
+            has_setbacks: cluster.has_setbacks(),
         };
         let (mut entries, mut vips) = (Ascending::new(cluster.entries), Ascending::new(&cluster.spec.vips));
         for unit in units {
@@ -486,6 +501,11 @@ impl<'a> Balancer<'a> {
             Some(current) if best != 0 && !has(best, current) => self.successors(unit, current, best),
             _ => best,
         };
+        let pin = cluster.admin.pins.get(&unit.primary).and_then(|member| index.get(member).copied());
+        // The operator may know that the hooks work on that member.
+        let pin_has_turn = pin.is_some_and(|pin| has(best, pin)) && !rank.is_some_and(Rank::has_failed_as_owner);
+        let may_rest = self.has_setbacks && !pin_has_turn;
+        let resting_place = may_rest.then(|| cluster.resting_place(unit, owner, rank)).flatten();
         UnitState {
             unit,
             size: unit.addresses.len() as u64,
@@ -495,7 +515,8 @@ impl<'a> Balancer<'a> {
             current,
             disputed: difference == Some(Difference::Preference),
             excluded,
-            pin: cluster.admin.pins.get(&unit.primary).and_then(|member| index.get(member).copied()),
+            resting_place: resting_place.and_then(|member| index.get(&member).copied()),
+            pin,
             preference,
         }
     }
@@ -575,6 +596,9 @@ impl<'a> Balancer<'a> {
         }
         if state.suspect {
             return Some(Assignment { owner: state.current.and_then(id), reason: Reason::OwnerSuspect });
+        }
+        if let Some(place) = state.resting_place {
+            return Some(Assignment { owner: id(place), reason: Reason::LastSuccess });
         }
         let eligible = |index: &Option<usize>| index.filter(|index| has(state.eligible, *index));
         if let Some(pin) = eligible(&state.pin) {

@@ -1,6 +1,7 @@
 //! Operators' commands. The leader validates them and changes the administrative state; the next plan carries
 //! them out.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use thiserror::Error;
@@ -38,9 +39,10 @@ impl Group {
         effects: &mut Vec<Effect>,
     ) -> Option<AdminReply> {
         let Role::Leader(leader) = &mut self.role else { return None };
+        let was_drained = self.table.header.admin.drained.clone();
         let result = execute(now, self.me, leader, &self.table, command);
         for member in cluster_state(now, self.me, leader, &self.table).members {
-            if result.is_ok() && invites(command, member.id) && member.report.is_some_and(has_failures) {
+            if result.is_ok() && invites(command, member.id, &was_drained) && member.report.is_some_and(has_failures) {
                 effects.push(Effect::Hook(member.id, HookMessage::Retry));
             }
         }
@@ -96,9 +98,11 @@ fn execute(
 }
 
 /// Whether a command asks for addresses on this member.
-fn invites(command: &AdminCommand, member: MemberId) -> bool {
+fn invites(command: &AdminCommand, member: MemberId, drained: &BTreeSet<MemberId>) -> bool {
     match command {
         AdminCommand::Move(_, to) | AdminCommand::Undrain(to) => *to == member,
+        // An operator repeats a drain that has failed.
+        AdminCommand::Drain(from) => *from != member && drained.contains(from),
         AdminCommand::Rebalance => true,
         _ => false,
     }

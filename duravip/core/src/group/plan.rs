@@ -708,7 +708,7 @@ fn stranded(state: &ClusterState<'_>, units: &[Unit], assignments: &[Assignment]
     for (unit, assignment) in units.iter().zip(assignments).filter(|(unit, _)| unit.addresses.len() > 1) {
         let owner = assignment.owner.and_then(|owner| state.members.iter().find(|member| member.id == owner));
         let Some(owner) = owner.filter(|owner| owner.liveness == Liveness::Alive) else { continue };
-        let cannot = |address: &&IpAddr| state.eligibility(owner, **address).rank().is_none();
+        let cannot = |address: &&IpAddr| state.address_eligibility(owner, **address).rank().is_none();
         stranded.extend(unit.addresses.iter().skip(1).filter(cannot));
     }
     stranded

@@ -31,6 +31,8 @@ pub(super) struct Lane {
     /// What the daemon has stored.
     pub(super) recorded: Option<Tenure>,
     pub(super) outcome: Outcome,
+    /// As in [`Setback`](crate::Setback).
+    pub(super) is_intact: bool,
     /// The outcome that the daemon has stored.
     pub(super) remembered: Outcome,
     /// Why the last run has failed.
@@ -76,6 +78,7 @@ impl Lane {
             backoff_until: Time::ZERO,
             in_doubt: false,
             outcome: Outcome::default(),
+            is_intact: false,
             remembered: Outcome::default(),
             gave_up: false,
             given_up: 0,
@@ -93,6 +96,18 @@ impl Lane {
             recorded: Some(tenure.clone()),
             ..Self::new(tenure.binding)
         }
+    }
+
+    /// The lane of a required hook that replaces this one, as after the renaming of its table. It continues the tenure,
+    /// and knows where the provider points.
+    pub(super) fn successor(&self, binding: Binding) -> Self {
+        let is_owning = matches!(self.phase, Phase::Owning { .. }) && self.held.contains(&binding.subject.address);
+        let mut lane = Self { outcome: self.outcome, is_intact: self.is_intact, ..Self::new(binding) };
+        if is_owning {
+            lane.phase = Phase::Owning { due: true, ready: false };
+            lane.number = self.number;
+        }
+        lane
     }
 
     /// Continues with what an earlier incarnation has stored.
@@ -200,6 +215,7 @@ impl Lane {
 
     fn succeed(&mut self) {
         self.outcome = Outcome { succeeded: self.number, is_released: false, failed: None };
+        self.is_intact = true;
     }
 
     fn become_idle(&mut self) {
@@ -246,6 +262,9 @@ impl Lane {
     /// Takes the result of the running command.
     pub(super) fn finish(&mut self, now: Time, result: &Result<(), String>, retry_after: Duration) {
         let Some((_, event)) = self.running.take() else { return };
+        if event != HookEvent::Acquired && result.is_ok() {
+            self.is_intact = false;
+        }
         if let Err(reason) = result {
             self.in_doubt = true;
             // The reason for giving up matters more than what follows from it.

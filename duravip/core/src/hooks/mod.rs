@@ -101,7 +101,8 @@ impl Hooks {
         self.config = config.clone();
         self.configured = Arc::new(config.bindings.iter().map(|binding| (binding.key(), binding.clone())).collect());
         for (key, binding) in self.configured.iter() {
-            let lane = self.lanes.entry(key.clone()).or_insert_with(|| Lane::new(binding.clone()));
+            let successor = self.replaced_lane(binding).map(|replaced| replaced.successor(binding.clone()));
+            let lane = self.lanes.entry(key.clone()).or_insert(successor.unwrap_or_else(|| Lane::new(binding.clone())));
             lane.rebind(binding.clone());
             for address in &binding.subject.addresses {
                 if held.get(*address) == Some(HoldState::Installed) && (lane.held.insert(*address) || lane.retired) {
@@ -121,6 +122,13 @@ impl Hooks {
             self.changed.insert(key.clone());
         }
         self.lanes_of = Arc::new(lanes_of);
+    }
+
+    /// The lane of a required hook that the new configuration has replaced with this binding.
+    fn replaced_lane(&self, binding: &Binding) -> Option<&Lane> {
+        let keys = self.lanes_of.get(&binding.subject.address).filter(|_| binding.hook.required)?;
+        let removed = keys.iter().filter(|key| !self.configured.contains_key(*key) || key.0 == binding.hook.name);
+        removed.filter_map(|key| self.lanes.get(key)).find(|lane| lane.hook().required && !lane.retired)
     }
 
     fn change_lanes_of(&mut self, address: IpAddr, mut change: impl FnMut(&mut Lane)) {
@@ -341,8 +349,8 @@ impl Hooks {
         let mut setbacks = BTreeMap::new();
         for lane in self.lanes.values().filter(|lane| lane.hook().required && !lane.retired) {
             let Outcome { failed: Some(failed), is_released, .. } = lane.outcome else { continue };
-            let addresses = lane.binding.subject.addresses.iter();
-            setbacks.extend(addresses.map(|address| (*address, Setback { failed, is_released })));
+            let setback = Setback { failed, is_released, is_intact: lane.is_intact };
+            setbacks.extend(lane.binding.subject.addresses.iter().map(|address| (*address, setback)));
         }
         setbacks
     }

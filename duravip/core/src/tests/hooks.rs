@@ -201,8 +201,8 @@ fn failing_everywhere_returns_to_the_last_success() {
         assert_eq!((world.owners(address(1)), world.first_problem()), (vec![2], Some(Problem::Failing)));
     }
     world.provider.refused.clear();
-    world.run_ms(2_000);
-    assert_eq!(world.first_problem(), None);
+    world.run_ms(4_000);
+    assert_eq!((world.owners(address(1)), world.first_problem()), (vec![0], None), "n1 is preferred, and had no turn");
     world.move_to(1);
     world.run_ms(2_000);
     assert_eq!(world.owners(address(1)), [1], "an operator need not wait");

@@ -21,6 +21,7 @@ mod many_addresses;
 mod minimal_moves;
 mod mutants;
 mod no_quorum;
+mod outages;
 mod provider;
 mod recovery;
 mod single_faults;

@@ -172,7 +172,7 @@ impl ControlService {
     }
 
     /// The leader's reply; `None` if there is no leader or no reply.
-    async fn query_leader<T: DeserializeOwned>(&self, member: &Member, query: &StatusQuery) -> Option<T> {
+    pub(super) async fn query_leader<T: DeserializeOwned>(&self, member: &Member, query: &StatusQuery) -> Option<T> {
         if status::leads(member) {
             return blocking(|| Option::deserialize(status::evaluate(member, sys::now(), query)).ok()?);
         }
@@ -403,12 +403,13 @@ impl ControlService {
             // This node's addresses are announced even without a leader.
             self.inbox.send(Input::AnnounceAll);
         }
-        if let AdminCommand::Move(address, to) = order {
-            let before = self.snapshot().await?.member;
-            let done = self.send_order(order).await?;
-            return Ok(json!(self.follow_move(&before, address, to, done).await?));
+        let before = self.snapshot().await?.member;
+        let done = self.send_order(order.clone()).await?;
+        match order {
+            AdminCommand::Move(address, to) => Ok(json!(self.follow_move(&before, address, to, done).await?)),
+            AdminCommand::Drain(member) => self.follow_drain(&before, member).await.map(|()| json!(done)),
+            _ => Ok(json!(done)),
         }
-        Ok(json!(self.send_order(order).await?))
     }
 
     async fn send_order(&self, order: AdminCommand) -> Result<Done, Failure> {

@@ -1,9 +1,11 @@
-//! What the command `move` has moved.
+//! What the commands `move` and `drain` have moved. Where hooks are required, an address has moved only once they have
+//! succeeded, so the commands wait for that, and fail otherwise.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::{Done, Move};
+use cluster_api::daemons::duravip::{AddressState, Done, Move, Ownership, Vip};
 use cluster_daemon::control::Failure;
 use duravip_core::assign::Reason;
 use duravip_core::{Member, MemberId, Placement};
@@ -11,11 +13,18 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::control::ControlService;
-use super::{name, reason_text};
+use super::{StatusQuery, name, reason_text};
 
-/// How long the command waits for the new owner. Hooks may take longer.
+/// How long `move` waits for the new owner if no hook is required. Other hooks may take longer.
 const PATIENCE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long the commands wait for required hooks, which usually end long before by their own timeouts.
+const HOOK_PATIENCE: Duration = Duration::from_secs(600);
+const HOOK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A command makes members forget their failures. Until the leader has their reports, it shows the former ones.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+/// Far more than an election takes.
+const LEADER_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The answer to `move`. That of a former release has no moves.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -27,6 +36,58 @@ pub struct Moved {
     pub moves: Vec<Move>,
     /// Whether the new owner has been given the address yet.
     pub arrived: bool,
+}
+
+/// Where a command wants addresses, with the name of a member.
+enum Goal {
+    On(String),
+    Off(String),
+}
+
+impl Goal {
+    fn is_reached(&self, vip: &Vip) -> bool {
+        let is_placed = match self {
+            Self::On(target) => vip.owner.as_ref() == Some(target),
+            Self::Off(drained) => vip.owner.as_ref().is_some_and(|owner| owner != drained),
+        };
+        is_placed && !matches!(vip.state, AddressState::Pending | AddressState::Failing)
+    }
+
+    /// Whether an address that has not reached the goal is not on its way there either.
+    fn is_missed(&self, vip: &Vip, ownership: &Ownership) -> bool {
+        let has_reason = |reason| vip.why.as_deref() == Some(reason_text(reason));
+        let has_turned_back = match (self, &vip.owner) {
+            (_, None) => false,
+            (Self::On(target), Some(owner)) => owner != target && !has_reason(Reason::Pinned),
+            (Self::Off(drained), Some(owner)) => owner == drained && has_reason(Reason::LastSuccess),
+        };
+        has_turned_back || ownership.at_rest == Some(true) && vip.state != AddressState::Pending
+    }
+
+    fn failure(&self, vip: &Vip, ownership: &Ownership) -> Failure {
+        let Vip { address, state, .. } = vip;
+        let place = match &vip.owner {
+            Some(owner) => format!("it is {state} on {owner}"),
+            None => "it has no owner".to_owned(),
+        };
+        let hooks: String = ownership.failed_hooks.iter().map(|why| format!("; hook failed for {why}")).collect();
+        let (what, hint) = match self {
+            Self::On(target) => (
+                format!("{address} has not moved to {target}"),
+                format!(
+                    "it stays pinned: repeat the command once the cause is mended, or run `duravip unpin {address}`"
+                ),
+            ),
+            Self::Off(drained) => (
+                format!("no other node has taken {address} from {drained}"),
+                format!(
+                    "do not stop {drained} yet: repeat the command once the cause is mended, or run `duravip undrain \
+                     {drained}`"
+                ),
+            ),
+        };
+        Failure::new(format!("{what}: {place}{hooks}")).hint(hint).code("not-moved")
+    }
 }
 
 impl ControlService {
@@ -50,7 +111,13 @@ impl ControlService {
             why: reason_text(Reason::Pinned).into(),
         };
         let unit = table.spec.vips.keys().filter(|other| primary_of(**other) == primary_of(address));
-        let moves = unit.map(describe).collect();
+        let moves: Vec<Move> = unit.map(describe).collect();
+        if self.may_have_required_hooks() {
+            // A follower that no member can serve together with the others stays without an owner.
+            let served = moves.iter().filter(|one| one.from.is_some()).map(|one| one.address.clone());
+            self.wait_for(&Goal::On(name(before, to)), served.chain([address.to_string()]).collect()).await?;
+            return Ok(Moved { done, moves, arrived: true });
+        }
 
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -60,5 +127,51 @@ impl ControlService {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Waits for a drain that the leader has accepted. `before` is this member before the command.
+    pub(super) async fn follow_drain(&self, before: &Member, drained: MemberId) -> Result<(), Failure> {
+        if !self.may_have_required_hooks() {
+            return Ok(());
+        }
+        let addresses = before.table().owned_by(drained).map(|(address, _)| address.to_string());
+        self.wait_for(&Goal::Off(name(before, drained)), addresses.collect()).await
+    }
+
+    /// A witness does not know the hooks of the other members.
+    fn may_have_required_hooks(&self) -> bool {
+        let config = self.config.borrow();
+        let is_witness = config.core.spec.members.get(&config.me).is_some_and(|member| member.witness);
+        is_witness || !config.core.hooks.longest_timeout.is_zero()
+    }
+
+    async fn wait_for(&self, goal: &Goal, addresses: BTreeSet<String>) -> Result<(), Failure> {
+        let started = Instant::now();
+        loop {
+            let ownership = self.ownership().await?;
+            let wanted = ownership.vips.iter().filter(|vip| addresses.contains(&vip.address));
+            let open: Vec<&Vip> = wanted.filter(|vip| !goal.is_reached(vip)).collect();
+            let Some(first) = open.first() else { return Ok(()) };
+            let is_missed = open.iter().all(|vip| goal.is_missed(vip, &ownership));
+            if is_missed && started.elapsed() >= REPORT_DELAY || started.elapsed() >= HOOK_PATIENCE {
+                return Err(goal.failure(first, &ownership));
+            }
+            sleep(HOOK_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The addresses as the leader knows them, if necessary after an election.
+    async fn ownership(&self) -> Result<Ownership, Failure> {
+        let deadline = Instant::now() + LEADER_PATIENCE;
+        while Instant::now() < deadline {
+            let member = self.snapshot().await?.member;
+            if let Some(ownership) = self.query_leader(&member, &StatusQuery::Show).await {
+                return Ok(ownership);
+            }
+            sleep(HOOK_POLL_INTERVAL).await;
+        }
+        Err(Failure::new("the leader has accepted the command, and no longer answers")
+            .hint("`duravip show` shows whether the command took effect")
+            .code("timeout"))
     }
 }

@@ -225,6 +225,7 @@ pub fn reason_text(reason: Reason) -> &'static str {
         Reason::Preferred => "preferred there",
         Reason::Unchanged => "the address stays with its current owner",
         Reason::OwnerSuspect => "its owner is silent and may still have it",
+        Reason::LastSuccess => "its required hook last succeeded there, and has failed since",
         Reason::Balance => "that member had the fewest addresses for its weight",
         Reason::NoCandidate => "no member may have it",
         Reason::Conflict => "a host outside the cluster answers for it",
