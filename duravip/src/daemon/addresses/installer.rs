@@ -149,8 +149,8 @@ fn relocated(old: &NodeConfig, new: &NodeConfig) -> Vec<IpAddr> {
     let differs = |(address, to): &(&IpAddr, &Attachment)| {
         let Some(from) = old.attachments.get(*address) else { return false };
         // With `auto` the mode follows the number of addresses, which is no reason to touch those in use.
-        let mode = from.mode != to.mode && address.is_ipv4() && !new.chooses_mode;
-        mode || from.interface != to.interface || from.prefix_length != to.prefix_length
+        let has_other_plumb = old.chooses_mode != new.chooses_mode || from.mode != to.mode && !new.chooses_mode;
+        has_other_plumb && address.is_ipv4() || from.interface != to.interface || from.prefix_length != to.prefix_length
     };
     new.attachments.iter().filter(differs).map(|(address, _)| *address).collect()
 }
