@@ -7,7 +7,7 @@ use std::process::Command;
 use lab::addresses::Lab;
 use lab::{eventually, ok};
 
-use crate::duravip::{PATIENT, SETTINGS, shell, wait_for_state, wait_for_symptom, wait_for_text};
+use crate::duravip::{PATIENT, SETTINGS, shell, vips, wait_for_state, wait_for_symptom, wait_for_text};
 
 const WWW: &str = "[vip.'10.77.1.1']\nname = 'www'\npreference = 'n1'\n";
 
@@ -165,6 +165,45 @@ fn commands_fail_during_an_outage() {
     assert!(lab.duravip("n3", "drain n1").status.success());
     let shown = lab.json("n3", "show").unwrap();
     assert!(shown["vips"][0]["owner"] != "n1" && shown["vips"][0]["state"] == "safe", "{shown}");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn reverting_plumb_restores_the_address() {
+    let routed = "[topology.'203.0.113.0/24']\ninterface = 'lo'\n[vip.'203.0.113.10']\n";
+    let mut lab = Lab::new(1, &format!("{SETTINGS}{routed}"));
+    lab.start("n1");
+    let list = "ip -o addr show to 203.0.113.10; ip route show table local proto 236";
+    for (plumb, wanted) in [("auto", "inet"), ("route", "local"), ("auto", "inet")] {
+        lab.configure(&format!("{SETTINGS}plumb = '{plumb}'\n{routed}"));
+        eventually(plumb, || {
+            let listed = ok(&mut shell(&lab.machine("n1").namespace, list));
+            (listed.lines().count() == 1 && listed.contains(&format!("{wanted} 203.0.113.10"))).then_some(())
+        });
+    }
+    assert_eq!(lab.metric("n1", "duravip_acquired_total"), 1);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn correcting_reach_releases_nothing() {
+    let document = format!("{PATIENT}{}", vips(3, 0));
+    let mut lab = Lab::new(3, &document);
+    lab.start_all_with(1);
+    let released = |lab: &Lab| lab.names().iter().map(|name| lab.metric(name, "duravip_released_total")).sum::<u64>();
+    let wait_for_states = |lab: &Lab, state: &str| {
+        eventually(state, || {
+            lab.json("n1", "show")?["vips"].as_array()?.iter().all(|vip| vip["state"] == state).then_some(())
+        });
+    };
+    let before = released(&lab);
+    for (lines, state) in [("reach = ['10.77.0.99']\n", "unreachable"), ("", "safe")] {
+        lab.topology_lines = lines;
+        lab.configure(&document);
+        wait_for_states(&lab, state);
+    }
+    lab.wait_settled();
+    assert_eq!(released(&lab), before);
 }
 
 #[test]

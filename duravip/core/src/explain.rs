@@ -181,15 +181,17 @@ pub fn is_converged(state: &ClusterState<'_>, units: &[Unit], rebalancing: bool)
     let has_returned = |member: &assign::MemberStatus<'_>| {
         member.report.is_some_and(|report| report.impaired.values().any(|why| *why == Impairment::Returned))
     };
+    let owner = |address: &IpAddr| state.entries.get(address).and_then(|entry| entry.owner);
+    let awaits_pin =
+        |id: MemberId| state.admin.pins.iter().any(|(address, pin)| *pin == id && owner(address) != Some(id));
     let is_settled = |member: &assign::MemberStatus<'_>| match member.liveness {
-        Liveness::Alive => member.mature && !has_returned(member) || !rebalancing,
+        Liveness::Alive => member.mature && !has_returned(member) || !rebalancing && !awaits_pin(member.id),
         Liveness::Suspect => false,
         Liveness::Dead => true,
     };
-    let owner = |unit: &Unit| state.entries.get(&unit.primary).and_then(|entry| entry.owner);
     let assignments = state.assign(units);
     let as_assigned = |(assignment, unit): (&assign::Assignment, &Unit)| {
-        assignment.owner == owner(unit) && assignment.reason != Reason::OwnerSuspect
+        assignment.owner == owner(&unit.primary) && assignment.reason != Reason::OwnerSuspect
     };
     state.members.iter().all(is_settled)
         && !state.members.iter().any(|member| awaits_hooks(state, member))

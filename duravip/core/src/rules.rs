@@ -77,6 +77,10 @@ pub(crate) enum Rule {
     CompareLikeWithLike,
     /// A new follower waits until the owner of its unit knows it.
     FollowersWaitForOwner,
+    /// A new address gets its owner once all members could have it.
+    PlaceNewAddressesOnce,
+    /// The voters change once a majority of the new ones runs.
+    AwaitNewMajority,
     /// An address is served while its new name reaches the members.
     ServeWhileRenamed,
     /// A leader of an earlier generation is told the new voters, and never the new term.

@@ -78,6 +78,13 @@ pub struct Entry {
     pub conflict: Option<MemberId>,
 }
 
+impl Entry {
+    /// Whether the address has never had an owner.
+    pub(crate) fn is_new(&self) -> bool {
+        self.since == Version::ZERO
+    }
+}
+
 impl Table {
     pub fn empty() -> Self {
         Self {

@@ -40,7 +40,24 @@ impl ClusterState<'_> {
 
     fn is_incumbent(&self, member: MemberId, address: IpAddr, vip: &VipSpec) -> bool {
         let primary = if let Placement::Follows(primary) = vip.placement { primary } else { address };
-        self.entries.get(&primary).is_some_and(|entry| entry.owner == Some(member))
+        let owns = |address| self.entries.get(&address).is_some_and(|entry| entry.owner == Some(member));
+        owns(primary) || owns(address)
+    }
+
+    /// The owner of addresses that follow a new one, which then joins them.
+    pub(super) fn owner_of_followers(&self, unit: &Unit) -> Option<MemberId> {
+        let followers = unit.addresses.get(1..).filter(|followers| !followers.is_empty())?;
+        self.entries.get(&unit.primary).filter(|entry| entry.is_new())?;
+        followers.iter().find_map(|address| self.entries.get(address)?.owner)
+    }
+
+    /// Whether a member does not know a new address yet. Balancing would give it one that is in use instead.
+    pub(super) fn is_spreading_addresses(&self) -> bool {
+        let lacks_address = |report: &Report| {
+            report.config != self.config && report.unservable.values().any(|why| *why == Unservable::Unknown)
+        };
+        let able = self.members.iter().filter(|member| self.member_obstacle(member).is_none());
+        self.is_changing && able.filter_map(|member| member.report).any(lacks_address)
     }
 
     /// Whether members with the same configuration give the address different names. Otherwise it is being renamed.

@@ -13,7 +13,7 @@ mod incumbent;
 mod outage;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
@@ -188,6 +188,10 @@ pub struct ClusterState<'a> {
     pub entries: &'a BTreeMap<IpAddr, Entry>,
     /// Destinations of units that are currently moving; they count as owned there.
     pub destinations: &'a BTreeMap<IpAddr, MemberId>,
+    /// Units that an operator has just pinned. Other pins wait until their member is mature.
+    pub ordered_moves: &'a BTreeSet<IpAddr>,
+    /// The configuration has changed so recently that voluntary moves wait for members that are not ready for it.
+    pub is_changing: bool,
 }
 
 /// Addresses that share an owner: one address and those that follow it.
@@ -437,8 +441,9 @@ impl<'a> Balancer<'a> {
             (0..cluster.members.len()).filter(|index| holds(*index)).fold(0, |bits, index| bits | 1 << index)
         };
         // Moves that ignored a member until its new checks have run would have to be corrected then.
-        let is_tested =
-            |member: &MemberStatus<'_>| member.report.is_none_or(|report| report.untested_checks.is_empty());
+        let is_tested = |member: &MemberStatus<'_>| {
+            !cluster.is_changing || member.report.is_none_or(|report| report.untested_checks.is_empty())
+        };
         let candidate = |member: &MemberStatus<'a>| {
             Some(Candidate { id: member.id, spec: cluster.spec.members.get(&member.id)?, report: member.report? })
         };
@@ -481,6 +486,7 @@ impl<'a> Balancer<'a> {
     ) -> UnitState<'a> {
         let cluster = self.cluster;
         let owner = entry.and_then(|entry| entry.owner).or_else(|| cluster.destinations.get(&unit.primary).copied());
+        let owner = owner.or_else(|| cluster.owner_of_followers(unit));
         let current = owner.and_then(|owner| index.get(&owner).copied());
         let difference = if differs { cluster.difference(unit.primary) } else { None };
         let preference = match vip.map(|vip| vip.placement) {
@@ -502,6 +508,12 @@ impl<'a> Balancer<'a> {
             _ => best,
         };
         let pin = cluster.admin.pins.get(&unit.primary).and_then(|member| index.get(member).copied());
+        // A member that has just returned gets its pinned addresses back only if their owner has to give them up.
+        let may_stay = current.is_some_and(|current| has(eligible, current));
+        let is_due = |pin: &usize| {
+            cluster.members[*pin].mature || current == Some(*pin) || cluster.ordered_moves.contains(&unit.primary)
+        };
+        let pin = pin.filter(|pin| !may_stay || is_due(pin));
         // The operator may know that the hooks work on that member.
         let pin_has_turn = pin.is_some_and(|pin| has(best, pin)) && !rank.is_some_and(Rank::has_failed_as_owner);
         let may_rest = self.has_setbacks && !pin_has_turn;
@@ -659,7 +671,7 @@ impl<'a> Balancer<'a> {
         }
         // A member that is not mature yet will get its share later. Balancing without it would move some
         // addresses twice.
-        if self.able & !self.mature == 0 {
+        if self.able & !self.mature == 0 && !self.cluster.is_spreading_addresses() {
             self.balance(assignments, &mut budget, limit, &mut moves);
         }
         moves
@@ -696,6 +708,11 @@ impl<'a> Balancer<'a> {
                 movable[current].push(number);
             }
         }
+        // The addresses that have arrived last move first, so that those in long use stay.
+        if self.best_move(&movable).is_some() {
+            let since = |number: &usize| self.cluster.entries.get(&self.units[*number].unit.primary).map(|at| at.since);
+            movable.iter_mut().for_each(|numbers| numbers.sort_by_cached_key(since));
+        }
         while let Some((donor, slot, receiver)) = self.best_move(&movable) {
             let number = movable[donor][slot];
             if !self.take_budget(budget, number, limit) {
@@ -724,7 +741,7 @@ impl<'a> Balancer<'a> {
         });
         for donor in donors {
             for receiver in receivers.iter().copied().filter(|receiver| *receiver != donor) {
-                // The list is in descending order, so searching from its end picks the lowest address.
+                // From the end of the list: the latest arrival, and of those the lowest address.
                 let slot = movable[donor].iter().rposition(|number| {
                     let state = &self.units[*number];
                     has(state.eligible, receiver) && self.improves(donor, receiver, state.size)

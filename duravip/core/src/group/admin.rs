@@ -75,6 +75,7 @@ fn execute(
             }
             let primary = unit.primary;
             next_admin(leader, table).pins.insert(primary, *to);
+            leader.ordered_moves.insert(primary);
         }
         AdminCommand::Unpin(address) => {
             let primary = unit_of(leader, *address).map_or(*address, |unit| unit.primary);

@@ -78,6 +78,12 @@ pub(crate) struct Leader {
     pub(super) units: Arc<Vec<Unit>>,
     pub(super) departed_at: BTreeMap<MemberId, Time>,
     pub(super) rebalance_requested: bool,
+    /// The units whose move an operator has ordered, until they have arrived or the member is gone.
+    pub(super) ordered_moves: BTreeSet<IpAddr>,
+    /// When the table last got other addresses or members, or else the time of the election.
+    pub(super) spec_since: Time,
+    /// Until when new addresses wait for members that are not ready for them.
+    pub(super) new_addresses_wait_until: Time,
     /// The administrative state for the next version, if it changed.
     pub(super) admin: Option<AdminState>,
     /// The version that last changed the administrative state.
@@ -163,6 +169,9 @@ impl Leader {
             units: Arc::new(crate::assign::units(&table.spec)),
             departed_at: BTreeMap::new(),
             rebalance_requested: false,
+            ordered_moves: BTreeSet::new(),
+            spec_since: now,
+            new_addresses_wait_until: Time::ZERO,
             admin: None,
             admin_version: Version::ZERO,
             retry_at: BTreeMap::new(),
@@ -389,6 +398,7 @@ impl Group {
         // A single member is its own quorum.
         self.advance_commit(now);
         self.send_heartbeat_if_due(now, effects);
+        self.outrank_new_members(now, local.config, effects);
         self.step_down_if_removed(effects);
         self.step_down_if_unheard(now, effects);
         if local.config.external_witness || self.is_retiring {

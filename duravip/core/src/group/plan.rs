@@ -18,7 +18,7 @@ use crate::assign::{Assignment, ClusterState, Liveness, MemberStatus, Reason, Un
 use crate::config::Config;
 use crate::electorate::Electorate;
 use crate::ids::{ConfigId, Incarnation, MemberId, Version};
-use crate::message::{GroupId, HookMessage, Unservable};
+use crate::message::{GroupId, HookMessage, Report, Unservable};
 use crate::rules::{Rule, enforced};
 use crate::table::{Entry, MemberView, Table};
 use crate::time::Time;
@@ -35,6 +35,11 @@ const HANDOVER_DIVISOR: usize = 16;
 const FLAP_WINDOW: Duration = Duration::from_secs(600);
 /// Upper limit of the time for which a flapping member gets no addresses back.
 const MAX_MATURE: Duration = Duration::from_secs(300);
+/// How long a new address waits until all members have its configuration and have run its checks.
+const NEW_ADDRESS_WAIT: Duration = Duration::from_secs(2);
+/// How long voluntary moves wait for members to get a change and to run its checks. A member may refuse the change, and
+/// the check of an unknown service never has a result.
+const CHANGE_WAIT: Duration = Duration::from_secs(60);
 
 /// What the next version changes.
 #[derive(Default)]
@@ -81,6 +86,8 @@ pub(super) fn cluster_state<'a>(now: Time, me: MemberId, leader: &'a Leader, tab
         members: members.collect(),
         entries: &table.entries,
         destinations: &leader.destinations,
+        ordered_moves: &leader.ordered_moves,
+        is_changing: now < leader.spec_since + CHANGE_WAIT,
     }
 }
 
@@ -136,11 +143,13 @@ impl Group {
         planner.expire_silent_members();
         planner.update_view();
         planner.adopt_config(local.config);
+        planner.forget_deleted();
         planner.change_electorate();
         planner.shrink_longest_timing();
         planner.process_reports();
         planner.finish_releases();
         planner.assign_owners();
+        planner.finish_ordered_moves();
         let plan_at = planner.next_plan_at();
         leader.plan_at = plan_at;
         if !draft.is_empty() {
@@ -279,12 +288,13 @@ impl Planner<'_> {
         if adopters * 2 <= all && all > 0 {
             return;
         }
-        self.table.config = config.id;
+        let is_first = std::mem::replace(&mut self.table.config, config.id) == ConfigId::NONE;
         self.draft.header = true;
         // A commit that does not change the content is not replicated.
         if *self.table.spec != config.spec {
             self.table.spec = Arc::new(config.spec.clone());
             self.draft.spec = true;
+            self.leader.spec_since = self.now;
             self.leader.units = Arc::new(units(&config.spec));
         }
         let header = &mut self.table.header;
@@ -298,6 +308,9 @@ impl Planner<'_> {
             if !self.table.entries.contains_key(address) {
                 self.table.entries.insert(*address, Entry { probe_first: true, ..Entry::default() });
                 self.draft.entries.push(*address);
+                if !is_first && enforced(Rule::PlaceNewAddressesOnce) {
+                    self.leader.new_addresses_wait_until = self.now + NEW_ADDRESS_WAIT;
+                }
             }
         }
         let accounted_at = Version { term: self.leader.term, step: 0 };
@@ -310,10 +323,31 @@ impl Planner<'_> {
         }
     }
 
+    /// Ends the pins and drains of deleted members and addresses. A later one with the same name is another one.
+    fn forget_deleted(&mut self) {
+        if self.table.config == ConfigId::NONE {
+            return;
+        }
+        let (admin, spec) = (&mut self.table.header.admin, &self.table.spec);
+        let before = admin.pins.len() + admin.drained.len();
+        admin.pins.retain(|address, member| spec.vips.contains_key(address) && spec.members.contains_key(member));
+        admin.drained.retain(|member| spec.members.contains_key(member));
+        self.draft.header |= admin.pins.len() + admin.drained.len() != before;
+    }
+
+    fn finish_ordered_moves(&mut self) {
+        let mut ordered = std::mem::take(&mut self.leader.ordered_moves);
+        ordered.retain(|address| {
+            let pin = self.table.header.admin.pins.get(address).copied();
+            pin != self.table.owner(*address) && pin.is_some_and(|pin| self.liveness_of(pin) == Liveness::Alive)
+        });
+        self.leader.ordered_moves = ordered;
+    }
+
     /// The electorate follows the configuration by joint consensus, one step at a time; each step starts from
     /// a committed table.
     fn change_electorate(&mut self) {
-        let awaits_partner = self.awaits_partner();
+        let awaits_members = self.awaits_members();
         let header = &mut self.table.header;
         if self.is_partition || self.commit < header.electorate_version {
             return;
@@ -325,7 +359,7 @@ impl Planner<'_> {
             }
             None => {
                 let configured: BTreeSet<MemberId> = self.table.spec.members.keys().copied().collect();
-                let differs = !configured.is_empty() && configured != header.electorate.voters && !awaits_partner;
+                let differs = !configured.is_empty() && configured != header.electorate.voters && !awaits_members;
                 if differs && enforced(Rule::JointConsensus) {
                     header.electorate.next = Some(configured);
                 } else if differs {
@@ -357,12 +391,11 @@ impl Planner<'_> {
         self.draft.header |= header.view.len() != before;
     }
 
-    /// Whether one or two voters are to become two, of which the new one does not run yet. With it as a voter, the
-    /// leader would have no quorum. Waiting is safe, because the other one is part of every old and new quorum.
-    fn awaits_partner(&self) -> bool {
-        let (voters, members) = (&self.table.header.electorate.voters, &self.table.spec.members);
-        let new: Vec<&MemberId> = members.keys().filter(|member| !voters.contains(member)).collect();
-        voters.len() <= 2 && members.len() == 2 && matches!(new[..], [new] if self.liveness_of(*new) != Liveness::Alive)
+    /// Whether no majority of the configured members runs yet. With them as voters, the leader would have no quorum.
+    fn awaits_members(&self) -> bool {
+        let configured = Electorate::new(self.table.spec.members.keys().copied());
+        let has_majority = configured.has_quorum(|member| self.liveness_of(member) == Liveness::Alive);
+        !has_majority && enforced(Rule::AwaitNewMajority)
     }
 
     /// Forgets a longer timing than the current one when no lease or promise made by it can be running.
@@ -404,9 +437,12 @@ impl Planner<'_> {
                 } else {
                     self.change(address, |entry| entry.conflict = Some(owner));
                 }
-            } else if progress.installed >= entry.since
-                && report.is_some_and(|report| !report.unservable.contains_key(&address))
-            {
+                continue;
+            }
+            // An acknowledgement may overtake the report of a conflict.
+            let current = report.filter(|report| report.number >= progress.report);
+            let is_servable = current.is_some_and(|report| !report.unservable.contains_key(&address));
+            if is_servable && progress.installed >= entry.since {
                 self.change(address, |entry| entry.probe_first = false);
             }
         }
@@ -472,6 +508,26 @@ impl Planner<'_> {
         enforced(Rule::CollectReportsFirst) && self.leader.peers.iter().any(awaited)
     }
 
+    /// Whether new addresses wait for a member that may soon be able to own them. Placing them without that member
+    /// would upset the balance, and rebalancing would then move addresses that are in use.
+    fn new_addresses_wait(&self, state: &ClusterState<'_>) -> bool {
+        let is_ready = |report: &Report| {
+            let has_config = report.config == state.config || report.config.revision > state.config.revision;
+            has_config && report.untested_checks.is_empty()
+        };
+        let serves = |id: MemberId| state.spec.members.get(&id).is_some_and(|spec| !spec.witness);
+        let mut awaited = state.members.iter().filter(|member| member.liveness == Liveness::Alive && serves(member.id));
+        self.now < self.leader.new_addresses_wait_until && awaited.any(|member| !member.report.is_some_and(is_ready))
+    }
+
+    /// Whether the primary address of a unit has never had an owner, and no follower needs a new one.
+    fn is_new(&self, unit: &Unit) -> bool {
+        let is_new = |address: &IpAddr| self.table.entries.get(address).is_some_and(Entry::is_new);
+        let is_served =
+            |address: IpAddr| self.table.owner(address).is_some_and(|owner| self.liveness_of(owner) == Liveness::Alive);
+        is_new(&unit.primary) && unit.addresses.iter().all(|address| is_new(address) || is_served(*address))
+    }
+
     fn assign_owners(&mut self) {
         let units = self.leader.units.clone();
         let state = cluster_state(self.now, self.me, self.leader, self.table);
@@ -491,6 +547,7 @@ impl Planner<'_> {
             state.assign_and_rebalance(&units, REBALANCE_BATCH, |assignments| may_move && is_as_assigned(assignments));
         // These followers get no owner, because the owner of their unit cannot serve them.
         let stranded = stranded(&state, &units, &assignments);
+        let new_addresses_wait = self.new_addresses_wait(&state);
         if moves.as_ref().is_some_and(Vec::is_empty) {
             self.leader.rebalance_requested = false;
         }
@@ -516,7 +573,7 @@ impl Planner<'_> {
         let mut budget = (2 * batch).saturating_sub(ownerless + self.count_installing()).min(batch);
         let awaited = self.leader.awaited_by_hooks(self.now, self.table);
         for ((unit, assignment), owner) in units.iter().zip(&assignments).zip(owners) {
-            if awaiting && assignment.reason == Reason::Balance {
+            if awaiting && assignment.reason == Reason::Balance || new_addresses_wait && self.is_new(unit) {
                 continue;
             }
             if self.is_handover(owner, assignment.owner) {
@@ -685,6 +742,7 @@ impl Planner<'_> {
         }
         times.push(self.leader.elected_at + mature(self.now, self.me, self.leader, self.table));
         times.push(self.leader.elected_at + self.leader.lease_timing.lease());
+        times.extend([self.leader.new_addresses_wait_until, self.leader.spec_since + CHANGE_WAIT]);
         times.extend(self.leader.retry_at.values().copied());
         let has_hooks = |peer: &&Peer| peer.report.as_ref().is_some_and(|report| !report.hooks.required.is_empty());
         times.extend(self.leader.peers.values().filter(has_hooks).map(|peer| self.leader.report_expires_at(peer)));

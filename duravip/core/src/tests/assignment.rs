@@ -63,6 +63,8 @@ impl Case {
             members: self.here.iter().enumerate().map(status).collect(),
             entries: &self.entries,
             destinations: &self.destinations,
+            ordered_moves: const { &BTreeSet::new() },
+            is_changing: true,
         }
     }
 

@@ -108,6 +108,15 @@ impl Site {
         }
     }
 
+    fn owners(&self) -> Owners {
+        self.world.sole_owners(self.config.spec.vips.keys().copied()).unwrap()
+    }
+
+    fn command(&mut self, command: AdminCommand) {
+        self.world.event(0, Event::AdminCommand(1, command));
+        self.world.run_ms(100);
+    }
+
     /// The sum of the soft checks that fail for a unit on a host; `None` if the host may not own it.
     fn failed_weight(&self, node: usize, primary: IpAddr) -> Option<u32> {
         self.config.spec.members.get(&id(node))?;
@@ -134,11 +143,16 @@ impl Site {
         entitled
     }
 
-    /// Hands the configuration to one host after the other, as its daemon would read it.
     fn roll_out(&mut self) {
+        self.roll_out_keeping(self.entitled());
+    }
+
+    /// Hands the configuration to one host after the other, as its daemon would read it. These owners must not release
+    /// their addresses.
+    fn roll_out_keeping(&mut self, owners: Owners) {
         self.config.id.commit[0] += 1;
         self.config.id.revision += u64::from(self.has_revisions);
-        self.world.checker.undisturbed = self.entitled();
+        self.world.checker.undisturbed = owners;
         let first = self.world.range(0, HOSTS as u64) as usize;
         for node in (0..HOSTS).map(|turn| (first + turn) % HOSTS) {
             if self.config.spec.members.contains_key(&id(node)) {
@@ -254,17 +268,151 @@ fn soft_failure_moves_despite_other_revisions() {
     assert!(matches!(site.world.owners(address(1))[..], [1 | 2]));
 }
 
+/// Adds addresses one by one, some of them with a new check. No other address may move.
+fn run_additions(seed: u64, log: bool) -> (World, Result<(), String>) {
+    let mut site = Site::start(seed, 3 + (seed / 2 % 3) as usize, log);
+    let result = (20..26).try_for_each(|last| {
+        let owners = site.owners();
+        let checks = site.world.percent(50).then(|| format!("check-{last}")).into_iter().collect();
+        site.config.spec.vips.insert(address(last), VipSpec { checks, ..VipSpec::default() });
+        site.world.checker.changed.clear();
+        site.roll_out_keeping(owners);
+        match site.world.checker.changed.len() {
+            1 => site.verdict(),
+            _ => Err(format!("more than one acquisition: {:?}", site.world.checker.changed)),
+        }
+    });
+    (site.world, result)
+}
+
 #[test]
-fn second_member_may_start_late() {
-    let mut site = Site::start(1, 1, false);
-    site.add_or_remove(1);
+fn new_addresses_move_no_others() {
+    run_seeds(0, 12, run_additions);
+    let is_detected = || (0..12).any(|seed| run_additions(seed, false).1.is_err());
+    assert!(broken::with(Some(Rule::PlaceNewAddressesOnce), is_detected));
+}
+
+#[test]
+fn a_late_member_takes_only_the_new_address() {
+    let mut site = Site::start(1, 3, false);
+    let owners = site.owners();
+    let least_loaded = (0..3).min_by_key(|node| site.world.hosts[*node].on.len()).unwrap();
+    site.config.spec.vips.insert(address(20), VipSpec::default());
     site.config.id.revision += 1;
-    site.world.checker.undisturbed = site.world.sole_owners((1..=5).map(address)).unwrap();
-    site.world.configure(0, Arc::new(site.config.clone()));
+    site.world.checker.undisturbed = owners.clone();
+    for node in (0..3).filter(|node| *node != least_loaded) {
+        site.world.configure(node, Arc::new(site.config.clone()));
+    }
+    site.world.run_ms(4_000);
+    assert_eq!(site.world.owners(address(20)).len(), 1, "the wait has a limit");
+    site.roll_out_keeping(owners);
+    assert_eq!((site.verdict(), site.world.owners(address(20))), (Ok(()), vec![least_loaded]));
+}
+
+#[test]
+fn a_new_primary_joins_its_followers() {
+    for seed in 0..6 {
+        let mut site = Site::start(seed, 3, false);
+        site.config.spec.rebalance = Rebalance::Manual;
+        let owners = site.owners();
+        site.config.spec.vips.insert(address(20), VipSpec::default());
+        site.config.spec.vips.get_mut(&address(4)).unwrap().placement = Placement::Follows(address(20));
+        site.roll_out_keeping(owners.clone());
+        assert_eq!((site.verdict(), site.world.owners(address(20))), (Ok(()), vec![owners[&address(4)]]));
+    }
+}
+
+/// Adds members that start much later, at once or one by one.
+fn run_growth(seed: u64, log: bool) -> (World, Result<(), String>) {
+    let (before, after) = [(1, 2), (1, 3), (1, 5), (2, 4), (2, 5)][(seed / 2 % 5) as usize];
+    let mut site = Site::start(seed, before, log);
+    site.config.spec.rebalance = Rebalance::Manual;
+    let owners = site.owners();
+    (before..after).for_each(|node| site.add_or_remove(node));
+    site.config.id.commit[0] += 1;
+    site.config.id.revision += u64::from(site.has_revisions);
+    site.world.checker.undisturbed = owners.clone();
+    (0..before).for_each(|node| site.world.configure(node, Arc::new(site.config.clone())));
     site.world.run_ms(3_000);
-    site.roll_out();
-    assert_eq!(site.verdict(), Ok(()));
-    assert_eq!(site.world.hosts[0].core.as_ref().unwrap().voters(), [id(0), id(1)].into());
+    site.roll_out_keeping(owners);
+    let voters = site.world.hosts[0].core.as_ref().unwrap().voters();
+    let result = if voters.len() == after { site.verdict() } else { Err(format!("the voters are {voters:?}")) };
+    (site.world, result)
+}
+
+#[test]
+fn new_members_may_start_late() {
+    run_seeds(0, 30, run_growth);
+    assert!(broken::with(Some(Rule::AwaitNewMajority), || run_growth(2, false).1.is_err()));
+}
+
+/// Two new members elect a leader of their own, because they do not hear the first one yet.
+fn run_new_majority(seed: u64, log: bool) -> (World, Result<(), String>) {
+    let mut site = Site::start(seed, 1, log);
+    site.world.probes_cross_cuts = true;
+    site.world.net.cut = [(0, 1), (1, 0), (0, 2), (2, 0)].into();
+    let owners = site.owners();
+    (1..3).for_each(|node| site.add_or_remove(node));
+    site.roll_out_keeping(owners);
+    site.world.net.cut.clear();
+    site.world.run_ms(8_000);
+    let result = site.verdict();
+    (site.world, result)
+}
+
+#[test]
+fn a_new_majority_probes_before_it_serves() {
+    run_seeds(0, seeds(20), run_new_majority);
+}
+
+#[test]
+fn a_pin_waits_for_a_mature_member() {
+    let mut site = Site::start(1, 3, false);
+    let restart = |site: &mut Site| {
+        site.world.kill(2, true);
+        site.world.run_ms(1_500);
+        site.world.start(2);
+        site.world.run_ms(600);
+    };
+    restart(&mut site);
+    site.command(AdminCommand::Move(address(1), id(2)));
+    assert_eq!(site.world.owners(address(1)), [2], "an operator need not wait");
+    site.world.run_ms(3_000);
+    restart(&mut site);
+    assert_eq!(site.world.owners(address(1)), [0]);
+    site.world.run_ms(3_000);
+    assert_eq!(site.world.owners(address(1)), [2]);
+}
+
+#[test]
+fn pins_and_drains_end_with_their_member() {
+    let mut site = Site::start(1, 3, false);
+    site.command(AdminCommand::Move(address(1), id(2)));
+    site.command(AdminCommand::Move(address(4), id(1)));
+    site.command(AdminCommand::Drain(id(2)));
+    for _ in 0..2 {
+        site.add_or_remove(2);
+        site.roll_out();
+    }
+    let admin = &site.world.hosts[0].core.as_ref().unwrap().table().header.admin;
+    assert_eq!(*admin, AdminState { pins: [(address(4), id(1))].into(), ..AdminState::default() });
+    assert_eq!((site.world.owners(address(1)), site.world.owners(address(3))), (vec![0], vec![2]));
+}
+
+#[test]
+fn a_check_without_result_only_delays_moves() {
+    let mut site = Site::start(1, 3, false);
+    let vip = site.config.spec.vips.get_mut(&address(1)).unwrap();
+    vip.checks.insert(SOFT[0].into());
+    vip.placement = Placement::Preferred(id(1));
+    site.config.id.revision += 1;
+    for node in 0..3 {
+        site.world.event(node, Event::Config(Arc::new(site.config.clone())));
+    }
+    site.world.run_ms(3_000);
+    assert_eq!(site.world.owners(address(1)), [0]);
+    site.world.run_ms(60_000);
+    assert_eq!(site.world.owners(address(1)), [1]);
 }
 
 #[test]

@@ -44,11 +44,33 @@ must_be_detected! {
     reassigning_before_release: ReleaseBeforeAcquire,
     voting_during_a_promise: KeepPromise,
     forgetting_a_vote: PersistVote,
-    changing_voters_in_one_step: JointConsensus in Voters,
     forgetting_longer_leases: WaitForLongestLease in Leases,
     extending_a_lease_beyond_its_bound: LeaseWithinBound in Leases,
     acting_on_an_outdated_table: CurrentTable,
     applying_a_departure_to_another_incarnation: DepartureNamesRun in Guards,
+}
+
+/// No CI seed finds this: the leader has to lose its links just as it deletes the other voters.
+#[test]
+fn changing_voters_in_one_step() {
+    let outcome = || {
+        let mut world = World::steady(3, Arc::new(config(1, 3, 0, 3, timing(200, 25))));
+        (0..3).for_each(|node| world.start(node));
+        world.run_ms(2_000);
+        let alone = config(2, 1, 0, 3, timing(200, 25));
+        for node in [1, 2] {
+            let successors = Some([MemberId(1)].into());
+            let retired = Config { id: alone.id, successors, ..(*world.hosts[node].config).clone() };
+            world.configure(node, Arc::new(retired));
+        }
+        world.run_ms(10);
+        world.net.cut = [(0, 1), (1, 0), (0, 2), (2, 0)].into();
+        world.configure(0, Arc::new(alone));
+        world.run_ms(2_000);
+        world.verdict()
+    };
+    assert_eq!(outcome(), Ok(()));
+    assert!(broken::with(Some(Rule::JointConsensus), outcome).is_err());
 }
 
 /// Whether a voter that voted for n2 in term 2 still acknowledges a heartbeat of n1 in term 1. No CI seed

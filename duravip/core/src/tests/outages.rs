@@ -168,7 +168,7 @@ fn a_move_leaves_a_broken_hook() {
     cloud.move_to_other();
     cloud.world.run_ms(3_000);
     assert_ne!(cloud.home(), home);
-    assert_eq!(cloud.world.provider_follows_owners(), Ok(()));
+    assert_eq!(cloud.world.owners(address(2)), [cloud.home()]);
 }
 
 #[test]
@@ -184,6 +184,6 @@ fn a_failed_drain_finishes_after_the_outage() {
         }
         cloud.world.run_ms(wait_ms);
         assert_ne!(cloud.home(), home);
-        assert_eq!(cloud.world.provider_follows_owners(), Ok(()));
+        assert_eq!(cloud.world.owners(address(2)), [cloud.home()]);
     }
 }

@@ -119,7 +119,7 @@ impl Reach {
     pub fn update(&self, config: &Arc<NodeConfig>, interfaces: &BTreeMap<String, Interface>, flapped: &[String]) {
         let now = Instant::now();
         let mut state = self.state();
-        state.config = config.clone();
+        state.configure(config);
         let before = std::mem::replace(&mut state.interfaces, interfaces.clone());
         let stayed = |name: &String, interface: &Interface| {
             before.get(name).is_some_and(|before| before.up && before.index == interface.index)
@@ -179,6 +179,18 @@ fn may_announce() -> bool {
 }
 
 impl State {
+    /// A segment keeps its fault when its hosts or its interface change. The fault then ends as any other does, first
+    /// for the owners, although the members get the configuration one by one.
+    fn configure(&mut self, config: &Arc<NodeConfig>) {
+        let before = std::mem::replace(&mut self.config, config.clone());
+        for segment in &config.segments {
+            let former = before.segments.iter().find(|former| former.network == segment.network);
+            if let Some(fault) = former.and_then(|former| *self.ways.get(&way_of(former))?) {
+                self.ways.entry(way_of(segment)).or_insert(Some(fault));
+            }
+        }
+    }
+
     /// How long an interface must have been up after this many returns.
     fn delay(&self, returns: u32) -> Duration {
         let mature = self.config.core.spec.mature;
@@ -214,7 +226,7 @@ impl State {
     fn impairment(&self, segment: &Segment, now: Instant, held: bool) -> Option<Impairment> {
         by_name(&self.interfaces, &segment.interface).filter(|interface| interface.up)?;
         let counts = |fault: Fault| fault.counts(now, held);
-        let way = self.ways.get(&(segment.interface.clone(), segment.reach.clone()));
+        let way = self.ways.get(&way_of(segment));
         let silent = way.copied().flatten().is_some_and(counts);
         let routeless = self.routeless.get(&segment.network).copied().is_some_and(counts);
         // An owner whose clients answer again has no reason to give its addresses away.
@@ -255,6 +267,10 @@ impl State {
         };
         self.config.segments.iter().any(outside)
     }
+}
+
+fn way_of(segment: &Segment) -> Way {
+    (segment.interface.clone(), segment.reach.clone())
 }
 
 /// Whether replies to the network leave through the interface by themselves.
@@ -300,8 +316,7 @@ impl Prober {
         let (config, interfaces) = (state.config.clone(), state.interfaces.clone());
         let may_probe = state.may_announce;
         drop(state);
-        let ways: BTreeSet<Way> =
-            config.segments.iter().map(|segment| (segment.interface.clone(), segment.reach.clone())).collect();
+        let ways: BTreeSet<Way> = config.segments.iter().map(way_of).collect();
         let mut answers = BTreeMap::new();
         for way in ways {
             let has_neighbours =
@@ -323,12 +338,14 @@ impl Prober {
         state.check_routes(now, first_round);
         state.filtered = self.sources.filtered();
         for (way, answer) in answers {
-            let Some(answer) = answer.or_else(|| state.may_be_blocked(&way.0, now).then_some(false)) else {
+            let before = state.ways.get(&way).copied().flatten();
+            let answer = answer.or_else(|| state.may_be_blocked(&way.0, now).then_some(false));
+            // Without hosts to ask, a fault ends as if one had answered.
+            let Some(answer) = answer.or(before.map(|_| true)) else {
                 state.ways.remove(&way);
                 self.silent.remove(&way);
                 continue;
             };
-            let before = state.ways.get(&way).copied().flatten();
             let fault = Fault::after(before, now, answer, first_round);
             let is_silent = fault.is_some_and(|fault| fault.lasts() && fault.counts(now, false));
             if is_silent != self.silent.contains(&way) {
@@ -341,9 +358,9 @@ impl Prober {
             }
             state.ways.insert(way, fault);
         }
-        state.ways.retain(|(interface, reach), _| {
-            config.segments.iter().any(|segment| segment.interface == *interface && segment.reach == *reach)
-        });
+        // The configuration may have changed during the probes.
+        let configured: BTreeSet<Way> = state.config.segments.iter().map(way_of).collect();
+        state.ways.retain(|way, _| configured.contains(way));
         self.reach.report(state, now);
         Ok(())
     }
