@@ -110,6 +110,13 @@ fn the_last_member_recovers_on_command() {
     let listener = lab.on("n2", || TcpListener::bind("10.77.0.12:4803").unwrap());
     refused(&lab, "recover --yes", "n2 still answers");
     drop(listener);
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| lab.duravip("n3", "recover --yes"));
+        wait_for_text(&lab, "n3", "history", "an operator has declared");
+        let _listener = lab.on("n2", || TcpListener::bind("10.77.0.12:4803").unwrap());
+        let said = String::from_utf8(waiting.join().unwrap().stderr).unwrap();
+        assert!(said.contains("n2 still answers"), "a member that boots during the wait ends it: {said}");
+    });
     eventually("the recovery", || lab.json("n3", "recover --yes"));
     wait_for_state(&lab, "n3", "safe");
     eventually("a far higher number", || fence(&lab, "n3").filter(|now| now / 1000 > before));

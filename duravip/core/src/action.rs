@@ -54,6 +54,8 @@ pub enum Event {
     AdminCommand(u64, AdminCommand),
     /// An operator's command to go on without the voters that the configuration lacks. `Recovered` answers it.
     Recover,
+    /// A member has shown that it runs, in another way than by a message. That ends a recovery without it.
+    Answered(MemberId),
     /// The run of a hook has ended, with the reason if it has failed.
     HookEnded(u64, Result<(), String>),
     /// Planned shutdown: hand all addresses over.

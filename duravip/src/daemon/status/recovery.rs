@@ -2,15 +2,17 @@
 //! what the core cannot know: whether a lost member is heard without a key, and what the other survivors hear.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster_daemon::control::Failure;
-use duravip_core::{MemberId, RecoveryRefusal};
+use duravip_core::{Event, MemberId, RecoveryRefusal};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::control::{ControlService, stopping};
 use super::{StatusQuery, local};
@@ -19,6 +21,7 @@ use crate::sys;
 
 /// For a connection to the port at which a lost member derives keys.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The answer to [`StatusQuery::Survivor`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,10 +42,12 @@ impl ControlService {
         let snapshot = self.snapshot().await?;
         let lost = snapshot.member.lost_voters().map_err(|refusal| self.explain_refusal(&refusal))?;
         self.ask_survivors(&snapshot, &lost).await?;
-        self.ask_lost(&lost).await?;
+        if let Some(member) = self.find_running(&lost).await {
+            return Err(self.explain_refusal(&RecoveryRefusal::Answers(member)));
+        }
 
-        let lost = self.roster.names(lost);
-        let names = lost.join(" and ");
+        let lost_names = self.roster.names(lost.clone());
+        let names = lost_names.join(" and ");
         let warning = format!(
             "{names} must be off for good, and wiped before booting again: otherwise an address may get two owners"
         );
@@ -53,8 +58,22 @@ impl ControlService {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Recover(sender));
         self.history.record("recover", format!("an operator has declared {names} lost"));
-        receiver.await.map_err(|_| stopping())?.map_err(|refusal| self.explain_refusal(&refusal))?;
-        Ok(json!(Recovered { lost, warning }))
+        let result = tokio::select! {
+            result = receiver => result.map_err(|_| stopping())?,
+            never = self.keep_asking(&lost) => match never {},
+        };
+        result.map_err(|refusal| self.explain_refusal(&refusal))?;
+        Ok(json!(Recovered { lost: lost_names, warning }))
+    }
+
+    /// A lost member may boot while the core waits for the leases.
+    async fn keep_asking(&self, lost: &BTreeSet<MemberId>) -> Infallible {
+        loop {
+            if let Some(member) = self.find_running(lost).await {
+                self.inbox.event(Event::Answered(member));
+            }
+            sleep(ASK_INTERVAL).await;
+        }
     }
 
     pub(super) fn as_survivor(&self, snapshot: &Snapshot) -> Survivor {
@@ -90,15 +109,23 @@ impl ControlService {
     }
 
     /// With certificates, a deleted member has no key for this one after a restart, so no datagram gets an answer.
-    async fn ask_lost(&self, lost: &BTreeSet<MemberId>) -> Result<(), Failure> {
+    async fn find_running(&self, lost: &BTreeSet<MemberId>) -> Option<MemberId> {
+        let mut attempts = JoinSet::new();
         for (member, endpoint) in self.roster.endpoints().into_iter().filter(|(member, _)| lost.contains(member)) {
             // A new member may have been given the address of a lost one.
             let is_reused = self.config.borrow().peers.values().any(|peer| peer.to_string() == endpoint.to_string());
-            if !is_reused && let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await {
-                return Err(self.explain_refusal(&RecoveryRefusal::Answers(member)));
+            if !is_reused {
+                attempts.spawn(async move {
+                    matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await, Ok(Ok(_))).then_some(member)
+                });
             }
         }
-        Ok(())
+        while let Some(attempt) = attempts.join_next().await {
+            if let Ok(Some(member)) = attempt {
+                return Some(member);
+            }
+        }
+        None
     }
 
     fn explain_refusal(&self, refusal: &RecoveryRefusal) -> Failure {
