@@ -113,6 +113,40 @@ fn run(fleet: &mut Fleet, node: &str, command: &str) {
 
 #[test]
 #[ignore = "system tier"]
+fn a_commit_that_darkens_is_not_healthy() {
+    in_own_network(|| {
+        let mut fleet = Fleet::start(1);
+        fleet.start_daemons();
+        let commit = |edit: &str| {
+            fleet.sh(&format!("cd me; eccfg pull; {edit}; eccfg commit --wait -m change 2>&1 || echo status $?"))
+        };
+        let wait_until_safe = || {
+            let show = "eccfg unicast web duravip show 2>&1 || true";
+            wait("the address is served", || fleet.sh(show).contains("safe").then_some(()));
+        };
+        let is_healthy = |said: &str| said.contains("is healthy on") && !said.contains("status 1");
+
+        for (right, wrong) in [("eth0", "eht0"), ("'test'", "'tset'")] {
+            wait_until_safe();
+            let said = commit(&format!("sed -i \"s/{right}/{wrong}/\" default/duravip.toml"));
+            assert!(said.contains("192.0.2.100  unowned") && said.contains("status 1"), "{said}");
+            assert!(!said.contains("is healthy on"), "{said}");
+            let said = commit("echo >> default/duravip.toml");
+            assert!(is_healthy(&said), "this commit has taken nothing: {said}");
+            commit(&format!("sed -i \"s/{wrong}/{right}/\" default/duravip.toml"));
+        }
+
+        wait_until_safe();
+        let said = commit("sed -i s/20s/30s/ default/duravip.toml");
+        assert!(is_healthy(&said), "{said}");
+        let said = commit("echo 'witness = true' >> global/cluster.toml");
+        assert!(said.contains("a running duravip on web refuses the change of witness"), "{said}");
+        assert!(said.contains("requires a restart of duravip") && said.contains("status 1"), "{said}");
+    });
+}
+
+#[test]
+#[ignore = "system tier"]
 fn address_without_a_member_is_a_finding() {
     in_own_network(|| {
         let mut fleet = Fleet::start(1);

@@ -14,6 +14,7 @@ use repos::{Content, Mode, Oid, TreeChange};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::served_addresses::ServedAddresses;
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
@@ -148,6 +149,7 @@ pub(super) async fn deliver(
     if !cx.ui.json() {
         announce(&request, cx)?;
     }
+    let served = if delivery.wait { ServedAddresses::before(&request, client).await } else { Default::default() };
     let mut uploads = Uploads::default();
     let mut contents = HashSet::new();
     let answer = match upload_large(&mut request, client, &mut uploads).await {
@@ -195,6 +197,7 @@ pub(super) async fn deliver(
         cx.ui.json_document(&Committed { answer: &answer, rollouts: &rollouts })?;
     }
     waited?;
+    served.verify(&rollouts, client, until.deadline).await?;
     super::wait::conclude(&rollouts, false, cx)?;
     Ok(0)
 }

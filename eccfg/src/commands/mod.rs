@@ -37,6 +37,7 @@ mod rollback;
 mod rollout;
 mod running;
 mod secret;
+mod served_addresses;
 mod service;
 mod show;
 mod silence;

@@ -1,4 +1,4 @@
-//! Notes a change that leaves a virtual address without a possible owner.
+//! Notes a change that leaves a virtual address without a possible owner, or that DuraVIP uses only after a restart.
 //!
 //! The change is accepted, because the next one may add the member. An address that had no possible owner before is
 //! not noted again: the diagnosis reports it.
@@ -23,10 +23,21 @@ pub(super) fn check(view: &View<'_>, after: &Cluster, collector: &mut Collector)
         return Ok(());
     }
     let Some(before) = former_cluster(view)? else { return Ok(()) };
+    note_witnesses(&before, after, collector);
     for subcluster in affected {
         check_subcluster(view, subcluster, &before, after, collector)?;
     }
     Ok(())
+}
+
+fn note_witnesses(before: &Cluster, after: &Cluster, collector: &mut Collector) {
+    for node in after.nodes.values().filter(|node| node.duravip) {
+        if before.nodes.get(&node.name).is_some_and(|former| former.duravip && former.witness != node.witness) {
+            let message = format!("a running duravip on {} refuses the change of witness", node.name);
+            let hint = "once the node has the commit, run `systemctl restart duravip` there";
+            collector.note(in_repo(GLOBAL, Finding::whole("cluster.toml", message).with_hint(hint)));
+        }
+    }
 }
 
 fn changes_owners(view: &View<'_>, repo: &str) -> bool {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -82,6 +83,7 @@ struct Running {
     check: Check,
     task: AbortHandle,
     state: State,
+    is_decided: Arc<AtomicBool>,
     troubles: Troubles,
 }
 
@@ -119,13 +121,21 @@ impl Checks {
             check: check.clone(),
             schedule: check.owner_grace.map(|grace| Schedule::new(self.holdings.clone(), grace.get())),
             state: Arc::new(Mutex::new(state)),
+            is_decided: Arc::default(),
             troubles: Troubles::default(),
             inbox: inbox.clone(),
             trust: None,
         };
         watch.report();
         let (state, troubles) = (watch.state.clone(), watch.troubles.clone());
-        Running { check: check.clone(), task: self.tasks.spawn(watch.run()), state, troubles }
+        let is_decided = watch.is_decided.clone();
+        Running { check: check.clone(), task: self.tasks.spawn(watch.run()), state, is_decided, troubles }
+    }
+
+    /// The new and edited checks that are still on their way to a first verdict.
+    pub fn undecided(&self) -> Vec<String> {
+        let undecided = self.running.iter().flatten().filter(|(_, check)| !check.is_decided.load(Ordering::Relaxed));
+        undecided.map(|(name, _)| name.clone()).collect()
     }
 
     /// The checks that get no result.
@@ -146,6 +156,8 @@ struct Watch {
     check: Check,
     schedule: Option<Schedule>,
     state: State,
+    /// The state no longer rests on the former check with this name, or on none.
+    is_decided: Arc<AtomicBool>,
     troubles: Troubles,
     inbox: Inbox,
     trust: Trust,
@@ -162,6 +174,7 @@ impl Watch {
             let passing = state != Some(false);
             let Some(result) = self.next_result(passing).await else {
                 in_a_row = 0;
+                self.is_decided.store(true, Ordering::Relaxed);
                 continue;
             };
             in_a_row = if result.is_ok() == passing { 0 } else { in_a_row + 1 };
@@ -176,6 +189,7 @@ impl Watch {
                 self.set(&result);
             }
             self.report();
+            self.is_decided.fetch_or(result.is_ok() || *locked(&self.state) == Some(false), Ordering::Relaxed);
             is_first = false;
         }
     }

@@ -17,8 +17,8 @@ use cluster_daemon::subscription::Reporter;
 use cluster_daemon::telemetry::Exposition;
 use duravip_core::{AdminCommand, AdminReply, Member, MemberId};
 use nix::sys::socket::SockProtocol;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -69,6 +69,19 @@ pub struct ControlService {
     pub troubles: Troubles,
     pub onsets: Arc<Mutex<Onsets>>,
     pub roster: Roster,
+}
+
+/// The answer to `show`, with how far this member has got with its newest configuration. `eccfg commit --wait` reads it.
+#[derive(Debug, Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    overview: Overview,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusal: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_deleted: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    undecided_checks: Vec<String>,
 }
 
 pub(super) fn stopping() -> Failure {
@@ -206,7 +219,13 @@ impl ControlService {
         let of_leader = if status::leads(member) { None } else { self.query_leader(member, &StatusQuery::Show).await };
         Ok(blocking(|| {
             let ownership = of_leader.unwrap_or_else(|| status::show(member, sys::now()));
-            json!(self.overview(&snapshot, ownership))
+            let is_deleted = self.config.borrow().core.successors.is_some();
+            json!(Shown {
+                overview: self.overview(&snapshot, ownership),
+                refusal: self.subscription.problem(),
+                is_deleted,
+                undecided_checks: self.checks.lock().unwrap_or_else(PoisonError::into_inner).undecided(),
+            })
         }))
     }
 

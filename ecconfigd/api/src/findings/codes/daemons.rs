@@ -19,8 +19,8 @@ kinds! {
         .sent_after(60);
     CONFIGURATION_REFUSED = bad("configuration-refused", topic::TARGET,
         "A daemon does not use its newest configuration",
-        "Commit a correction of its document. If the cause was on {NODE}, remove it and run `systemctl reload \
-         {SUBJECT}` there.")
+        "If the message asks for a restart, run `systemctl restart {SUBJECT}` on {NODE}. Otherwise commit a correction \
+         of its document. If the cause was on {NODE}, remove it and run `systemctl reload {SUBJECT}` there.")
         .reported();
     PROGRAM_PANICKED = bad("program-panicked", topic::DAEMONS,
         "A program has met a bug of its own, and may have left work undone",

@@ -1,0 +1,204 @@
+//! Whether a commit has cost virtual addresses their service, for `--wait`.
+//!
+//! A node is healthy once its agent has installed the files. DuraVIP reads them afterwards, and a mistyped check takes
+//! seconds to fail. So the members are asked before the commit, and after it until their answers are stable.
+//!
+//! Only what the commit has changed counts: an address that was not served before is left to the diagnosis.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cluster_api::daemons::duravip::{AddressState, Overview, Vip};
+use cluster_api::{CommandEvent, CommandRequest, NodeHealth, Rollout};
+use cluster_daemon::client::Incoming;
+use serde::Deserialize;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::commit::Request;
+use crate::client::ConfigClient;
+use crate::error::CommandError;
+
+/// The blank keeps the command out of the servers' log and list, like those of the console's pages.
+const SHOW: &str = " duravip show";
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// For how long all has to be well. A daemon reads new files within a fraction of this.
+const WELL_FOR: Duration = Duration::from_secs(1);
+/// For how long an address has to be without service. A move or an election takes less.
+const LOST_FOR: Duration = Duration::from_secs(3);
+/// Thousands of addresses usually fail for one reason.
+const MAX_LINES: usize = 10;
+
+/// A member's answer to `show`. Those of former releases have only the overview.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Answer {
+    #[serde(flatten)]
+    overview: Overview,
+    /// Why the member does not use its newest configuration.
+    refusal: Option<String>,
+    /// That configuration no longer has the member.
+    is_deleted: bool,
+    /// New or edited checks without a verdict.
+    undecided_checks: Vec<String>,
+}
+
+/// The answers by node.
+type Answers = BTreeMap<String, Answer>;
+
+/// What DuraVIP served before a commit.
+#[derive(Debug, Default)]
+pub(super) struct ServedAddresses {
+    before: Answers,
+}
+
+/// What a commit has done to the members at one moment, with a line for each cause.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Well,
+    Undecided(Vec<String>),
+    Lost(Vec<String>),
+    Refused(Vec<String>),
+}
+
+impl ServedAddresses {
+    /// Asks the nodes of the subclusters whose addresses or members a request may change.
+    pub(super) async fn before(request: &Request, client: &ConfigClient) -> Self {
+        let is_read = |path: &str| matches!(path.rsplit('/').next(), Some("duravip.toml" | "cluster.toml"));
+        let mut before = Answers::new();
+        for (repo, part) in &request.repos {
+            if part.changes.iter().any(|change| is_read(&change.request.path)) {
+                let subcluster = (repo != "global").then(|| repo.clone());
+                before.extend(ask(client, subcluster, Vec::new()).await);
+            }
+        }
+        before.retain(|_, answer| !answer.is_deleted);
+        Self { before }
+    }
+
+    /// Fails if the commit has taken the service of an address, or if a member refuses it. The failure of a node takes
+    /// precedence.
+    pub(super) async fn verify(
+        &self,
+        rollouts: &[Rollout],
+        client: &ConfigClient,
+        deadline: Instant,
+    ) -> Result<(), CommandError> {
+        let mut nodes = rollouts.iter().flat_map(|rollout| rollout.nodes.values());
+        if self.before.is_empty() || !nodes.all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)) {
+            return Ok(());
+        }
+        let (mut last, mut since) = (None, Instant::now());
+        loop {
+            let verdict = self.judge(&ask(client, None, self.before.keys().cloned().collect()).await);
+            let kind = Some(std::mem::discriminant(&verdict));
+            if kind != last {
+                (last, since) = (kind, Instant::now());
+            }
+            let is_late = Instant::now() >= deadline;
+            match verdict {
+                Verdict::Well if is_late || since.elapsed() >= WELL_FOR => return Ok(()),
+                Verdict::Lost(lines) if is_late || since.elapsed() >= LOST_FOR => {
+                    let hint = "`duravip explain ADDRESS` on a member says why; `eccfg revert` undoes the commit";
+                    return Err(failure("virtual addresses are no longer served", lines, hint));
+                }
+                Verdict::Refused(lines) => {
+                    let hint = "do what the message says, or undo the commit with `eccfg revert`";
+                    return Err(failure("duravip does not use it", lines, hint));
+                }
+                Verdict::Undecided(lines) if is_late => {
+                    let hint = "`duravip show` on a member shows how it ends";
+                    return Err(failure("it is not known yet whether the virtual addresses are served", lines, hint));
+                }
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    fn judge(&self, answers: &Answers) -> Verdict {
+        if answers.is_empty() {
+            return Verdict::Lost(vec!["no member of DuraVIP answers".to_owned()]);
+        }
+        let (mut refused, mut undecided, mut lost) = (Vec::new(), Vec::new(), Vec::new());
+        let members = || answers.iter().filter(|(_, answer)| !answer.is_deleted);
+        for (node, answer) in members() {
+            let former = self.before.get(node).and_then(|before| before.refusal.as_ref());
+            if let Some(refusal) = answer.refusal.as_ref().filter(|refusal| Some(*refusal) != former) {
+                refused.push(format!("{node}  {refusal}"));
+            }
+            undecided.extend(answer.undecided_checks.iter().map(|check| format!("{node}  tries the check {check}")));
+        }
+
+        // A member that does not hear the leader knows no state, so the best answer counts.
+        let mut missing = &served(self.before.values()) - &served(members().map(|(_, answer)| answer));
+        let mut vips: Vec<&Vip> = members().flat_map(|(_, answer)| &answer.overview.ownership.vips).collect();
+        vips.sort_by_key(|vip| vip.state == AddressState::Unknown);
+        for vip in vips.into_iter().filter(|vip| missing.remove(vip.address.as_str())) {
+            let lines = if vip.state == AddressState::Pending { &mut undecided } else { &mut lost };
+            lines.push(format!("{}  {}", vip.address, vip.state));
+        }
+
+        if !refused.is_empty() {
+            Verdict::Refused(refused)
+        } else if !lost.is_empty() {
+            Verdict::Lost(lost)
+        } else if !undecided.is_empty() {
+            Verdict::Undecided(undecided)
+        } else {
+            Verdict::Well
+        }
+    }
+}
+
+/// The addresses whose clients get an answer.
+fn served<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
+    let vips = answers.flat_map(|answer| &answer.overview.ownership.vips);
+    let is_served = |vip: &&Vip| {
+        let is_doubtful = matches!(
+            vip.state,
+            AddressState::Pending | AddressState::Failing | AddressState::Unreachable | AddressState::Unknown
+        );
+        vip.owner.is_some() && !is_doubtful
+    };
+    vips.filter(is_served).map(|vip| vip.address.as_str()).collect()
+}
+
+fn failure(what: &str, mut lines: Vec<String>, hint: &str) -> CommandError {
+    if lines.len() > MAX_LINES {
+        let more = lines.split_off(MAX_LINES).len();
+        lines.push(format!("and {more} more"));
+    }
+    CommandError::Unhealthy {
+        message: format!("the nodes have the commit, but {what}"),
+        nodes: lines,
+        hint: hint.into(),
+    }
+}
+
+/// The answers that arrive in time. Most nodes run no DuraVIP, and former servers send no commands.
+async fn ask(client: &ConfigClient, subcluster: Option<String>, nodes: Vec<String>) -> Answers {
+    let limit = Some(format!("{}s", ANSWER_TIMEOUT.as_secs()));
+    let request = CommandRequest { command: SHOW.into(), nodes, subcluster, label: None, timeout: limit };
+    let mut answers = Answers::new();
+    let outcome = timeout(2 * ANSWER_TIMEOUT, collect(client, &request, &mut answers)).await;
+    if !matches!(outcome, Ok(Ok(()))) {
+        tracing::debug!(?outcome, "not all members of DuraVIP could be asked");
+    }
+    answers
+}
+
+async fn collect(client: &ConfigClient, request: &CommandRequest, answers: &mut Answers) -> Result<(), CommandError> {
+    let sent = client.send_command(request, false).await?;
+    let mut events = client.command_events(&sent.id);
+    loop {
+        let Incoming::Event(event) = events.next().await? else { continue };
+        if event.event == "end" {
+            return Ok(());
+        }
+        if let Ok(CommandEvent { node, ok: Some(answer), .. }) = serde_json::from_str(&event.data)
+            && let Ok(answer) = serde_json::from_value(answer)
+        {
+            answers.insert(node, answer);
+        }
+    }
+}
