@@ -139,6 +139,8 @@ fn a_commit_that_darkens_is_not_healthy() {
         wait_until_safe();
         let said = commit("sed -i s/20s/30s/ default/duravip.toml");
         assert!(is_healthy(&said), "{said}");
+        let said = commit("sed -i -e '1i plumb = \"route\"' -e s/eth0/lo/ default/duravip.toml");
+        assert!(said.contains("warning: duravip on web: with this plumb"), "{said}");
         let said = commit("echo 'witness = true' >> global/cluster.toml");
         assert!(said.contains("a running duravip on web refuses the change of witness"), "{said}");
         assert!(said.contains("requires a restart of duravip") && said.contains("status 1"), "{said}");

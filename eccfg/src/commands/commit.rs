@@ -197,7 +197,7 @@ pub(super) async fn deliver(
         cx.ui.json_document(&Committed { answer: &answer, rollouts: &rollouts })?;
     }
     waited?;
-    served.verify(&rollouts, client, until.deadline).await?;
+    served.verify(&rollouts, client, until.deadline, cx.ui).await?;
     super::wait::conclude(&rollouts, false, cx)?;
     Ok(0)
 }

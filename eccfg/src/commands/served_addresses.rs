@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::commit::Request;
 use crate::client::ConfigClient;
 use crate::error::CommandError;
+use crate::output::Ui;
 
 /// The blank keeps the command out of the servers' log and list, like those of the console's pages.
 const SHOW: &str = " duravip show";
@@ -83,6 +84,7 @@ impl ServedAddresses {
         rollouts: &[Rollout],
         client: &ConfigClient,
         deadline: Instant,
+        ui: &mut Ui,
     ) -> Result<(), CommandError> {
         let mut nodes = rollouts.iter().flat_map(|rollout| rollout.nodes.values());
         if self.before.is_empty() || !nodes.all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)) {
@@ -90,17 +92,21 @@ impl ServedAddresses {
         }
         let (mut last, mut since) = (None, Instant::now());
         loop {
-            let verdict = self.judge(&ask(client, None, self.before.keys().cloned().collect()).await);
+            let answers = ask(client, None, self.before.keys().cloned().collect()).await;
+            let verdict = self.judge(&answers);
             let kind = Some(std::mem::discriminant(&verdict));
             if kind != last {
                 (last, since) = (kind, Instant::now());
             }
             let is_late = Instant::now() >= deadline;
             match verdict {
-                Verdict::Well if is_late || since.elapsed() >= WELL_FOR => return Ok(()),
+                Verdict::Well if is_late || since.elapsed() >= WELL_FOR => {
+                    self.new_warnings(&answers).into_iter().for_each(|warning| ui.warning(warning));
+                    return Ok(());
+                }
                 Verdict::Lost(lines) if is_late || since.elapsed() >= LOST_FOR => {
                     let hint = "`duravip explain ADDRESS` on a member says why; `eccfg revert` undoes the commit";
-                    return Err(failure("virtual addresses are no longer served", lines, hint));
+                    return Err(failure("virtual addresses are no longer safe", lines, hint));
                 }
                 Verdict::Refused(lines) => {
                     let hint = "do what the message says, or undo the commit with `eccfg revert`";
@@ -113,6 +119,18 @@ impl ServedAddresses {
                 _ => sleep(POLL_INTERVAL).await,
             }
         }
+    }
+
+    /// DuraVIP only warns of what it cannot judge, such as a `plumb` that hides addresses from a routing daemon.
+    fn new_warnings(&self, answers: &Answers) -> Vec<String> {
+        let mut nodes_of: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
+        for (node, answer) in answers.iter().filter(|(_, answer)| !answer.is_deleted) {
+            let former = self.before.get(node).map_or(&[][..], |before| &before.overview.status.warnings);
+            for warning in answer.overview.status.warnings.iter().filter(|warning| !former.contains(warning)) {
+                nodes_of.entry(warning).or_default().push(node);
+            }
+        }
+        nodes_of.into_iter().map(|(warning, nodes)| format!("duravip on {}: {warning}", nodes.join(", "))).collect()
     }
 
     fn judge(&self, answers: &Answers) -> Verdict {
