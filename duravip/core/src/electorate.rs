@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::Spec;
 use crate::ids::MemberId;
 
 /// The current voters and, during a membership change, their successors.
@@ -43,6 +44,11 @@ impl Electorate {
 
     pub fn contains(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.next.as_ref().is_some_and(|next| next.contains(&member))
+    }
+
+    /// Whether most members of a configuration are no voters yet.
+    pub(crate) fn is_outnumbered(&self, spec: &Spec) -> bool {
+        spec.members.keys().filter(|member| !self.contains(**member)).count() * 2 > spec.members.len()
     }
 
     /// All voters, current and future.

@@ -17,7 +17,7 @@ use crate::rules::{Rule, enforced};
 use crate::time::Time;
 
 /// More terms than new members use among themselves before they hear of an existing leader.
-const TERMS_OF_NEW_MEMBERS: u64 = 1_000;
+pub(super) const TERMS_OF_NEW_MEMBERS: u64 = 1_000;
 
 /// A candidate in the pre-vote phase.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -358,9 +358,7 @@ impl Group {
     /// of their own. Its probes find the addresses in use. This leader moves to a higher term, so that they follow it
     /// as soon as they hear it.
     pub(super) fn outrank_new_members(&mut self, now: Time, config: &Config, effects: &mut Vec<Effect>) {
-        let is_new = |member: &&MemberId| !self.table.header.electorate.contains(**member);
-        let are_majority = config.spec.members.keys().filter(is_new).count() * 2 > config.spec.members.len();
-        if are_majority && self.id == GroupId::Cluster {
+        if self.table.header.electorate.is_outnumbered(&config.spec) && self.id == GroupId::Cluster {
             self.on_stale_term(now, self.me, TERMS_OF_NEW_MEMBERS, effects);
         }
     }

@@ -346,17 +346,29 @@ fn new_members_may_start_late() {
     assert!(broken::with(Some(Rule::AwaitNewMajority), || run_growth(2, false).1.is_err()));
 }
 
-/// Two new members elect a leader of their own, because they do not hear the first one yet.
+/// Two new members elect a leader of their own, because the first one is cut off or lacks their keys. It gets the
+/// configuration before they hear it, or just then.
 fn run_new_majority(seed: u64, log: bool) -> (World, Result<(), String>) {
     let mut site = Site::start(seed, 1, log);
     site.world.probes_cross_cuts = true;
     site.world.net.cut = [(0, 1), (1, 0), (0, 2), (2, 0)].into();
-    let owners = site.owners();
+    site.world.checker.undisturbed = site.owners();
+    site.config.spec.rebalance = Rebalance::Manual;
     (1..3).for_each(|node| site.add_or_remove(node));
-    site.roll_out_keeping(owners);
+    site.config.id.commit[0] += 1;
+    site.config.id.revision += u64::from(site.has_revisions);
+    for node in [1, 2] {
+        site.world.configure(node, Arc::new(site.config.clone()));
+        site.world.start(node);
+    }
+    site.world.run_ms(2_000);
+    site.world.configure(0, Arc::new(site.config.clone()));
+    site.world.run_ms(seed / 2 % 2 * 1_000);
     site.world.net.cut.clear();
-    site.world.run_ms(8_000);
-    let result = site.verdict();
+    site.world.run_ms(5_000);
+    let term = |node: usize| site.world.hosts[node].core.as_ref().unwrap().table().version.term;
+    let is_united = (0..3).all(|node| term(node).leader == id(0) && term(node).number > 1_000);
+    let result = if is_united { site.verdict() } else { Err("not all have the table of n1".into()) };
     (site.world, result)
 }
 
