@@ -771,7 +771,9 @@ fn stranded(state: &ClusterState<'_>, units: &[Unit], assignments: &[Assignment]
     let mut stranded = BTreeSet::new();
     for (unit, assignment) in units.iter().zip(assignments).filter(|(unit, _)| unit.addresses.len() > 1) {
         let owner = assignment.owner.and_then(|owner| state.members.iter().find(|member| member.id == owner));
-        let Some(owner) = owner.filter(|owner| owner.liveness == Liveness::Alive) else { continue };
+        // A new leader may not have the owner's report yet.
+        let is_known = |owner: &&MemberStatus<'_>| owner.liveness == Liveness::Alive && owner.report.is_some();
+        let Some(owner) = owner.filter(is_known) else { continue };
         let cannot = |address: &&IpAddr| state.address_eligibility(owner, **address).rank().is_none();
         stranded.extend(unit.addresses.iter().skip(1).filter(cannot));
     }

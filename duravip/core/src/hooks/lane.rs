@@ -130,7 +130,10 @@ impl Lane {
     pub(super) fn rebind(&mut self, mut binding: Binding) {
         let (old, new) = (self.hook(), &binding.hook);
         if old.acquired != new.acquired || old.required != new.required {
+            // An outage lasts until the owner succeeds, or the others would get turns with their old command.
+            let failed = self.outcome.failed.filter(|_| !self.is_idle());
             self.retry();
+            self.outcome.failed = failed;
         }
         // The current tenure still owes its `released`.
         if binding.hook.released.is_none() && self.hook().released.is_some() && !self.is_idle() {

@@ -428,6 +428,23 @@ fn a_check_without_result_only_delays_moves() {
 }
 
 #[test]
+fn followers_stay_while_their_owner_is_unreported() {
+    let mut site = Site::start(1, 5, false);
+    let leader = site.world.hosts[0].core.as_ref().unwrap().leadership().unwrap().leader.0 as usize - 1;
+    let owner = if leader == 2 { 1 } else { 2 };
+    let follower = VipSpec { placement: Placement::Follows(address(owner as u8 + 1)), ..VipSpec::default() };
+    site.config.spec.vips.insert(address(20), follower);
+    site.roll_out();
+    site.world.checker.undisturbed = [(address(20), owner)].into();
+    site.world.net.narrow.extend((0..HOSTS).map(|other| (owner, other)));
+    site.world.kill(leader, true);
+    site.world.run_ms(150);
+    site.world.net.narrow.clear();
+    site.world.run_ms(500);
+    assert_eq!((site.world.verdict(), site.world.owners(address(20))), (Ok(()), vec![owner]));
+}
+
+#[test]
 fn any_member_may_remain_alone() {
     for (seed, last) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {
         let mut site = Site::start(seed, 3, false);

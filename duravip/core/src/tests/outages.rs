@@ -1,5 +1,5 @@
 //! An operator's work by seed while the provider's API is down. The invariant: the address comes to rest on the member
-//! to which the provider points, and no member gets more than one turn for each command.
+//! to which the provider points, and no other member gets two full turns for one command.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ struct Cloud {
     world: World,
     config: Config,
     hook: HookSpec,
+    counted_runs: usize,
 }
 
 impl Cloud {
@@ -32,7 +33,7 @@ impl Cloud {
         (0..members).for_each(|node| world.start(node));
         world.run_ms(6_000);
         world.provider.refused.extend(0..members);
-        Self { world, config, hook }
+        Self { counted_runs: world.provider.runs.len(), world, config, hook }
     }
 
     /// The host to which the provider points.
@@ -84,8 +85,8 @@ impl Cloud {
         self.command(AdminCommand::Drain(self.world.hosts[self.home()].id));
     }
 
-    /// The attempts of other members since the last call, once the addresses rest at home.
-    fn attempts_until_rest(&mut self) -> Result<usize, String> {
+    /// The attempts of each other member that has had a turn since the last call, once the addresses rest at home.
+    fn attempts_until_rest(&mut self) -> Result<Vec<u32>, String> {
         let home = self.home();
         self.world.run_ms(SETTLE_MS);
         for last in [1, 2] {
@@ -98,12 +99,13 @@ impl Cloud {
         self.world.run_ms(REST_MS);
         self.world.checker.undisturbed.clear();
         self.world.verdict()?;
-        let runs = self.world.provider.runs.iter().filter(|(at_us, ..)| self.is_recent(*at_us));
-        Ok(runs.filter(|(_, node, run)| *node != home && run.event == HookEvent::Acquired).count())
-    }
-
-    fn is_recent(&self, at_us: u64) -> bool {
-        at_us + (SETTLE_MS + REST_MS + 1_000) * 1000 > self.world.now_us
+        let mut attempts = vec![0; self.world.hosts.len()];
+        for (_, node, run) in &self.world.provider.runs[self.counted_runs..] {
+            attempts[*node] += u32::from(*node != home && run.event == HookEvent::Acquired);
+        }
+        self.counted_runs = self.world.provider.runs.len();
+        attempts.retain(|count| *count > 0);
+        Ok(attempts)
     }
 }
 
@@ -111,12 +113,13 @@ fn run(seed: u64, log: bool) -> (World, Result<(), String>) {
     let released = seed.is_multiple_of(3).then(Vec::new);
     let mut cloud = Cloud::start(seed, HookSpec { before_release: None, released, ..required() }, log);
     let work = [Cloud::edit_command, Cloud::rename_hook, Cloud::prefer_other, Cloud::move_to_other, Cloud::drain_home];
-    let one_turn_each = (cloud.world.hosts.len() - 1) * cloud.hook.attempts as usize;
+    // A pinned or preferred member may interrupt the turn of another one, which then begins anew.
+    let two_turns = 2 * cloud.hook.attempts;
     let result = (0..3).try_for_each(|_| {
         let choice = cloud.world.range(0, work.len() as u64) as usize;
         work[choice](&mut cloud);
         match cloud.attempts_until_rest() {
-            Ok(attempts) if attempts <= one_turn_each => Ok(()),
+            Ok(attempts) if attempts.iter().all(|count| *count < two_turns) => Ok(()),
             outcome => Err(format!("after work {choice}: {outcome:?}")),
         }
     });
@@ -143,17 +146,18 @@ fn only_the_wanted_owners_get_a_turn() {
     let cases = [
         (Cloud::edit_command as fn(&mut Cloud), 0),
         (Cloud::rename_hook, 0),
-        (Cloud::prefer_other, 3),
-        (Cloud::move_to_other, 3),
-        (Cloud::drain_home, 6),
+        (Cloud::prefer_other, 1),
+        (Cloud::move_to_other, 1),
+        (Cloud::drain_home, 2),
     ];
-    for (number, (work, attempts)) in cases.into_iter().enumerate() {
+    for (number, (work, turns)) in cases.into_iter().enumerate() {
+        let attempts = vec![3; turns];
         let outcome = || {
             let mut cloud = plain_cloud();
             work(&mut cloud);
             cloud.attempts_until_rest()
         };
-        assert_eq!(outcome(), Ok(attempts), "case {number}");
+        assert_eq!(outcome(), Ok(attempts.clone()), "case {number}");
         assert_ne!(broken::with(Some(Rule::RestAtLastSuccess), outcome), Ok(attempts), "case {number}");
     }
 }
@@ -164,7 +168,7 @@ fn a_move_leaves_a_broken_hook() {
     let home = cloud.home();
     cloud.world.provider.refused = [home].into();
     cloud.edit_command();
-    assert_eq!(cloud.attempts_until_rest(), Ok(0));
+    assert_eq!(cloud.attempts_until_rest(), Ok(Vec::new()));
     cloud.move_to_other();
     cloud.world.run_ms(3_000);
     assert_ne!(cloud.home(), home);
