@@ -9,15 +9,11 @@ use std::time::Duration;
 use super::durable::VoteRequest;
 use super::{Effect, Group, Leader, Pace, Promise, Role};
 use crate::action::Notice;
-use crate::config::Config;
 use crate::electorate::Electorate;
 use crate::ids::{Incarnation, MemberId, Term, Version};
-use crate::message::{Candidacy, GroupId, GroupMessage, VoteRejection};
+use crate::message::{Candidacy, GroupMessage, VoteRejection};
 use crate::rules::{Rule, enforced};
 use crate::time::Time;
-
-/// More terms than new members use among themselves before they hear of an existing leader.
-pub(super) const TERMS_OF_NEW_MEMBERS: u64 = 1_000;
 
 /// A candidate in the pre-vote phase.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -352,15 +348,6 @@ impl Group {
         self.pace = Pace::default();
         self.yields_until = Time::ZERO;
         effects.push(Effect::Notice(Notice::Leading(term)));
-    }
-
-    /// New members that are a majority cannot tell their first start from that of the cluster, and may elect a leader
-    /// of their own. Its probes find the addresses in use. This leader moves to a higher term, so that they follow it
-    /// as soon as they hear it.
-    pub(super) fn outrank_new_members(&mut self, now: Time, config: &Config, effects: &mut Vec<Effect>) {
-        if self.table.header.electorate.is_outnumbered(&config.spec) && self.id == GroupId::Cluster {
-            self.on_stale_term(now, self.me, TERMS_OF_NEW_MEMBERS, effects);
-        }
     }
 
     /// A member has left this leader's term behind: it voted in a higher term that no candidate won, and only

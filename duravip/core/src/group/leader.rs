@@ -398,7 +398,6 @@ impl Group {
         // A single member is its own quorum.
         self.advance_commit(now);
         self.send_heartbeat_if_due(now, effects);
-        self.outrank_new_members(now, local.config, effects);
         self.step_down_if_removed(effects);
         self.step_down_if_unheard(now, effects);
         if local.config.external_witness || self.is_retiring {

@@ -378,11 +378,6 @@ impl Group {
         if heartbeat.term.leader != from || self.depose_if_superseded(heartbeat.term, effects) {
             return;
         }
-        // New members have elected it among themselves. If it learnt this term, it would run in a higher one.
-        let is_rival = self.leadership().is_some_and(|own| own.leader != from && heartbeat.term.number <= own.number);
-        if is_rival && !self.table.header.electorate.contains(from) {
-            return;
-        }
         if heartbeat.term.number < self.term && enforced(Rule::RejectStaleTerm) {
             effects.push(Effect::Send(from, GroupMessage::StaleTerm { term: self.term }));
             return;

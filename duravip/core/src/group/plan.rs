@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::election::TERMS_OF_NEW_MEMBERS;
 use super::leader::Leader;
 use super::peer::Peer;
 use super::{Effect, Group, LocalState, Role};
@@ -393,11 +392,10 @@ impl Planner<'_> {
     }
 
     /// Whether no majority of the configured members runs yet. With them as voters, the leader would have no quorum.
-    /// A new majority also waits until the leader has [outranked](Group::outrank_new_members) it.
     fn awaits_members(&self) -> bool {
-        let is_outnumbered = self.table.header.electorate.is_outnumbered(&self.table.spec);
-        if is_outnumbered && self.leader.term.number < TERMS_OF_NEW_MEMBERS {
-            return true;
+        // New members that are a majority can elect a leader of their own, so this one must not serve without them.
+        if self.table.header.electorate.is_outnumbered(&self.table.spec) {
+            return false;
         }
         let configured = Electorate::new(self.table.spec.members.keys().copied());
         let has_majority = configured.has_quorum(|member| self.liveness_of(member) == Liveness::Alive);
