@@ -5,6 +5,7 @@
 
 pub mod audit;
 pub mod backoff;
+pub mod changes;
 pub mod columns;
 pub mod error;
 pub mod names;

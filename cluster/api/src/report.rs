@@ -32,6 +32,38 @@ pub struct Report {
     /// The unconfirmed revisions that the node has rolled back by itself.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub went_back: Vec<RolledBack>,
+    /// Present while the services do not all run the same revisions, or some have not recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial: Option<Partial>,
+}
+
+/// What a node runs that has only a part of a target.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Partial {
+    /// The revisions of all other services, by repository.
+    pub revisions: BTreeMap<String, Head>,
+    /// The services that have failed or wait, by name. `working copy` stands for what the daemons read.
+    pub held: BTreeMap<String, HeldService>,
+}
+
+/// A service that does not run the revisions of the others, or has not recovered.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct HeldService {
+    /// The revisions that its files came from, by repository. Empty if it was never installed.
+    pub runs: BTreeMap<String, Head>,
+    /// The failed service that it waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub behind: Option<String>,
+    /// The cause, if it has failed itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<NodeFailure>,
+    /// The message of that failure.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 /// A revision that a node has rolled back by itself.

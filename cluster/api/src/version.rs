@@ -83,6 +83,9 @@ pub enum Feature {
     LostSecrets,
     /// Values of secrets that are not text, and `secret()` in a `vars.yml`.
     SecretForms,
+    /// Updates and reverts for each service, the key `partial` of `.rollout.toml`, and the route that says which commit
+    /// changes which service.
+    PartialUpdates,
 }
 
 impl Feature {
@@ -114,7 +117,11 @@ impl Feature {
             | Self::RequiredHooks
             | Self::LogRetention
             | Self::ClusterBlocks => 3,
-            Self::DuravipRecovery | Self::TypedReports | Self::LostSecrets | Self::SecretForms => 4,
+            Self::DuravipRecovery
+            | Self::TypedReports
+            | Self::LostSecrets
+            | Self::SecretForms
+            | Self::PartialUpdates => 4,
         }
     }
 }

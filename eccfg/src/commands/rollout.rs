@@ -131,8 +131,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     }
     if !cx.ui.json() {
-        for Stop { revision, reason } in &stops {
+        for Stop { revision, reason, author } in &stops {
             cx.ui.line(format!("Revision {revision} of {repo} was stopped and reverted: {}", one_line(reason)))?;
+            if !author.is_empty() {
+                cx.ui.line(format!("  It is a commit of {}", one_line(author)))?;
+            }
         }
     }
     Ok(0)

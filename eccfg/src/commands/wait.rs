@@ -22,6 +22,9 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 /// (`autoupdate = false`) are not waited for. Where nodes get revisions in rings (`.rollout.toml`), this waits for the
 /// rings that have begun, and says what is still to come, unless you ask for all rings.
 ///
+/// With REV, only the services count that this revision changes. Without it, a node counts only if none of its services
+/// has failed.
+///
 /// Exits with 0 if all are healthy; with 1 if a node has failed, is silent or did not finish in time, and names
 /// it with the reason.
 #[derive(clap::Args, Debug)]
@@ -47,6 +50,8 @@ pub struct Args {
 #[derive(Clone, Copy, Debug)]
 pub struct Until {
     all_rings: bool,
+    /// Also the failure of a service counts that the revision does not change.
+    judges_whole_nodes: bool,
     pub deadline: Instant,
 }
 
@@ -55,7 +60,7 @@ impl Until {
         // Holds may take hours.
         let default = if all_rings { "1d" } else { DEFAULT_TIMEOUT };
         let timeout = timeout.unwrap_or_else(|| default.parse().expect("the default is a duration"));
-        Until { all_rings, deadline: Instant::now() + timeout.get() }
+        Until { all_rings, judges_whole_nodes: false, deadline: Instant::now() + timeout.get() }
     }
 
     fn is_reached(self, rollout: &Rollout) -> bool {
@@ -77,11 +82,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = cx.working_copy_if_any()?;
     let repo = cx.repo_or_outer(args.repo.as_deref(), wc.as_ref());
     let client = cx.connect(wc.as_ref(), Access::Read).await?;
+    let until = Until { judges_whole_nodes: revision.is_none(), ..Until::new(args.all_rings, args.timeout) };
     let revision = match revision {
         Some(revision) => revision,
         None => RevisionSpec::Number(client.head(&repo).await?.revision),
     };
-    let rollout = until_done(&client, &repo, &revision, Until::new(args.all_rings, args.timeout), cx).await?;
+    let rollout = until_done(&client, &repo, &revision, until, cx).await?;
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
@@ -110,8 +116,16 @@ pub async fn until_done(
             }
             Ok(Ok(Incoming::Event(event))) => event,
         };
-        let rollout: Rollout = serde_json::from_str(&event.data)
+        let mut rollout: Rollout = serde_json::from_str(&event.data)
             .map_err(|error| CommandError::caused_by("the server's answer cannot be read", error))?;
+        if until.judges_whole_nodes {
+            for node in rollout.nodes.values_mut().filter(|node| node.failure.is_some()) {
+                // The last warning of a healthy node says the same as its reason.
+                if std::mem::replace(&mut node.state, NodeHealth::Failed) == NodeHealth::Healthy {
+                    node.warnings.pop();
+                }
+            }
+        }
         print_ended(newest.as_ref(), &rollout, cx)?;
         newest = Some(rollout);
     }
@@ -157,6 +171,9 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
             let why = waiting.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
             return Err(CommandError::failed(format!("revision {revision} of {repo} waits{why}"))
                 .or_hint("`eccfg rollout` shows the nodes"));
+        } else if count == 0 && by_hand > 0 && has_rings_to_come(rollout) {
+            cx.ui.note("the nodes of the rings that have begun are updated by hand");
+            note_to_come(rollout, cx);
         } else if count == 0 && by_hand > 0 {
             cx.ui.note(format!("every node that follows {repo} is updated by hand"));
         } else if count == 0 {

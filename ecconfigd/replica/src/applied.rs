@@ -6,10 +6,10 @@
 
 mod evidence;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::report::Report;
+use cluster_api::report::{HeldService, Report};
 use cluster_api::units::HumanDuration;
 use cluster_api::version;
 use cluster_api::{
@@ -19,7 +19,7 @@ use cluster_api::{
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use self::evidence::Evidence;
+use self::evidence::{Evidence, failed_step};
 use crate::entry::{NodeName, ReportRecord};
 pub use cluster_api::text::printable;
 
@@ -136,6 +136,52 @@ impl Agent {
     /// The revisions that the node's services have accepted last. Empty if that is not known.
     pub fn runs(&self) -> &BTreeMap<String, Head> {
         &self.evidence.runs
+    }
+
+    /// The revisions that the files of one service came from. Empty if that is not known.
+    pub fn runs_of(&self, service: &str) -> &BTreeMap<String, Head> {
+        match &self.evidence.partial {
+            Some(partial) => partial.held.get(service).map_or(&partial.revisions, |held| &held.runs),
+            None => self.runs(),
+        }
+    }
+
+    /// The services that have failed or wait, if the node has failed and all others have the revisions that it has tried.
+    pub fn held(&self) -> Option<&BTreeMap<String, HeldService>> {
+        let report = self.report.as_ref().filter(|report| failure(report).is_some())?;
+        let partial = self.evidence.partial.as_ref().filter(|partial| partial.revisions == report.repos)?;
+        // A failure of the whole node, such as a full disk, may follow that of a service.
+        let failed = self.evidence.failure.as_ref()?.service.as_ref()?;
+        partial.held.contains_key(failed).then_some(&partial.held)
+    }
+
+    /// Whether the failure is that of a service which is held, at this target or at an earlier one.
+    pub(crate) fn has_failed_with_held_service(&self) -> bool {
+        let failed = self.evidence.failure.as_ref().and_then(|failure| failure.service.as_ref());
+        failed.zip(self.evidence.partial.as_ref()).is_some_and(|(failed, partial)| partial.held.contains_key(failed))
+    }
+
+    /// Why one of the held services has failed, as a cause and in a line.
+    pub fn failure_of(&self, service: &str) -> Option<(NodeFailure, String)> {
+        let held = self.held()?.get(service)?;
+        Some((held.failure.clone()?, held.reason.clone()))
+    }
+
+    pub fn failed_services(&self) -> BTreeSet<String> {
+        match self.held() {
+            Some(held) => held.iter().filter(|(_, held)| held.behind.is_none()).map(|(name, _)| name.clone()).collect(),
+            None => self.failure().and_then(|failure| failure.service).into_iter().collect(),
+        }
+    }
+
+    /// Names the services that have failed and their steps, and quotes no output.
+    pub(crate) fn summary(&self) -> Option<String> {
+        let report = self.report.as_ref()?;
+        let mut parts = Vec::new();
+        for service in self.failed_services() {
+            parts.push(format!("{} of {service} failed", failed_step(report, &service).unwrap_or("the update")));
+        }
+        (!parts.is_empty()).then(|| parts.join(", "))
     }
 
     /// The revisions that the newest report is about.

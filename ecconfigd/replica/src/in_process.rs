@@ -133,10 +133,8 @@ impl Leader {
                 Some(Work::Propose(ops)) => self.apply(ops, Vec::new())?,
                 Some(Work::Commit(request)) => {
                     if let Err(error) = self.request(&request) {
-                        self.apply(
-                            record_obstacle(&view, &request, error.to_string()).into_iter().collect(),
-                            Vec::new(),
-                        )?;
+                        let op = record_obstacle(&self.state, &view, &request, error.to_string())?;
+                        self.apply(op.into_iter().collect(), Vec::new())?;
                     }
                 }
             }

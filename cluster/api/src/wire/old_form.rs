@@ -224,8 +224,15 @@ impl Report {
         let went_back =
             progress.went_back().into_iter().map(|(repo, revision)| RolledBack { repo, revision }).collect();
         progress.steps.retain(|step| !step.is_old_form());
-        let mut report =
-            Self { progress, declarations, runs: BTreeMap::new(), services: BTreeMap::new(), failure: None, went_back };
+        let mut report = Self {
+            progress,
+            declarations,
+            runs: BTreeMap::new(),
+            services: BTreeMap::new(),
+            failure: None,
+            went_back,
+            partial: None,
+        };
         for fact in facts {
             match fact {
                 Fact::Runs(heads) => report.runs = heads,

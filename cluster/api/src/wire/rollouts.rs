@@ -254,7 +254,8 @@ pub struct RolloutNode {
     /// A line for each service that is failing, or whose steps were skipped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Why the node has failed. If it blames another revision, that one blocks this one.
+    /// Why the node has failed. If it blames another revision, that one blocks this one. If `state` is `healthy`, the
+    /// failure is that of a service which this revision does not change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<NodeFailure>,
 }

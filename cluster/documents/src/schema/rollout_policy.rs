@@ -24,6 +24,7 @@ const MAX_RINGS: usize = 100;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawPolicy {
+    partial: Option<bool>,
     ring: Option<Vec<RawRing>>,
 }
 
@@ -43,8 +44,10 @@ struct RawRing {
 /// The rings of a subcluster, in their order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RolloutPolicy {
-    /// Not empty.
+    /// Empty only if the file has nothing but `partial`.
     pub rings: Vec<Ring>,
+    /// Whether services are updated and reverted one by one. Absent: the default of the repository.
+    pub partial: Option<bool>,
 }
 
 /// Nodes that get a revision together.
@@ -83,6 +86,7 @@ impl RolloutPolicy {
         let document = Document::parse(FILE, data)?;
         let anchor = Location { file: document.file.clone(), at: Position::START };
         let raw: RawPolicy = decode(&document.root, &anchor)?;
+        let partial = raw.partial;
         let raw = raw.ring.unwrap_or_default();
         let mut findings = Findings::new();
         let mut refuse = |path: &KeyPath, message: String, hint: &str| {
@@ -90,7 +94,7 @@ impl RolloutPolicy {
             findings.push(Finding::at_location(&location, message).with_key(path).with_hint(hint));
         };
         let root = KeyPath::keys(["ring"]);
-        if raw.is_empty() {
+        if raw.is_empty() && partial.is_none() {
             refuse(&root, "there is no [[ring]]".into(), "without the file, all nodes get a revision at once");
         }
         if raw.len() > MAX_RINGS {
@@ -128,7 +132,7 @@ impl RolloutPolicy {
             }
             rings.push(ring);
         }
-        findings.into_result(Self { rings })
+        findings.into_result(Self { rings, partial })
     }
 }
 

@@ -195,8 +195,18 @@ fn check_rollout_policy(
         return Ok(());
     }
     let data = proposal.repos[repo].files.read(rollout_policy::FILE)?;
-    let findings = data.and_then(|data| RolloutPolicy::parse(&data).err()).unwrap_or_default();
-    findings.into_iter().for_each(|finding| collector.add(in_repo(repo, finding)));
+    match data.map(|data| RolloutPolicy::parse(&data)) {
+        Some(Err(findings)) => findings.into_iter().for_each(|finding| collector.add(in_repo(repo, finding))),
+        // A released server would ignore the whole file, and its rings with it.
+        Some(Ok(policy))
+            if policy.partial.is_some() && proposal.version.version < Feature::PartialUpdates.version() =>
+        {
+            let needed = Feature::PartialUpdates.version();
+            let message = format!("the key partial needs cluster version {needed}");
+            collector.add(whole(&message).with_hint("`eccfg cluster version` shows what the cluster waits for"));
+        }
+        _ => {}
+    }
     let (needed, now) = (Feature::Rollouts.version(), &proposal.version);
     if now.version < needed {
         let message =

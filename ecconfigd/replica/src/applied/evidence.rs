@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use cluster_api::changes::WORKING_COPY;
 use cluster_api::names::item_name_error;
-use cluster_api::report::Report;
+use cluster_api::report::{Partial, Report};
 use cluster_api::text::printable;
 use cluster_api::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
 
@@ -20,18 +21,19 @@ pub(super) struct Evidence {
     pub(super) services: BTreeMap<String, ServiceState>,
     pub(super) failure: Option<NodeFailure>,
     pub(super) installs: Vec<String>,
+    pub(super) partial: Option<Partial>,
 }
 
 impl Evidence {
     pub(super) fn of(whole: &Report) -> Evidence {
         let report = &whole.progress;
-        let is_name = |name: &String| item_name_error(name).is_none();
         let line = |text: Option<String>| text.as_deref().map(first_line);
         let mut evidence = Evidence {
             runs: whole.runs.clone(),
             services: BTreeMap::new(),
             failure: whole.failure.clone().or_else(|| failed_command(report)),
             installs: whole.declarations.directories().into_iter().map(printable).collect(),
+            partial: whole.partial.clone().filter(|_| report.state != ReportState::Healthy).map(harmless_partial),
         };
         for (name, mut state) in whole.services.clone().into_iter().filter(|(name, _)| is_name(name)) {
             state.skipped.retain(|step| COMMANDS.contains(&step.as_str()));
@@ -44,12 +46,7 @@ impl Evidence {
         if report.state == ReportState::Healthy {
             (evidence.runs, evidence.failure) = (report.repos.clone(), None);
         }
-        evidence.failure = evidence.failure.map(|NodeFailure { cause, service, path, .. }| NodeFailure {
-            cause,
-            service: service.filter(is_name),
-            path: line(path),
-            blamed: None,
-        });
+        evidence.failure = evidence.failure.map(harmless_failure);
         evidence
     }
 
@@ -60,6 +57,32 @@ impl Evidence {
             && self.runs.get(repo).is_some_and(|head| head.revision >= revision)
             && !matches!(cause, Some(FailureCause::RollbackFailed | FailureCause::WentBack))
     }
+}
+
+fn is_name(name: &str) -> bool {
+    item_name_error(name).is_none()
+}
+
+fn harmless_failure(NodeFailure { cause, service, path, .. }: NodeFailure) -> NodeFailure {
+    let service = service.filter(|name| is_name(name));
+    NodeFailure { cause, service, path: path.as_deref().map(first_line), blamed: None }
+}
+
+fn harmless_partial(mut partial: Partial) -> Partial {
+    let is_known = |name: &String| is_name(name) || name == WORKING_COPY;
+    partial.held.retain(|name, _| is_known(name));
+    for service in partial.held.values_mut() {
+        service.behind = service.behind.take().filter(is_known);
+        service.failure = service.failure.take().map(harmless_failure);
+        service.reason = first_line(&service.reason);
+    }
+    partial
+}
+
+/// The step of a service that has failed first.
+pub(super) fn failed_step<'a>(report: &'a NodeReport, service: &str) -> Option<&'a str> {
+    let mut steps = report.steps.iter().filter(|step| !step.ok && step.service == service);
+    steps.find(|step| COMMANDS.contains(&step.step.as_str()) || step.step == "health").map(|step| step.step.as_str())
 }
 
 fn failed_command(report: &NodeReport) -> Option<NodeFailure> {

@@ -1,27 +1,29 @@
-//! What single revisions do to the plans of nodes: which one a failure is attributed to, and which one no node uses.
+//! What single revisions do to the plans of nodes: which services they change, which one a failure is attributed to,
+//! and which one no node uses.
 //!
 //! Comparing plans may render templates, and clients that follow a revision ask ten times a second. So the results are
 //! remembered for as long as the nodes declare the same services. All of it blocks.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::Hash;
 use std::sync::{Arc, Mutex};
 
+use cluster_api::changes::{ChangesRequest, CommitEffect, NodeChanges};
 use cluster_api::spec::Declarations;
 use cluster_api::sync::locked;
-use cluster_api::{BlamedRevision, FailureCause, NodeFailure};
+use cluster_api::version::Feature;
+use cluster_api::{BlamedRevision, FailureCause, NodeFailure, NodeHealth, RolloutNode};
 use repos::Oid;
 
 use super::Core;
 use crate::applied::Agent;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
 use crate::state::View;
 
-/// Revisions of each repository among which one is blamed. A node that follows its target fails at the first.
-const SEARCHED: u64 = 100;
-/// Results of each kind, enough for several whole searches. With one more, all are forgotten.
-const REMEMBERED: usize = 1024;
+/// Results of each kind, enough for the waiting revisions of several nodes. With one more, all are forgotten.
+const REMEMBERED: usize = 20_000;
 
 #[derive(Clone, Copy)]
 pub struct Effects<'a> {
@@ -35,47 +37,121 @@ impl Core {
 }
 
 impl Effects<'_> {
-    /// Attributes a node's failure to the first revision that it does not run and that changes the plan of the failed
-    /// service, or of any service if the agent names none.
-    pub fn blame(self, node: &NodeRecord, agent: &Agent, failure: NodeFailure) -> NodeFailure {
-        // A report may name revisions that a restore has lost. The failure is true all the same.
-        NodeFailure { blamed: self.first_change(node, agent, &failure).unwrap_or_default(), ..failure }
+    /// Says which commits change which services of a node.
+    pub fn changes(self, node: &NodeRecord, request: &ChangesRequest) -> Result<NodeChanges> {
+        self.core.replicated().require(Feature::PartialUpdates)?;
+        let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
+        rollout::node_changes(self.core.replicated().state(), &self.core.view(), node, request, compare)
     }
 
-    fn first_change(self, node: &NodeRecord, agent: &Agent, failure: &NodeFailure) -> Result<Option<BlamedRevision>> {
+    fn commit_effects(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Option<Vec<CommitEffect>>> {
+        let compare = |before: &Heads, after: &Heads| self.changed_services(node, before, after);
+        rollout::commit_effects(self.core.replicated().state(), &self.core.view(), from, to, compare)
+    }
+
+    fn changed_services(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
+        let view = self.core.view();
+        let key = (node.name.clone(), from.clone(), to.clone());
+        self.core.inner.effects.services.get(&view, key, || rollout::changed_services(&view, node, from, to))
+    }
+
+    /// Judges a revision on a failed node by the services that it changes. The failure of another service is a warning.
+    pub fn judge_revision(
+        self,
+        record: &NodeRecord,
+        agent: &Agent,
+        repo: &RepoName,
+        revision: u64,
+        mut node: RolloutNode,
+    ) -> RolloutNode {
+        let Some(mut failure) = node.failure.take() else { return node };
+        // A report may name revisions that a restore has lost. The failure is true all the same.
+        if let Ok(Some(blockers)) = self.blockers(record, agent, repo, revision) {
+            if blockers.is_empty() {
+                node.state = NodeHealth::Healthy;
+                node.warnings.push(format!("another change has failed: {}", node.reason.as_deref().unwrap_or("")));
+            } else if let Some((other, reason)) = blockers.first().and_then(|service| agent.failure_of(service)) {
+                failure = other;
+                node.reason = Some(reason);
+            }
+        }
+        RolloutNode { failure: Some(self.blame(record, agent, failure)), ..node }
+    }
+
+    /// Returns the failed services that keep a revision from a node. `None` if the node's failure is not limited to some.
+    fn blockers(
+        self,
+        node: &NodeRecord,
+        agent: &Agent,
+        repo: &RepoName,
+        revision: u64,
+    ) -> Result<Option<BTreeSet<String>>> {
+        let (Some(held), Some(tried)) = (agent.held(), agent.tried()) else { return Ok(None) };
+        let Some(mut to) = rollout::heads_of(node, tried).filter(|_| revision > 0) else { return Ok(None) };
+        to.insert(repo.clone(), self.head_at(repo, revision)?);
+        let mut from = to.clone();
+        from.insert(repo.clone(), self.head_at(repo, revision - 1)?);
+        // A commit to both repositories is judged as a whole.
+        for (other, part) in self.core.replicated().state().parts(repo, revision)? {
+            if let Some(head) = to.get_mut(&other) {
+                *head = part;
+                from.insert(other.clone(), self.head_at(&other, part.revision - 1)?);
+            }
+        }
+        let changed = self.changed_services(node, &from, &to)?;
+        let mut blockers = BTreeSet::new();
+        for (name, service) in held {
+            let lacks_it = service.runs.get(repo.as_str()).is_none_or(|head| head.revision < revision);
+            if changed.contains(name) && (lacks_it || Some(&service.runs) == agent.tried()) {
+                blockers.insert(service.behind.clone().unwrap_or_else(|| name.clone()));
+            }
+        }
+        Ok(Some(blockers))
+    }
+
+    /// Attributes a node's failure to the first revision that the failed service does not run, that changes its plan,
+    /// and that can be reverted. If the agent names no service, any service counts.
+    pub fn blame(self, node: &NodeRecord, agent: &Agent, failure: NodeFailure) -> NodeFailure {
+        // A report may name revisions that a restore has lost. The failure is true all the same.
+        NodeFailure { blamed: self.blamed(node, agent, &failure).unwrap_or_default(), ..failure }
+    }
+
+    fn blamed(self, node: &NodeRecord, agent: &Agent, failure: &NodeFailure) -> Result<Option<BlamedRevision>> {
         let is_of_machine =
             matches!(failure.cause, FailureCause::DiskFull | FailureCause::DiskReadOnly | FailureCause::Other);
         if is_of_machine && failure.service.is_none() {
             return Ok(None);
         }
-        let (view, state) = (self.core.view(), &self.core.inner.proposer.state);
-        let (mut from, mut candidates) = (Heads::new(), Vec::new());
-        for repo in [node.subcluster.clone(), RepoName::global()] {
-            let tried = agent.tried().and_then(|heads| heads.get(repo.as_str()));
-            let Some((runs, tried)) = agent.runs().get(repo.as_str()).zip(tried) else { return Ok(None) };
-            from.insert(repo.clone(), self.head_at(&repo, runs.revision)?);
-            if runs.revision < tried.revision {
-                let mut time_ms = 0;
-                for record in state.revisions(&repo, runs.revision + 1, tried.revision.min(runs.revision + SEARCHED))? {
-                    // The clocks of leaders differ, and must not reorder the revisions of one repository.
-                    time_ms = record.time_ms.max(time_ms);
-                    candidates.push((time_ms, record));
-                }
+        let runs = failure.service.as_ref().map_or(agent.runs(), |service| agent.runs_of(service));
+        let tried = agent.tried().and_then(|tried| rollout::heads_of(node, tried));
+        let Some((from, to)) = rollout::heads_of(node, runs).zip(tried) else { return Ok(None) };
+        let view = self.core.view();
+        let newest = view.target_heads(&node.subcluster);
+        let key = (node.name.clone(), failure.service.clone(), [from.clone(), to.clone(), newest]);
+        let find = || self.first_revertible(node, failure.service.as_deref(), &from, &to);
+        self.core.inner.effects.blamed.get(&view, key, find)
+    }
+
+    fn first_revertible(
+        self,
+        node: &NodeRecord,
+        service: Option<&str>,
+        from: &Heads,
+        to: &Heads,
+    ) -> Result<Option<BlamedRevision>> {
+        let mut effects = self.commit_effects(node, from, to)?.unwrap_or_default();
+        effects.retain(|effect| service.map_or(!effect.services.is_empty(), |name| effect.services.contains(name)));
+        let mut first = None;
+        for part in effects.into_iter().flat_map(|effect| effect.parts).filter(|part| part.undone.is_none()) {
+            let repo = part.repo.parse().map_err(Error::internal)?;
+            let blamed = BlamedRevision { repo: part.repo, revision: part.revision };
+            // Where later commits have changed the same lines, those have to be reverted first.
+            if rollout::can_revert(self.core.replicated().state(), &self.core.view(), &repo, part.revision)? {
+                return Ok(Some(blamed));
             }
+            first.get_or_insert(blamed);
         }
-        candidates.sort_by_key(|(time_ms, _)| *time_ms);
-        for (_, record) in candidates {
-            let mut to = from.clone();
-            to.insert(record.repo.clone(), Head { revision: record.revision, commit: record.commit });
-            let find = || rollout::find_witnesses(&view, &node.subcluster, &from, &to).map(Arc::new);
-            let witnesses = self.core.inner.effects.witnesses.get(&view, (&from, &to), find)?;
-            let mut changed = witnesses.iter().filter(|(_, nodes)| nodes.contains(&node.name));
-            if changed.any(|(service, _)| failure.service.as_ref().is_none_or(|failed| failed == service)) {
-                return Ok(Some(BlamedRevision { repo: record.repo.to_string(), revision: record.revision }));
-            }
-            from = to;
-        }
-        Ok(None)
+        Ok(first)
     }
 
     /// True if it is known that a revision changes the plan of no node, and no document.
@@ -90,13 +166,8 @@ impl Effects<'_> {
             let head = self.core.repos().head(&other)?;
             let with = |own| Heads::from([(other.clone(), head), (repo.clone(), own)]);
             let (from, to) = (with(self.head_at(repo, revision - 1)?), with(self.head_at(repo, revision)?));
-            if self
-                .core
-                .inner
-                .effects
-                .used
-                .get(&view, (&from, &to), || rollout::is_used(&view, subcluster, &from, &to))?
-            {
+            let key = (from.clone(), to.clone());
+            if self.core.inner.effects.used.get(&view, key, || rollout::is_used(&view, subcluster, &from, &to))? {
                 return Ok(false);
             }
         }
@@ -109,31 +180,38 @@ impl Effects<'_> {
     }
 }
 
+/// A node, its failed service, and the revisions that it runs, that it has tried, and that are the newest.
+type Failed = (NodeName, Option<String>, [Heads; 3]);
+
 #[derive(Default)]
 pub(super) struct KnownEffects {
-    witnesses: Memo<Arc<BTreeMap<String, BTreeSet<NodeName>>>>,
-    used: Memo<bool>,
+    services: Memo<(NodeName, Heads, Heads), BTreeSet<String>>,
+    blamed: Memo<Failed, Option<BlamedRevision>>,
+    used: Memo<(Heads, Heads), bool>,
 }
 
-/// Results by the two targets that were compared.
-#[derive(Default)]
-struct Memo<T>(Mutex<Results<T>>);
+/// Results by what was compared.
+struct Memo<K, T>(Mutex<Results<K, T>>);
 
-#[derive(Default)]
-struct Results<T> {
+struct Results<K, T> {
     /// The declarations that they were made with.
     services: Arc<BTreeMap<NodeName, Arc<Declarations>>>,
-    known: HashMap<(Heads, Heads), T>,
+    known: HashMap<K, T>,
 }
 
-impl<T: Clone> Memo<T> {
+impl<K, T> Default for Memo<K, T> {
+    fn default() -> Self {
+        Self(Mutex::new(Results { services: Arc::default(), known: HashMap::new() }))
+    }
+}
+
+impl<K: Eq + Hash, T: Clone> Memo<K, T> {
     /// Concurrent callers wait for the first: most of them want the same.
-    fn get(&self, view: &View, (from, to): (&Heads, &Heads), compare: impl FnOnce() -> Result<T>) -> Result<T> {
+    fn get(&self, view: &View, key: K, compare: impl FnOnce() -> Result<T>) -> Result<T> {
         let mut results = locked(&self.0);
         if !Arc::ptr_eq(&results.services, &view.declarations) || results.known.len() > REMEMBERED {
             *results = Results { services: Arc::clone(&view.declarations), known: HashMap::new() };
         }
-        let key = (from.clone(), to.clone());
         if let Some(known) = results.known.get(&key) {
             return Ok(known.clone());
         }

@@ -260,7 +260,7 @@ impl History {
     fn read_revision(&mut self, state: &State, view: &View, record: &RevisionRecord) -> Result<()> {
         let repo = &record.repo;
         let vetting = state.vetting(repo, record.commit)?;
-        for path in changed_paths(state, view, record)? {
+        for path in rollout::paths_of(state, view, record)? {
             let file = in_working_copy(repo, &path);
             if VettingRecord::is_authoritative(repo, &path) {
                 self.read_declaration(view, record, &path, vetting.is_some())?;
@@ -279,15 +279,4 @@ impl History {
         }
         Ok(())
     }
-}
-
-fn changed_paths(state: &State, view: &View, record: &RevisionRecord) -> Result<Vec<String>> {
-    if !record.paths_truncated {
-        return Ok(record.paths.clone());
-    }
-    let repo = view.repos.get(&record.repo).ok_or_else(|| Error::no_repo(&record.repo))?;
-    let reader = repo.store.reader().map_err(Error::internal)?;
-    let tree = |revision| rollout::tree_at(state, &reader, &record.repo, revision);
-    let changes = reader.changes(Some(tree(record.revision - 1)?), tree(record.revision)?).map_err(Error::internal)?;
-    Ok(changes.iter().map(|change| change.path.to_string()).collect())
 }

@@ -118,7 +118,9 @@ impl Rollouts<'_> {
                     error => error.to_string(),
                 };
                 tracing::error!("a revert is refused: {why}");
-                match rollout::record_obstacle(&self.core.view(), &request, why) {
+                let state = self.core.inner.proposer.state.clone();
+                let recorded = blocking(move || rollout::record_obstacle(&state, &state.view(), &request, why));
+                match recorded.await.map_err(Error::internal)?? {
                     Some(op) => self.core.inner.proposer.propose_one(op).await.map(drop),
                     None => Ok(()),
                 }

@@ -77,7 +77,7 @@ impl Rollouts<'_> {
                     core.rollouts().check_kept(&client, kept)?;
                     rollout::resume(view, &repo)
                 }
-                RolloutAction::Promote => rollout::promote(view, &repo, &by),
+                RolloutAction::Promote => rollout::promote(view, &repo, &by)?,
                 RolloutAction::Abort => rollout::abort(&core.inner.proposer.state, view, &repo, None, &by)?.0,
             };
             if !ops.is_empty() {
@@ -262,6 +262,13 @@ impl Rollouts<'_> {
     /// What the cluster has reverted since a user's commit last reached all nodes. Blocks.
     pub fn stops(self, repo: &RepoName) -> Result<Vec<Stop>> {
         Ok(rollout::stops(&self.core.inner.proposer.state, &self.core.view(), repo)?)
+    }
+
+    /// Completes the reason of a stop by what the nodes have said. Blocks.
+    pub fn with_whole_reason(self, repo: &RepoName, stop: Stop) -> Result<Stop> {
+        let state = &self.core.inner.proposer.state;
+        let reason = rollout::whole_reason(state, &self.core.view(), repo, stop.revision, stop.reason)?;
+        Ok(Stop { reason, ..stop })
     }
 
     /// Refuses what needs the plans of nodes while servers or agents of a former release are in the cluster.

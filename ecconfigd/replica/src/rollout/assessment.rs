@@ -1,8 +1,9 @@
 //! Whether a rollout goes on, waits or stops, from what its nodes report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::NodeHealth;
+use cluster_api::report::HeldService;
 use cluster_api::units::HumanDuration;
 
 use super::witnesses::{follows, is_down, works_later};
@@ -19,6 +20,84 @@ pub(crate) struct Observation {
     pub(crate) reason: Option<String>,
     /// The services that are failing, or whose steps were skipped. They prove nothing about a change.
     pub(crate) down: Vec<String>,
+    /// What has failed, without any output of the node: `check of nginx failed`.
+    pub(crate) summary: Option<String>,
+    /// The services that have failed. Empty if the node names none.
+    pub(crate) failed: BTreeSet<String>,
+    /// The services that have failed or wait, if all others have the node's target.
+    pub(crate) held: Option<BTreeMap<String, HeldService>>,
+    /// The whole target has failed with services that were held before. The node has yet to try the others alone.
+    pub(crate) repeats_failure: bool,
+}
+
+impl Observation {
+    pub(crate) fn new(health: NodeHealth) -> Self {
+        Self {
+            health,
+            reason: None,
+            down: Vec::new(),
+            summary: None,
+            failed: BTreeSet::new(),
+            held: None,
+            repeats_failure: false,
+        }
+    }
+
+    /// Leaves out the failures of services that a rollout does not change.
+    pub(super) fn limited_to(mut self, changed: Option<&BTreeSet<String>>) -> Self {
+        self.repeats_failure &= changed.is_some_and(|changed| changed.is_disjoint(&self.failed));
+        let (NodeHealth::Failed, Some(held), Some(changed)) = (self.health, &self.held, changed) else { return self };
+        if !held.keys().any(|service| changed.contains(service)) {
+            return Self { down: self.down, ..Self::new(NodeHealth::Healthy) };
+        }
+        self.failed.retain(|service| changed.contains(service));
+        if let Some(first) = self.failed.first().and_then(|service| held.get(service)) {
+            self.reason = Some(first.reason.clone());
+        }
+        self
+    }
+
+    /// Whether the node has failed for what a rollout brings. `was_failing`: it had failed when its ring began.
+    fn has_failed_by(&self, rollout: &Rollout, was_failing: bool) -> bool {
+        let Some(held) = &self.held else { return !was_failing };
+        let ran_all_before = |service: &HeldService| {
+            let runs = |repo: &str| service.runs.get(repo).map_or(0, |head| head.revision);
+            rollout.from.iter().all(|(repo, head)| runs(repo.as_str()) >= head.revision)
+        };
+        self.failed.iter().filter_map(|name| held.get(name)).any(|service| !was_failing || ran_all_before(service))
+    }
+}
+
+/// Why a rollout stops.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Halt {
+    /// With what the nodes have said.
+    pub(super) whole: String,
+    /// Without any output of a node.
+    pub(super) summary: String,
+    pub(super) failed: Vec<FailedNode>,
+}
+
+impl Halt {
+    /// A stop for which no node is to blame.
+    pub(super) fn because(why: String) -> Self {
+        Self { whole: why.clone(), summary: why, failed: Vec::new() }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct FailedNode {
+    pub(super) name: NodeName,
+    /// Empty if no service is to blame.
+    pub(super) services: BTreeSet<String>,
+    whole: String,
+    summary: String,
+}
+
+impl FailedNode {
+    fn without_service(name: &NodeName, why: String) -> Self {
+        Self { name: name.clone(), services: BTreeSet::new(), whole: why.clone(), summary: why }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,14 +107,13 @@ pub(super) enum Verdict {
     Hold,
     /// The newest ring has passed.
     Pass,
-    Stop(String),
+    Stop(Halt),
 }
 
 /// What the nodes of one ring say.
 #[derive(Default)]
 struct Count {
-    /// With the reasons.
-    failed: Vec<String>,
+    failed: Vec<FailedNode>,
     /// Nodes that have finished, well or not.
     answered: usize,
     pending: usize,
@@ -62,12 +140,12 @@ pub(super) fn assess(
     for (name, node) in nodes {
         let at = rollout.ring_of(name);
         if let Some(count) = counts.get_mut(at) {
-            count.add(name, node, &rollout.rings[at], at == newest && is_late);
+            count.add(name, node, rollout, at == newest && is_late);
         }
     }
     for (ring, count) in rollout.rings.iter().zip(&counts) {
         if ring.promoted_by.is_none() && count.failed.len() > ring.max_failed as usize {
-            return Verdict::Stop(count.reason(ring));
+            return Verdict::Stop(count.halt(ring));
         }
     }
     if ring.promoted_by.is_some() {
@@ -76,7 +154,7 @@ pub(super) fn assess(
     // A ring whose nodes are all off says nothing about the revision.
     let is_unproven = counts.iter().all(|count| count.answered == 0) && counts.iter().any(|count| count.absent > 0);
     if is_unproven && !rollout.is_in_last_ring() && is_late {
-        return Verdict::Stop(format!("no node of the ring {} has answered", ring.name));
+        return Verdict::Stop(Halt::because(format!("no node of the ring {} has answered", ring.name)));
     }
     let is_unproven = is_unproven && !rollout.is_in_last_ring();
     if is_unproven || counts[newest].pending > 0 || matches!(rollout.phase, Phase::Paused { .. }) {
@@ -85,7 +163,8 @@ pub(super) fn assess(
     match witnesses.and_then(|witnesses| unproven_service(rollout, witnesses, nodes)) {
         Some(service) if is_late => {
             let service = cluster_api::text::printable(service);
-            return Verdict::Stop(format!("no node of the ring {} has accepted the change of {service}", ring.name));
+            let why = format!("no node of the ring {} has accepted the change of {service}", ring.name);
+            return Verdict::Stop(Halt::because(why));
         }
         Some(_) => return Verdict::Wait,
         None => {}
@@ -121,35 +200,50 @@ fn unproven_service<'a>(
 }
 
 impl Count {
-    fn add(&mut self, name: &NodeName, node: &Observation, ring: &RingRecord, is_late: bool) {
+    fn add(&mut self, name: &NodeName, node: &Observation, rollout: &Rollout, is_late: bool) {
+        let ring = &rollout.rings[rollout.ring_of(name)];
         let was_failing = ring.failing.binary_search(name).is_ok();
         let was_absent = was_failing || ring.absent.binary_search(name).is_ok();
         let reason = node.reason.as_deref().unwrap_or("it gave no reason");
         match node.health {
             NodeHealth::Manual => {}
             NodeHealth::Healthy => self.answered += 1,
-            NodeHealth::Failed if was_failing => self.absent += 1,
+            NodeHealth::Failed if !node.has_failed_by(rollout, was_failing) => self.absent += 1,
+            NodeHealth::Failed if node.repeats_failure && !is_late => self.pending += 1,
             NodeHealth::Failed => {
                 self.answered += 1;
-                self.failed.push(format!("{name}: {reason}"));
+                self.failed.push(FailedNode {
+                    name: name.clone(),
+                    services: node.failed.clone(),
+                    whole: format!("{name}: {reason}"),
+                    summary: format!("{name}: {}", node.summary.as_deref().unwrap_or("its update failed")),
+                });
             }
             NodeHealth::Silent | NodeHealth::Pending | NodeHealth::Unknown if was_absent => self.absent += 1,
-            NodeHealth::Silent => self.failed.push(format!("{name} is silent")),
+            NodeHealth::Silent => self.failed.push(FailedNode::without_service(name, format!("{name} is silent"))),
             NodeHealth::Pending | NodeHealth::Unknown if is_late => {
                 let limit = HumanDuration::from_millis(ring.timeout_ms);
-                self.failed.push(format!("{name} has not finished within {limit}"));
+                self.failed.push(FailedNode::without_service(name, format!("{name} has not finished within {limit}")));
             }
             NodeHealth::Pending | NodeHealth::Unknown => self.pending += 1,
         }
     }
 
-    fn reason(&self, ring: &RingRecord) -> String {
-        let named = self.failed[..self.failed.len().min(NAMED)].join("; ");
+    fn halt(&self, ring: &RingRecord) -> Halt {
+        let named = &self.failed[..self.failed.len().min(NAMED)];
         let more = match self.failed.len().saturating_sub(NAMED) {
             0 => String::new(),
             more => format!("; and {more} more"),
         };
-        format!("ring {}: {named}{more}", ring.name)
+        let line = |reasons: Vec<&str>| {
+            let text = format!("ring {}: {}{more}", ring.name, reasons.join("; "));
+            text.split_whitespace().collect::<Vec<_>>().join(" ")
+        };
+        Halt {
+            whole: line(named.iter().map(|node| node.whole.as_str()).collect()),
+            summary: line(named.iter().map(|node| node.summary.as_str()).collect()),
+            failed: self.failed.clone(),
+        }
     }
 }
 
@@ -190,7 +284,7 @@ mod tests {
 
     /// The first ring has `a` and `b`; `c` is in the last one.
     fn verdict(rollout: &Rollout, states: [NodeHealth; 2], clock_ms: u64) -> Verdict {
-        let observed = |health| Observation { health, reason: None, down: Vec::new() };
+        let observed = Observation::new;
         let nodes = [("a", states[0]), ("b", states[1]), ("c", NodeHealth::Failed)];
         assess(rollout, None, &nodes.map(|(name, health)| (node(name), observed(health))).into(), clock_ms, false)
     }
@@ -216,10 +310,20 @@ mod tests {
     }
 
     #[test]
+    fn earlier_failure_of_another_service_stops_nothing() {
+        let running = rollout(ring(&["a"], &[]));
+        let failed = BTreeSet::from(["web".to_owned()]);
+        let seen = Observation { failed, repeats_failure: true, ..Observation::new(NodeHealth::Failed) };
+        for (changed, waits) in [("mail", true), ("web", false)] {
+            let nodes = BTreeMap::from([(node("a"), seen.clone().limited_to(Some(&[changed.to_owned()].into())))]);
+            assert_eq!(assess(&running, None, &nodes, 5, false) == Verdict::Wait, waits, "{changed}");
+        }
+    }
+
+    #[test]
     fn restarted_servers_hear_nodes_first() {
         let running = rollout(ring(&["a"], &[]));
-        let nodes =
-            BTreeMap::from([(node("a"), Observation { health: NodeHealth::Unknown, reason: None, down: Vec::new() })]);
+        let nodes = BTreeMap::from([(node("a"), Observation::new(NodeHealth::Unknown))]);
         assert_eq!(assess(&running, None, &nodes, 5000, true), Verdict::Wait);
         assert!(matches!(assess(&running, None, &nodes, 5000, false), Verdict::Stop(_)));
     }
@@ -235,7 +339,9 @@ mod tests {
         assert_eq!(verdict(&rollout(failing), [Healthy, Failed], 5), Verdict::Hold, "it had failed before");
         let all_off = rollout(ring(&["a", "b"], &["a", "b"]));
         assert_eq!(verdict(&all_off, [Silent, Silent], 5), Verdict::Wait);
-        assert!(matches!(verdict(&all_off, [Silent, Silent], 1000), Verdict::Stop(why) if why.contains("no node")));
+        assert!(
+            matches!(verdict(&all_off, [Silent, Silent], 1000), Verdict::Stop(why) if why.whole.contains("no node"))
+        );
     }
 
     #[test]
@@ -245,13 +351,15 @@ mod tests {
         let services = BTreeMap::from([("web".to_owned(), [node("b"), node("c")].into())]);
         let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
         let verdict = |states: [NodeHealth; 3], clock_ms| {
-            let seen = states.map(|health| Observation { health, reason: None, down: Vec::new() });
+            let seen = states.map(Observation::new);
             let nodes = ["a", "b", "c"].map(node).into_iter().zip(seen).collect();
             assess(&running, Some(&witnesses), &nodes, clock_ms, false)
         };
         assert_eq!(verdict([Failed, Healthy, Healthy], 5), Verdict::Hold);
         assert_eq!(verdict([Healthy, Failed, Healthy], 5), Verdict::Wait);
-        assert!(matches!(verdict([Healthy, Failed, Healthy], 1000), Verdict::Stop(why) if why.ends_with("of web")));
+        assert!(
+            matches!(verdict([Healthy, Failed, Healthy], 1000), Verdict::Stop(why) if why.whole.ends_with("of web"))
+        );
     }
 
     #[test]
@@ -260,7 +368,7 @@ mod tests {
         let mut witnesses = WitnessRecord { services, ..WitnessRecord::default() };
         let seen = |down: [&str; 2]| -> BTreeMap<_, _> {
             let seen =
-                down.map(|name| Observation { health: NodeHealth::Healthy, reason: None, down: vec![name.into()] });
+                down.map(|name| Observation { down: vec![name.into()], ..Observation::new(NodeHealth::Healthy) });
             ["a", "c"].map(node).into_iter().zip(seen).collect()
         };
         let mut running = rollout(ring(&["a"], &[]));
@@ -279,7 +387,7 @@ mod tests {
         use NodeHealth::{Failed, Healthy, Pending};
         let mut running = rollout(RingRecord { max_failed: 1, ..ring(&["a", "b"], &[]) });
         assert_eq!(verdict(&running, [Healthy, Failed], 5), Verdict::Hold);
-        assert!(matches!(verdict(&running, [Failed, Failed], 5), Verdict::Stop(why) if why.contains("a: ")));
+        assert!(matches!(verdict(&running, [Failed, Failed], 5), Verdict::Stop(why) if why.whole.contains("a: ")));
         running.rings[0].promoted_by = Some("u".into());
         assert_eq!(verdict(&running, [Failed, Pending], 5), Verdict::Pass);
     }

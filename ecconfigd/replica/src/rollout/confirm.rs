@@ -71,12 +71,12 @@ pub(super) fn is_in(confirmation: &ConfirmationRecord, rollout: &Rollout) -> boo
     confirmation.revisions.iter().any(|(repo, revision)| rollout.brings(repo, *revision))
 }
 
-/// Whether a rollout waits for the confirmation of a commit. It does not wait for other subclusters, which
+/// The commit for whose confirmation a rollout in its last ring waits. It does not wait for other subclusters, which
 /// may be frozen: their rings ask for a confirmation of their own, and without it the commit is reverted
 /// here, too.
-pub(super) fn is_owed(view: &View, rollout: &Rollout) -> bool {
-    let is_asked = |confirmation: &ConfirmationRecord| confirmation.deadline_clock_ms.is_some();
-    view.reverts.confirmations.iter().any(|confirmation| is_asked(confirmation) && is_in(confirmation, rollout))
+pub(super) fn owed_by_last_ring<'a>(view: &'a View, rollout: &Rollout) -> Option<&'a ConfirmationRecord> {
+    let mut asked = view.reverts.confirmations.iter().filter(|confirmation| confirmation.deadline_clock_ms.is_some());
+    asked.find(|confirmation| rollout.is_in_last_ring() && is_in(confirmation, rollout))
 }
 
 /// The time of each commit in a rollout begins anew with each ring.

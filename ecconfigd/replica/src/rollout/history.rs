@@ -41,7 +41,7 @@ impl fmt::Display for Reverted {
 }
 
 impl Reverted {
-    fn contains(&self, revision: u64) -> bool {
+    pub(super) fn contains(&self, revision: u64) -> bool {
         self.after < revision && revision <= self.upto
     }
 
@@ -72,7 +72,7 @@ pub(super) fn counts_at(
 }
 
 /// What a commit of the cluster reverts in its own repository, if anything.
-fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
+pub(super) fn reverted_by(record: &RevisionRecord) -> Option<Reverted> {
     record.message.lines().filter_map(Reverted::parse).find(|reverted| reverted.repo == record.repo)
 }
 
@@ -100,16 +100,17 @@ pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<S
             let earlier = records.iter().filter(|other| other.revision < revision && is_by_cluster(view, other));
             let gone: Vec<Reverted> =
                 earlier.filter(|other| other.revision > range.after).filter_map(reverted_by).collect();
-            let mut changes =
-                records.iter().filter(|other| range.contains(other.revision) && !is_by_cluster(view, other));
-            let change = changes.rfind(|change| !gone.iter().any(|range| range.contains(change.revision)));
-            let revision = change.map_or(range.upto, |change| change.revision);
-            stops.insert(0, Stop { revision, reason: reason_in(&record.message).to_owned() });
+            let changes = records.iter().filter(|other| range.contains(other.revision) && !is_by_cluster(view, other));
+            for change in changes.filter(|change| !gone.iter().any(|range| range.contains(change.revision))) {
+                let reason = reason_in(&record.message).to_owned();
+                stops.push(Stop { revision: change.revision, reason, author: change.author.clone() });
+            }
             reverted.push(range);
         } else if revision <= everywhere && !reverted.iter().any(|range| range.contains(revision)) {
             break;
         }
     }
+    stops.sort_by_key(|stop| stop.revision);
     Ok(stops)
 }
 

@@ -10,7 +10,8 @@
 //! * No node gets a revision before its ring has been reached, wherever it was meanwhile: a node that joins or
 //!   returns gets the target of its ring.
 //! * A rollout that stops reaches no further node. Its nodes get the revisions of before with the same entry.
-//! * A stopped change is never tried again. Either a revert of it is on `main`, or an operator has decided.
+//! * A failed change is never tried again as it was. Either a revert of it or a correction is on `main`, or an
+//!   operator has decided. The other commits of its rollout begin again ([`verdict`]).
 //! * A ring passes only when, for each changed service, a node whose plan changes has accepted it ([`witnesses`]).
 //! * A revision that a later one undoes reaches no further node ([`undoing`]).
 //! * The policy is the one of the revisions that the nodes have.
@@ -19,6 +20,7 @@
 //! Non-goals: rings across subclusters, and going back further than to the last revisions that all nodes had.
 
 mod assessment;
+mod changes;
 mod confirm;
 mod doubts;
 mod history;
@@ -30,11 +32,15 @@ mod revert;
 mod simulation;
 mod status;
 mod step;
+mod stop_reasons;
+mod stopping;
 mod timers;
 mod trees;
 mod undoing;
+mod verdict;
 mod witnesses;
 
+pub(crate) use changes::{changed_services, commit_effects, is_known, node_changes};
 pub(crate) use confirm::{
     Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, has_begun, is_announced, key_of_push,
     meant, waiting_in,
@@ -43,11 +49,12 @@ pub use history::was_unconfirmed;
 pub(crate) use history::{is_by_cluster, stops};
 pub(crate) use observation::observe;
 pub(crate) use operator::{Aborted, abort, is_about_to_begin, kept_by_resume, pause, promote, resume, skip_holds};
-pub(crate) use revert::{revertible, tree_at, undo, with_contents};
+pub(crate) use revert::{can_revert, revertible, tree_at, undo, with_contents};
 pub(crate) use status::Figures;
 pub use status::{stages, why_blocked};
 pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, record_obstacle, untried};
+pub(crate) use stop_reasons::expand as whole_reason;
 pub use timers::timers;
-pub(crate) use trees::{Heads, files};
+pub(crate) use trees::{Heads, files, heads_of, paths_of};
 pub(crate) use undoing::reverts;
-pub(crate) use witnesses::{find as find_witnesses, is_used};
+pub(crate) use witnesses::is_used;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use cluster_api::changes::WORKING_COPY;
 use cluster_api::report::Report;
-use cluster_api::{FailureCause, NodeHealth, ReportState};
+use cluster_api::{FailureCause, NodeHealth, NodeReport, ReportState, Target};
 use time::OffsetDateTime;
 
 use super::assessment::Observation;
@@ -50,14 +51,35 @@ pub(crate) fn observe(state: &State, view: &View, contacts: &Contacts) -> Result
             let failed = matches!(report.state, ReportState::Refused | ReportState::Failed);
             failed && report.program != AGENT && target.as_ref().is_some_and(|target| target.serial == report.serial)
         });
-        let (health, reason) = match refusal {
-            Some(report) => (NodeHealth::Failed, Some(format!("{}: {}", report.program, report.detail))),
-            None if agent.exists() => agent.health(target.as_ref()),
+        let mut seen = match refusal {
+            Some(report) => of_refusing_daemon(report),
+            None if agent.exists() => of_agent(&agent, target.as_ref()),
             None => continue,
         };
-        let reason = reason.map(|reason| first_line(&reason));
         let down = agent.services().into_iter().filter(|(_, service)| service.needs_attention()).map(|(name, _)| name);
-        observed.nodes.insert(node.name.clone(), Observation { health, reason, down: down.collect() });
+        seen.down = down.collect();
+        observed.nodes.insert(node.name.clone(), seen);
     }
     Ok(observed)
+}
+
+fn of_refusing_daemon(report: &NodeReport) -> Observation {
+    Observation {
+        reason: Some(first_line(&format!("{}: {}", report.program, report.detail))),
+        summary: Some(format!("{} refused its configuration", report.program)),
+        failed: [WORKING_COPY.to_owned()].into(),
+        ..Observation::new(NodeHealth::Failed)
+    }
+}
+
+fn of_agent(agent: &Agent, target: Option<&Target>) -> Observation {
+    let (health, reason) = agent.health(target);
+    let mut seen = Observation { reason: reason.as_deref().map(first_line), ..Observation::new(health) };
+    if health == NodeHealth::Failed {
+        seen.held = agent.held().cloned();
+        seen.failed = agent.failed_services();
+        seen.repeats_failure = seen.held.is_none() && agent.has_failed_with_held_service();
+        seen.summary = agent.summary();
+    }
+    seen
 }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use super::assessment::Halt;
 use super::history::{open_changes, other_parts, why_reverted};
 use super::status::why_blocked;
-use super::step::{Ranges, is_blocked, running, set, set_reverts, stop, untried, without};
+use super::step::{Ranges, is_blocked, running, set, set_reverts, untried, without};
+use super::stopping::stop;
 use super::{confirm, undoing};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, Rollout, RolloutRecord};
 use crate::error::{Error, Result};
@@ -73,11 +75,23 @@ pub(crate) fn resume(view: &View, repo: &RepoName) -> Vec<Op> {
 }
 
 /// Goes on to the next ring at once, whatever the nodes of the present one report.
-pub(crate) fn promote(view: &View, repo: &RepoName, by: &str) -> Vec<Op> {
-    change_phase(view, repo, |rollout| {
+pub(crate) fn promote(view: &View, repo: &RepoName, by: &str) -> Result<Vec<Op>> {
+    let running = running_of(view, repo);
+    let mut awaited = running.iter().map(|(_, _, rollout)| confirm::owed_by_last_ring(view, rollout));
+    // Of the rollouts of `global`, some may be able to go on.
+    if let Some(Some(first)) = awaited.next()
+        && awaited.all(|other| other.is_some())
+    {
+        let (repo, revision) = first.revisions.first_key_value().expect("a rollout brings it");
+        return Err(Error::NotPossible(format!(
+            "the last ring waits for the confirmation of {}; `eccfg confirm {revision} --repo {repo}` keeps that commit",
+            confirm::describe(first)
+        )));
+    }
+    Ok(change_phase(view, repo, |rollout| {
         let newest = rollout.active() - 1;
         rollout.rings[newest].promoted_by = Some(by.to_owned());
-    })
+    }))
 }
 
 /// Ends the holds of the rollouts that bring a revision, which must bring nothing but reverts to states that were not
@@ -140,7 +154,7 @@ pub(crate) fn abort(
                 let both = format!("r{upto} of {repo} is in its rings, and {other} waits for a confirmation");
                 return Err(Error::NotPossible(format!("{both}; name the revision")));
             }
-            stop(state, view, name, &why)?
+            stop(state, view, name, &Halt::because(why))?
         }
         (None, None) => match confirm::meant(view, by, |other| other == repo)? {
             Some(found) => revert_one(state, view, repo, found.revisions[repo], why)?,

@@ -30,6 +30,7 @@ pub(super) enum Prepared {
 /// Blocks.
 pub(super) fn prepare(state: &State, view: &View, revert: &RevertRecord) -> Result<Prepared> {
     let (mut repos, mut trailers, mut titles) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut authors = Vec::new();
     for (repo, (after, upto)) in &revert.ranges {
         let changes = open_changes(state, view, repo, (*after, *upto)).map_err(Error::internal)?;
         let Some(newest) = changes.last() else { continue };
@@ -50,18 +51,28 @@ pub(super) fn prepare(state: &State, view: &View, revert: &RevertRecord) -> Resu
                 return Ok(Prepared::Blocked(format!("later commits have changed {}", paths.join(", "))));
             }
         }
+        authors.extend(changes.iter().map(|change| format!("r{} of {repo} by {}", change.revision, change.author)));
         trailers.push(Reverted { repo: repo.clone(), after: *after, upto: *upto }.to_string());
     }
     if repos.is_empty() {
         return Ok(Prepared::Done);
     }
-    let message = format!("Revert {}\n\n{}\n\n{}\n", titles.join(" and "), revert.why, trailers.join("\n"));
+    let message =
+        [format!("Revert {}", titles.join(" and ")), revert.why.clone(), authors.join("\n"), trailers.join("\n")]
+            .join("\n\n")
+            + "\n";
     let author = Author::of_cluster(&view.cluster);
     Ok(Prepared::Commit(CommitRequest { author, message, idempotency_key: None, repos }))
 }
 
+/// Whether a revision can be reverted without a conflict, and that changes something. Blocks.
+pub(crate) fn can_revert(state: &State, view: &View, repo: &RepoName, revision: u64) -> Result<bool> {
+    let records = state.revisions(repo, revision, revision)?;
+    Ok(reverted(state, view, repo, &records)?.is_ok_and(|change| !change.changes.is_empty()))
+}
+
 /// The changes that revert these revisions, oldest first, on the repository's head.
-fn reverted(
+pub(super) fn reverted(
     state: &State,
     view: &View,
     repo: &RepoName,

@@ -181,7 +181,7 @@ impl World {
                 (true, _) if node.serial < target => NodeHealth::Pending,
                 (true, _) => node.health,
             };
-            (name.clone(), Observation { health, reason: Some("it said no".into()), down: Vec::new() })
+            (name.clone(), Observation { reason: Some("it said no".into()), ..Observation::new(health) })
         };
         Observed {
             clock_ms: self.clock_ms,
@@ -563,7 +563,7 @@ fn operators_pause_promote_and_abort() {
     world.clock_ms += 600_000;
     world.lead();
     assert_eq!(active(&world), 1);
-    let ops = promote(&world.state.view(), &repo, "joe");
+    let ops = promote(&world.state.view(), &repo, "joe").unwrap();
     command(&mut world, ops);
     assert_eq!(active(&world), 2, "one ring further, without its health");
     let ops = abort(&world.state, &world.state.view(), &repo, None, "joe").unwrap().0;

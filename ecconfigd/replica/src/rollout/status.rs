@@ -9,7 +9,7 @@ use super::confirm::confirm_within;
 use super::history::{counts_at, open_changes, why_reverted};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
-use super::witnesses;
+use super::{stop_reasons, undoing, witnesses};
 use crate::entry::{Head, Phase, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
@@ -24,6 +24,7 @@ pub fn stages(
 ) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
     // Once for all: it reads many records after an old revision.
     let reverted = why_reverted(state, view, repo, revision).map_err(Error::internal)?;
+    let reverted = reverted.map(|why| stop_reasons::expand(state, view, repo, revision, why)).transpose()?;
     let concerned = view.targets.keys().filter(|name| repo.is_global() || *name == repo);
     let is_special = |name| reverted.is_some() || obstacle(view, name).is_some();
     let shown = concerned.filter(|name| repo.is_global() || is_special(name) || view.rollouts.contains_key(*name));
@@ -33,7 +34,8 @@ pub fn stages(
         let stopped =
             newest.filter(|rollout| matches!(rollout.phase, Phase::Stopped { .. }) && rollout.brings(repo, revision));
         let is_spared = match stopped {
-            Some(rollout) => !counts_at(state, view, repo, revision, rollout.range(repo).1).map_err(Error::internal)?,
+            Some(rollout) if !counts_at(state, view, repo, revision, rollout.range(repo).1)? => true,
+            Some(rollout) => reverted.is_none() && begins_again(state, view, name, rollout, (repo, revision))?,
             None => false,
         };
         let mut stage = status(view, name, repo, revision, reverted.clone(), is_spared);
@@ -49,6 +51,19 @@ pub fn stages(
         stages.insert(name.clone(), stage);
     }
     Ok(stages)
+}
+
+/// Whether the next rollout brings a revision that was not reverted when its rollout stopped.
+fn begins_again(
+    state: &State,
+    view: &View,
+    subcluster: &RepoName,
+    stopped: &Rollout,
+    (repo, revision): (&RepoName, u64),
+) -> Result<bool> {
+    let is_owed = view.reverts.reverts.iter().any(|revert| revert.includes(repo, revision));
+    let is_behind = view.targets[subcluster].record.repos != view.target_heads(subcluster);
+    Ok(is_behind && !is_owed && undoing::superseded(state, view, stopped)?.is_none())
 }
 
 /// `reverted` says why the cluster has reverted the revision.

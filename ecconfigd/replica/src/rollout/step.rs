@@ -9,8 +9,9 @@ use cluster_documents::schema::rollout_policy;
 use repos::{Change, Mode};
 
 use super::assessment::{Observation, Verdict, assess};
-use super::history::{STOPPED, open_changes, other_parts};
+use super::history::open_changes;
 use super::revert::{self, Prepared};
+use super::stopping::{stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
 use super::{confirm, doubts, plan, undoing, witnesses};
 use crate::entry::{
@@ -96,7 +97,7 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         return Ok(Some(match revert::prepare(state, view, revert)? {
             Prepared::Commit(request) => Work::Commit(request),
             Prepared::Done => Work::Propose(vec![without(view, |other| other == revert)]),
-            Prepared::Blocked(why) => Work::Propose(vec![blocked(view, revert, why)]),
+            Prepared::Blocked(why) => Work::Propose(vec![blocked(state, view, revert, why)?]),
         }));
     }
     for (name, record) in view.rollouts.iter() {
@@ -128,7 +129,7 @@ pub(super) fn is_blocked(view: &View, name: &RepoName) -> bool {
     !view.frozen(name).is_empty() || view.reverts.reverts.iter().any(concerns)
 }
 
-fn overlaps(rollout: &Rollout, ranges: &Ranges) -> bool {
+pub(super) fn overlaps(rollout: &Rollout, ranges: &Ranges) -> bool {
     ranges.iter().any(|(repo, (after, upto))| {
         let (from, target) = rollout.range(repo);
         from.max(*after) < target.min(*upto)
@@ -151,16 +152,16 @@ fn proceed(
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
     let witnesses = witnesses::of(view, name, rollout);
-    match assess(rollout, witnesses, &observed.of(view, name), observed.clock_ms, observed.is_early) {
+    match assess(rollout, witnesses, &observed.of(view, name, witnesses), observed.clock_ms, observed.is_early) {
         Verdict::Wait => Ok(None),
         Verdict::Hold => {
             let held = Rollout { healthy_clock_ms: Some(observed.clock_ms), ..rollout.clone() };
             Ok(Some(vec![set(name, record, held, None)]))
         }
-        Verdict::Stop(why) => stop(state, view, name, &why).map(Some),
+        Verdict::Stop(halt) => stop(state, view, name, &halt).map(Some),
         Verdict::Pass if rollout.is_in_last_ring() => {
             // A commit that is not confirmed takes the whole rollout back.
-            if confirm::is_owed(view, rollout) {
+            if confirm::owed_by_last_ring(view, rollout).is_some() {
                 return Ok(None);
             }
             let done = Rollout { phase: Phase::Done, ..rollout.clone() };
@@ -174,10 +175,21 @@ fn proceed(
 }
 
 impl Observed {
-    /// The nodes of one subcluster.
-    fn of(&self, view: &View, subcluster: &RepoName) -> BTreeMap<NodeName, Observation> {
-        let is_in = |node: &NodeName| view.nodes.get(node).is_some_and(|record| record.subcluster == *subcluster);
-        self.nodes.iter().filter(|(node, _)| is_in(node)).map(|(node, seen)| (node.clone(), seen.clone())).collect()
+    /// The nodes of one subcluster, judged by the services that a rollout with these witnesses changes.
+    fn of(
+        &self,
+        view: &View,
+        subcluster: &RepoName,
+        witnesses: Option<&WitnessRecord>,
+    ) -> BTreeMap<NodeName, Observation> {
+        let mut nodes = BTreeMap::new();
+        for (name, seen) in &self.nodes {
+            if view.nodes.get(name).is_some_and(|record| record.subcluster == *subcluster) {
+                let changed = witnesses.map(|record| witnesses::changed_on(record, name));
+                nodes.insert(name.clone(), seen.clone().limited_to(changed.as_ref()));
+            }
+        }
+        nodes
     }
 }
 
@@ -191,7 +203,7 @@ fn begin_ring(
     mut witnesses: Option<WitnessRecord>,
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
-    let (at, nodes) = (rollout.active() - 1, observed.of(view, name));
+    let (at, nodes) = (rollout.active() - 1, observed.of(view, name, witnesses.as_ref()));
     let cluster = trees::cluster_at(view, &rollout.from)?;
     while !rollout.is_in_last_ring() {
         if let Some(witnesses) = &mut witnesses {
@@ -229,64 +241,6 @@ pub(super) fn set(name: &RepoName, record: &RolloutRecord, rollout: Rollout, tar
     Op::SetRollout { subcluster: name.clone(), expected: record.version, record: Some(Box::new(changed)), target }
 }
 
-/// All nodes get the revisions of before.
-fn stopped(view: &View, name: &RepoName, record: &RolloutRecord, rollout: &Rollout, why: &str) -> Op {
-    let repos = view.targets[name].record.repos.clone();
-    let target = TargetRecord { serial: rollout.target.serial + 1, repos };
-    set(name, record, Rollout { phase: Phase::Stopped { why: why.to_owned() }, ..rollout.clone() }, Some(target))
-}
-
-/// Stops the rollout of a subcluster, and those of others with the same revisions of `global`. All of them are to
-/// be reverted.
-pub(super) fn stop(state: &State, view: &View, name: &RepoName, why: &str) -> Result<Vec<Op>> {
-    let Some(rollout) = view.rollouts.get(name).and_then(|record| running(record)) else { return Ok(Vec::new()) };
-    let (mut ranges, mut changes) = (BTreeMap::new(), Vec::new());
-    for repo in rollout.target.repos.keys() {
-        let range = rollout.range(repo);
-        let open = open_changes(state, view, repo, range).map_err(Error::internal)?;
-        if !open.is_empty() {
-            ranges.insert(repo.clone(), range);
-            changes.extend(open);
-        }
-    }
-    let apart = include_other_parts(&mut ranges, other_parts(state, &changes).map_err(Error::internal)?);
-    let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
-    let mut ops = Vec::new();
-    for (other, record) in view.rollouts.iter() {
-        if let Some(rollout) = running(record).filter(|rollout| other == name || overlaps(rollout, &ranges)) {
-            let why = if other == name { why.clone() } else { format!("{name}: {why}") };
-            ops.push(stopped(view, other, record, rollout, &why));
-        }
-    }
-    if !ranges.is_empty() {
-        let mut record = view.reverts.as_ref().clone();
-        let why = format!("{STOPPED}{name}: {why}");
-        let reverts = [ranges].into_iter().chain(apart);
-        record.reverts.extend(reverts.map(|ranges| RevertRecord { ranges, why: why.clone(), obstacle: None }));
-        // A revert includes the commits that wait for their confirmation.
-        record.confirmations.retain(|confirmation| !confirm::is_in(confirmation, rollout));
-        // First: if it is refused, the rollouts go on until the next decision, and none stops without its revert.
-        ops.insert(0, set_reverts(view, record));
-    }
-    Ok(ops)
-}
-
-/// A commit to several repositories is reverted as a whole. Returns what needs a revert of its own: the revisions in
-/// between are other people's.
-fn include_other_parts(ranges: &mut Ranges, parts: BTreeSet<(RepoName, u64)>) -> Vec<Ranges> {
-    let mut apart = Vec::new();
-    for (repo, revision) in parts {
-        match ranges.get_mut(&repo) {
-            None => {
-                ranges.insert(repo, (revision - 1, revision));
-            }
-            Some((_, upto)) if *upto + 1 == revision => *upto = revision,
-            Some(_) => apart.push(BTreeMap::from([(repo, (revision - 1, revision))])),
-        }
-    }
-    apart
-}
-
 // ── reverts ──
 
 pub(super) fn set_reverts(view: &View, record: RevertsRecord) -> Op {
@@ -300,21 +254,25 @@ pub(super) fn without(view: &View, is_done: impl Fn(&RevertRecord) -> bool) -> O
     set_reverts(view, record)
 }
 
-fn blocked(view: &View, revert: &RevertRecord, why: String) -> Op {
+/// A partial revert that cannot be committed gives way to that of the whole rollout. Any other waits for an operator.
+fn blocked(state: &State, view: &View, revert: &RevertRecord, why: String) -> Result<Op> {
+    if let Some(op) = widen(state, view, revert)? {
+        return Ok(op);
+    }
     let mut record = view.reverts.as_ref().clone();
     for known in record.reverts.iter_mut().filter(|known| *known == revert) {
         known.obstacle = Some(Obstacle { why: why.clone(), heads: heads_of(view, revert) });
     }
-    set_reverts(view, record)
+    Ok(set_reverts(view, record))
 }
 
-/// Records why the gate has refused a revert. It is tried again when the repositories have changed.
-pub(crate) fn record_obstacle(view: &View, request: &CommitRequest, why: String) -> Option<Op> {
+/// Records why the gate has refused a revert. It is tried again when the repositories have changed. Blocks.
+pub(crate) fn record_obstacle(state: &State, view: &View, request: &CommitRequest, why: String) -> Result<Option<Op>> {
     let is_its = |revert: &&RevertRecord| request.repos.keys().all(|repo| revert.ranges.contains_key(repo));
     let untried = view.reverts.reverts.iter().find(|revert| {
         is_its(revert) && revert.obstacle.as_ref().is_none_or(|obstacle| obstacle.heads != heads_of(view, revert))
-    })?;
-    Some(blocked(view, untried, why))
+    });
+    untried.map(|revert| blocked(state, view, revert, why)).transpose()
 }
 
 // ── the next rollout ──
@@ -348,7 +306,7 @@ fn begin(
     };
     let together = trees::changed_members(view, name, &present.repos, &target.repos)?;
     let mut rings = plan::rings(&policy, &nodes, &together);
-    let services = match view.supports_plans() && rings.len() > 1 {
+    let services = match view.supports_plans() {
         true => witnesses::find(view, name, &present.repos, &target.repos)?,
         false => BTreeMap::new(),
     };

@@ -1,5 +1,6 @@
 //! What a node has to know to take its target back by itself, and to watch it during a hold.
 
+use cluster_api::version::Feature;
 use cluster_api::{Timers, Unconfirmed};
 
 use super::confirm::has_begun;
@@ -31,8 +32,18 @@ pub fn timers(view: &View, subcluster: &RepoName, node: &NodeName, target: &Head
     let rollout = view.rollouts.get(subcluster).and_then(|record| running(record));
     let rollout = rollout.filter(|rollout| rollout.ring_of(node) < rollout.active());
     let holding = rollout.filter(|rollout| rollout.ring_of(node) + 1 == rollout.active());
-    let hold_ms = holding.and_then(hold_end_ms).map(|end_ms| end_ms.saturating_sub(clock_ms));
+    let hold_ms = holding.and_then(|rollout| hold_left_ms(view, rollout, clock_ms));
     Timers { unconfirmed, in_rings: rollout.is_some(), hold_ms }
+}
+
+/// Before the hold begins, all of it is left. A service that fails at once keeps it from ever beginning, and its node
+/// has to know that this counts.
+fn hold_left_ms(view: &View, rollout: &Rollout, clock_ms: u64) -> Option<u64> {
+    if let Some(end_ms) = hold_end_ms(rollout) {
+        return Some(end_ms.saturating_sub(clock_ms));
+    }
+    let hold_ms = rollout.rings.get(rollout.active().checked_sub(1)?)?.hold_ms;
+    (hold_ms > 0 && view.version >= Feature::PartialUpdates.version()).then_some(hold_ms)
 }
 
 /// When the hold of the newest ring ends, on the cluster clock. `None` until the ring is healthy.

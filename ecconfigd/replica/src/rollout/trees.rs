@@ -9,9 +9,9 @@ use cluster_documents::{MemoryFiles, Mounted, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
 use super::plan::Traits;
-use crate::entry::{Head, NodeName, RepoName};
+use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
-use crate::state::View;
+use crate::state::{State, View};
 use crate::tree_files::{TreeFiles, in_working_copy};
 
 /// The revisions of a target.
@@ -42,9 +42,33 @@ fn reader(view: &View, repo: &RepoName) -> Result<Reader> {
     known.store.reader().map_err(Error::internal)
 }
 
-/// The policy of a subcluster at these revisions. One that cannot be read is from before the gate checked it, and
-/// has never had an effect.
+/// The paths of its repository that a revision changes.
+pub(crate) fn paths_of(state: &State, view: &View, record: &RevisionRecord) -> Result<Vec<String>> {
+    if !record.paths_truncated {
+        return Ok(record.paths.clone());
+    }
+    let before = state.revision(&record.repo, record.revision - 1)?.map_or(Oid::NULL, |before| before.commit);
+    let changes = changes(&reader(view, &record.repo)?, before, record.commit)?;
+    Ok(changes.iter().map(|change| change.path.to_string()).collect())
+}
+
+/// Reads revisions that a node has named. Returns `None` unless they are of both of its repositories.
+pub(crate) fn heads_of(node: &NodeRecord, named: &BTreeMap<String, cluster_api::Head>) -> Option<Heads> {
+    let mut heads = Heads::new();
+    for repo in [node.subcluster.clone(), RepoName::global()] {
+        let head = named.get(repo.as_str())?;
+        heads.insert(repo, Head { revision: head.revision, commit: head.commit.parse().ok()? });
+    }
+    Some(heads)
+}
+
+/// The policy of a subcluster at these revisions, if it has rings.
 pub(super) fn policy_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
+    Ok(policy_file_at(view, name, heads)?.filter(|policy| !policy.rings.is_empty()))
+}
+
+/// A file that cannot be read is from before the gate checked it, and has never had an effect.
+pub(super) fn policy_file_at(view: &View, name: &RepoName, heads: &Heads) -> Result<Option<RolloutPolicy>> {
     let Some(head) = heads.get(name) else { return Ok(None) };
     let reader = reader(view, name)?;
     let path = RepoPath::new(rollout_policy::FILE).expect("the name of a file is a path");

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::NodeHealth;
-use cluster_documents::DocumentKind;
+use cluster_api::changes::WORKING_COPY;
 use cluster_documents::schema::cluster::Cluster;
+use cluster_documents::{DocumentKind, services};
 use cluster_plan::{Change, NodeSpec};
 
 use super::assessment::Observation;
@@ -18,7 +19,7 @@ use crate::state::View;
 
 /// For each service that differs between two targets of a subcluster, the nodes on which it does. Nodes whose agents
 /// declare no services are none of them. Blocks.
-pub(crate) fn find(
+pub(super) fn find(
     view: &View,
     name: &RepoName,
     from: &Heads,
@@ -80,6 +81,19 @@ fn is_for_the_cluster(path: &str) -> bool {
 /// The witnesses of a subcluster's rollout, if it has any.
 pub(super) fn of<'a>(view: &'a View, name: &RepoName, rollout: &Rollout) -> Option<&'a WitnessRecord> {
     view.witnesses.get(name).map(AsRef::as_ref).filter(|record| record.repos == rollout.target.repos)
+}
+
+/// Returns the services that a rollout changes on a node, by the names that its agent uses.
+pub(super) fn changed_on(record: &WitnessRecord, node: &NodeName) -> BTreeSet<String> {
+    let mut changed = BTreeSet::new();
+    for (service, _) in record.services.iter().filter(|(_, nodes)| nodes.contains(node)) {
+        let is_document = service == services::FILE || DocumentKind::of_file_name(service).is_some();
+        changed.insert(if is_document { WORKING_COPY.to_owned() } else { service.clone() });
+    }
+    if record.fixed.contains(node) {
+        changed.insert(WORKING_COPY.to_owned());
+    }
+    changed
 }
 
 /// Gives the ring `at` a witness for every service that later rings would otherwise be the first to load. `nodes` are

@@ -365,6 +365,9 @@ impl Applying<'_, '_> {
         }
         self.view.version = version;
         self.table.put_record(keys::FORMAT, &version)?;
+        if version == cluster_api::version::Feature::PartialUpdates.version() {
+            self.keep_services_together()?;
+        }
         Ok(Outcome::Done)
     }
 

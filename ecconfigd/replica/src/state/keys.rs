@@ -15,6 +15,7 @@
 //! rollout/<subcluster>             the newest rollout, while there is a policy; target/ is then that of the
 //!                                  nodes which it has not reached
 //! witness/<subcluster>             the nodes whose plans that rollout changes
+//! together/<subcluster>            it is from before cluster version 4, so its services are updated together
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
 //! parent/<id>                      the id of the API token that created this API token or one-time token
@@ -179,6 +180,10 @@ pub(super) fn rollout(subcluster: &RepoName) -> Vec<u8> {
 
 pub(super) fn witnesses(subcluster: &RepoName) -> Vec<u8> {
     join(&[WITNESSES, subcluster.as_str().as_bytes()])
+}
+
+pub(super) fn together(subcluster: &RepoName) -> Vec<u8> {
+    join(&[b"together/", subcluster.as_str().as_bytes()])
 }
 
 pub(super) fn user(name: &str) -> Vec<u8> {

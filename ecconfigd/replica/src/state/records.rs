@@ -94,6 +94,11 @@ impl State {
         Ok(self.get(&keys::parts(repo, revision))?.unwrap_or_default())
     }
 
+    /// Whether a subcluster was created before its cluster had partial updates.
+    pub(crate) fn keeps_services_together(&self, subcluster: &RepoName) -> Result<bool, StateError> {
+        Ok(self.get(&keys::together(subcluster))?.unwrap_or(false))
+    }
+
     /// The newest revision at which `main` pointed to a commit.
     pub fn revision_of(&self, repo: &RepoName, commit: Oid) -> Result<Option<u64>, StateError> {
         self.get(&keys::commit(repo, commit))

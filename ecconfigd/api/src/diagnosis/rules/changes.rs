@@ -36,7 +36,8 @@ fn repository(facts: &Facts, RepoFacts { name, record, stops, .. }: &RepoFacts, 
     let has_rings = facts.rollouts.keys().any(|subcluster| subcluster == name || name.is_global());
     for stop in stops {
         let kind = if was_unconfirmed(stop) { &codes::CONFIRMATION_EXPIRED } else { &codes::CHANGE_REVERTED };
-        let message = format!("r{} of {name} was reverted: {}", stop.revision, stop.reason);
+        let message =
+            format!("r{} of {name} was reverted: {} (a commit of {})", stop.revision, stop.reason, stop.author);
         let mut found = Found::new(kind, &message).about_revision(name.as_str(), stop.revision);
         if !has_rings {
             found = found.sent_as(AlertEvent::RolloutStopped, name.as_str(), format!("/r{}", stop.revision), &message);

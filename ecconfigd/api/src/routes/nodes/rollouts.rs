@@ -245,15 +245,16 @@ fn nodes_of(
                 node.failure = None;
             }
         }
-        node.failure = node.failure.map(|failure| app.core.effects().blame(record, &agent, failure));
-        nodes.insert(record.name.to_string(), node);
+        nodes.insert(record.name.to_string(), app.core.effects().judge_revision(record, &agent, repo, revision, node));
     }
     // The next ring of a rollout whose first rings have no agents begins at once.
     let is_beginning = |stage: &SubclusterRollout| match stage.state {
         RolloutStage::Waiting => !stage.blocked,
         RolloutStage::Running => {
             let mut reached = stage.rings.iter().filter(|ring| ring.reached).flat_map(|ring| &ring.nodes);
-            stage.rings.iter().any(|ring| !ring.reached) && !reached.any(|node| nodes.contains_key(node))
+            // A hold may take hours, and nodes that are updated by hand have nothing more to say.
+            let answers = |node: &RolloutNode| node.state != NodeHealth::Manual || stage.hold_left.is_some();
+            stage.rings.iter().any(|ring| !ring.reached) && !reached.any(|name| nodes.get(name).is_some_and(answers))
         }
         _ => false,
     };
@@ -298,7 +299,7 @@ fn hide_texts(rollout: &mut Rollout) {
     for node in rollout.nodes.values_mut() {
         hide(&mut node.reason);
         if !node.warnings.is_empty() {
-            node.warnings = vec![format!("a service is failing, or its steps were skipped: {HIDDEN}")];
+            node.warnings = vec![format!("a service is failing or has failed, or its steps were skipped: {HIDDEN}")];
         }
         node.failure.iter_mut().for_each(|failure| (failure.service, failure.path) = (None, None));
     }
@@ -307,7 +308,7 @@ fn hide_texts(rollout: &mut Rollout) {
 
 /// Says in the reason, which clients of every release show, where another revision is to blame.
 fn name_blockers(rollout: &mut Rollout) {
-    for node in rollout.nodes.values_mut() {
+    for node in rollout.nodes.values_mut().filter(|node| node.state == NodeHealth::Failed) {
         let blocker = node.failure.as_ref().and_then(|failure| failure.blocker_of(&rollout.repo, rollout.revision));
         if let Some((blocker, reason)) = blocker.zip(node.reason.as_mut()) {
             *reason = format!("blocked by {blocker}: {reason}");

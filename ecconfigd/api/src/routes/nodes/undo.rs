@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
+use cluster_api::changes::{ChangesRequest, NodeChanges};
 use cluster_api::{AbortRequest, Aborted, ConfirmedCommit, Problem, Reach, Revert, Stop};
 use cluster_documents::schema::rollout_policy;
 use ecconfigd_replica::entry::{NodeName, RepoName};
@@ -25,11 +26,13 @@ use crate::problem::{ApiError, Code};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Payload for AbortRequest {}
+impl Payload for ChangesRequest {}
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()
         .routes(routes!(reverts))
         .routes(routes!(stops))
+        .routes(routes!(changes))
         .routes(routes!(abort))
         .routes(routes!(skip_holds))
         .routes(routes!(confirm_own))
@@ -89,7 +92,36 @@ async fn stops(
     app.core.rollouts().require_plans()?;
     app.core.repos().get_or_catch_up(&repo).await?;
     let core = app.core.clone();
-    app.blocking(move || Ok(JsonBody(core.rollouts().stops(&repo)?))).await
+    let reads_reports =
+        core.nodes().all().iter().all(|node| authorize(&caller, Action::ReadReports(&node.name)).is_ok());
+    let read = move || {
+        let mut stops = Vec::new();
+        for stop in core.rollouts().stops(&repo)? {
+            stops.push(if reads_reports { core.rollouts().with_whole_reason(&repo, stop)? } else { stop });
+        }
+        Ok(JsonBody(stops))
+    };
+    app.blocking(read).await
+}
+
+/// Says which commits change which services of a node. Its agent asks after a service has failed.
+#[utoipa::path(post, path = "/api/v1/nodes/{node}/changes", tag = "nodes", operation_id = "listNodeChanges",
+    params(("node" = String, Path, description = "The node")), request_body = ChangesRequest, responses(
+    (status = 200, description = "The commits", body = NodeChanges),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn changes(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    Path(node): Path<NodeName>,
+    Json(request): Json<ChangesRequest>,
+) -> Result<JsonBody<NodeChanges>, ApiError> {
+    authorize(&caller, Action::Report(&node))?;
+    // A server that lags would not know the revisions.
+    app.core.catch_up().await?;
+    let record = app.core.nodes().get(&node)?;
+    let core = app.core.clone();
+    app.blocking(move || Ok(JsonBody(core.effects().changes(&record, &request)?))).await
 }
 
 /// Has the cluster revert a revision that waits for its confirmation, or has not passed all rings.

@@ -1,19 +1,50 @@
 //! What can be shown about secrets: which versions are in use, and where. All of it blocks.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
-use cluster_api::{SecretInfo, SecretUse};
+use cluster_api::report::{Partial, Report};
+use cluster_api::{ReportState, SecretInfo, SecretUse};
 use cluster_documents::secrets::Reference;
 use cluster_plan::Planner;
 use cluster_plan::secrets::SecretSearch;
 
 use super::Secrets;
+use crate::applied::AGENT;
 use crate::entry::{NodeRecord, RepoName, SecretId};
 use crate::error::{Error, Result};
 use crate::rollout::{self, Heads};
 use crate::state::View;
 use crate::tree_files::TreeFiles;
+
+/// Services of a node that run the same revisions.
+struct Running {
+    node: Arc<NodeRecord>,
+    services: Services,
+}
+
+enum Services {
+    Only(String),
+    Except(BTreeSet<String>),
+}
+
+impl Services {
+    fn include(&self, name: &str) -> bool {
+        match self {
+            Self::Only(only) => only == name,
+            Self::Except(others) => !others.contains(name),
+        }
+    }
+}
+
+/// Returns the revisions that the services of a node run.
+fn what_runs(report: Report) -> Partial {
+    if report.progress.state == ReportState::Healthy {
+        return Partial { revisions: report.progress.repos, ..Partial::default() };
+    }
+    report.partial.unwrap_or(Partial { revisions: report.runs, ..Partial::default() })
+}
 
 impl Secrets<'_> {
     /// The secrets of all repositories, without their uses.
@@ -45,14 +76,8 @@ impl Secrets<'_> {
         all.retain(|secret| secret.repo.parse::<RepoName>().is_ok_and(|repo| is_readable(&repo)));
         let view = self.core.view();
         for subcluster in view.targets.keys().filter(|name| is_readable(name)) {
-            let Some(targets) = view.targets_of(subcluster) else { continue };
-            let mut alike: BTreeMap<u64, (&Heads, Vec<&NodeRecord>)> = BTreeMap::new();
-            for node in view.nodes.values().filter(|node| node.subcluster == *subcluster) {
-                let target = &targets.of(&node.name).record;
-                alike.entry(target.serial).or_insert((&target.repos, Vec::new())).1.push(node);
-            }
-            for (heads, nodes) in alike.into_values() {
-                for (id, used) in self.uses(&view, subcluster, heads, &nodes)? {
+            for (heads, nodes) in self.running(&view, subcluster)? {
+                for (id, used) in self.uses(&view, subcluster, &heads, &nodes)? {
                     if let Some(secret) = all.iter_mut().find(|one| one.repo == id.repo.as_str() && one.name == id.name)
                     {
                         secret.uses.push(used);
@@ -60,26 +85,68 @@ impl Secrets<'_> {
                 }
             }
         }
-        all.iter_mut().for_each(|secret| secret.uses.dedup());
+        for secret in &mut all {
+            secret.uses.sort_by(|one, other| one.node.cmp(&other.node));
+            secret.uses.dedup();
+        }
         Ok(all)
     }
 
-    /// The uses on nodes that have the same target.
+    /// Groups the services of a subcluster's nodes by the revisions that they run.
+    fn running(self, view: &View, subcluster: &RepoName) -> Result<HashMap<Heads, Vec<Running>>> {
+        let mut alike: HashMap<Heads, Vec<Running>> = HashMap::new();
+        let Some(targets) = view.targets_of(subcluster) else { return Ok(alike) };
+        for node in view.nodes.values().filter(|node| node.subcluster == *subcluster) {
+            let target = &targets.of(&node.name).record.repos;
+            // What a node waits for shows its operator that it needs an approval.
+            let report = if self.is_approved(node)? { self.agents_report(node)? } else { None };
+            let Partial { revisions, held } = report.map(what_runs).unwrap_or_default();
+            let others = Services::Except(held.keys().cloned().collect());
+            let heads = self.known(node, &revisions)?.unwrap_or_else(|| target.clone());
+            alike.entry(heads).or_default().push(Running { node: Arc::clone(node), services: others });
+            for (name, service) in held {
+                let Some(heads) = self.known(node, &service.runs)? else { continue };
+                alike
+                    .entry(heads)
+                    .or_default()
+                    .push(Running { node: Arc::clone(node), services: Services::Only(name) });
+            }
+        }
+        Ok(alike)
+    }
+
+    fn agents_report(self, node: &NodeRecord) -> Result<Option<Report>> {
+        let stored = self.core.replicated().state().report(&node.name, AGENT)?;
+        Ok(stored.and_then(|stored| Report::from_stored(&stored.json)))
+    }
+
+    /// Returns revisions that a node has named, if they are of this history.
+    fn known(self, node: &NodeRecord, named: &BTreeMap<String, cluster_api::Head>) -> Result<Option<Heads>> {
+        let Some(heads) = rollout::heads_of(node, named) else { return Ok(None) };
+        for (repo, head) in &heads {
+            if !rollout::is_known(self.core.replicated().state(), repo, *head)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(heads))
+    }
+
+    /// The uses by services that run the same revisions.
     fn uses(
         self,
         view: &View,
         subcluster: &RepoName,
         heads: &Heads,
-        nodes: &[&NodeRecord],
+        nodes: &[Running],
     ) -> Result<Vec<(SecretId, SecretUse)>> {
         let files = rollout::files(view, subcluster, heads)?;
         let search = SecretSearch::new(&files).map_err(Error::internal)?;
         let mut found = Vec::new();
         let Some(planner) = Planner::new(&files).ok().filter(|_| !search.is_empty()) else { return Ok(found) };
-        for record in nodes {
+        for Running { node: record, services } in nodes {
             let (node, approved) = (record.name.as_str(), self.is_approved(record)?);
             let spec = view.spec(record);
-            for service in planner.services(&spec) {
+            for service in planner.services(&spec).iter().filter(|service| services.include(service.name())) {
                 for file in search.in_service(&planner, &spec, &service.declared).map_err(Error::internal)? {
                     found.extend(file.content.secrets.iter().map(|secret| {
                         let used = SecretUse {
@@ -97,7 +164,7 @@ impl Secrets<'_> {
         Ok(found)
     }
 
-    /// The versions that `main` or a target names, or that a revert by the cluster could bring back.
+    /// The versions that `main` or a target names, that a node runs, or that a revert by the cluster could bring back.
     pub(super) fn in_use(self, view: &View, repo: &RepoName) -> Result<BTreeSet<SecretId>> {
         let targets = view.targets.values().chain(view.ahead.values().map(|ahead| &ahead.target));
         let heads = targets.filter_map(|target| target.record.repos.get(repo).copied()).chain(view.head(repo));
@@ -107,6 +174,16 @@ impl Secrets<'_> {
         let mut found = BTreeSet::new();
         for revision in revisions {
             found.extend(self.references(view, repo, revision)?.iter().map(|secret| SecretId::of(repo, secret)));
+        }
+        for subcluster in view.targets.keys().filter(|name| repo.is_global() || *name == repo) {
+            for (heads, nodes) in self.running(view, subcluster)? {
+                // Plans are made only where a node may have a version that nothing else names.
+                let named = self.references(view, repo, heads.get(repo).map_or(0, |head| head.revision))?;
+                if named.iter().any(|secret| !found.contains(&SecretId::of(repo, secret))) {
+                    let used = self.uses(view, subcluster, &heads, &nodes)?.into_iter().map(|(id, _)| id);
+                    found.extend(used.filter(|id| id.repo == *repo));
+                }
+            }
         }
         Ok(found)
     }

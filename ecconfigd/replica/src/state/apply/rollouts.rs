@@ -9,6 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cluster_api::version::Feature;
+
 use super::{Applying, check_invariant};
 use crate::entry::{
     Head, IdempotencyKey, Op, Outcome, RepoName, RevertsRecord, RolloutRecord, TargetRecord, WitnessRecord,
@@ -102,6 +104,10 @@ impl Applying<'_, '_> {
     /// Forgets the rollouts of a subcluster that is deleted, and what is to be reverted there.
     pub(super) fn end_rollouts(&mut self, subcluster: &RepoName) -> Result<(), StateError> {
         self.remove_rollout(subcluster)?;
+        // Every write is hashed, so an entry of a released server must cause no further one.
+        if self.view.version >= Feature::PartialUpdates.version() {
+            self.table.remove(&keys::together(subcluster))?;
+        }
         let mut record = self.view.reverts.as_ref().clone();
         for revert in &mut record.reverts {
             revert.ranges.remove(subcluster);
@@ -133,10 +139,21 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    /// Records which revisions are parts of one commit: a rollout that stops has to revert all of them.
-    /// Without rollouts none can stop.
+    /// Marks the existing subclusters, whose users may rely on the order of commits. A new cluster creates its first
+    /// subcluster in the entry that raises its version.
+    pub(super) fn keep_services_together(&mut self) -> Result<(), StateError> {
+        for (name, repo) in self.view.repos.clone().iter().filter(|(name, _)| !name.is_global()) {
+            if repo.record.created_time_ms != self.proposal.time_ms {
+                self.table.put_record(&keys::together(name), &true)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records which revisions are parts of one commit: a rollout that stops has to revert all of them, and a partial
+    /// update takes all or none.
     pub(super) fn put_parts(&mut self, answer: &BTreeMap<RepoName, (Head, bool)>) -> Result<(), StateError> {
-        if self.view.rollouts.is_empty() {
+        if self.view.rollouts.is_empty() && self.view.version < Feature::PartialUpdates.version() {
             return Ok(());
         }
         let moved = answer.iter().filter(|(_, (_, moved))| *moved);

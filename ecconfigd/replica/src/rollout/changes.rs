@@ -1,0 +1,175 @@
+//! Which commit changes which services of a node.
+//!
+//! Partial updates, partial reverts and blame all start from this list. All of it blocks.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use cluster_api::Revert;
+use cluster_api::changes::{ChangesRequest, CommitEffect, CommitPart, NodeChanges, UndoneSpan, WORKING_COPY};
+use cluster_api::version::Feature;
+use cluster_plan::{Change, DaemonDiff, ServiceDiff};
+use repos::Oid;
+
+use super::history::{is_by_cluster, reverted_by};
+use super::trees::{self, Heads, heads_of};
+use super::undoing;
+use crate::entry::{Head, NodeRecord, RepoName, RevisionRecord};
+use crate::error::{Error, Result};
+use crate::state::{State, View};
+
+/// The most revisions of one repository that are listed.
+const LISTED: u64 = 10_000;
+
+/// Answers an agent's question. `compare` returns the services that differ between two targets.
+pub(crate) fn node_changes(
+    state: &State,
+    view: &View,
+    node: &NodeRecord,
+    request: &ChangesRequest,
+    compare: impl Fn(&Heads, &Heads) -> Result<BTreeSet<String>>,
+) -> Result<NodeChanges> {
+    let Some(targets) = view.targets_of(&node.subcluster) else { return Ok(NodeChanges::default()) };
+    let partial = is_partial(state, view, &node.subcluster, &targets.of(&node.name).record.repos)?;
+    let commits = match (heads_of(node, &request.from), heads_of(node, &request.to)) {
+        (Some(from), Some(to)) => commit_effects(state, view, &from, &to, compare)?,
+        _ => None,
+    };
+    Ok(NodeChanges { partial, commits })
+}
+
+/// Whether the services of a subcluster are updated and reverted one by one at these revisions.
+pub(crate) fn is_partial(state: &State, view: &View, subcluster: &RepoName, heads: &Heads) -> Result<bool> {
+    if view.version < Feature::PartialUpdates.version() {
+        return Ok(false);
+    }
+    match trees::policy_file_at(view, subcluster, heads)?.and_then(|policy| policy.partial) {
+        Some(chosen) => Ok(chosen),
+        None => Ok(!state.keeps_services_together(subcluster)?),
+    }
+}
+
+/// Returns the services whose plans differ on a node between two targets.
+pub(crate) fn changed_services(view: &View, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
+    let changed = trees::changed_paths(view, from, to)?;
+    let before = trees::files(view, &node.subcluster, from)?;
+    let after = trees::files(view, &node.subcluster, to)?;
+    let mut services = BTreeSet::new();
+    if changed.iter().any(|path| is_list_of_cidr(path)) {
+        services.insert(WORKING_COPY.to_owned());
+    }
+    // Without a `cluster.toml` that can be read, the node has no plan.
+    let Ok(change) = Change::new(&before, &after, &changed) else { return Ok(services) };
+    let diff = change.diff_or_whole(&view.spec(node)).map_err(Error::internal)?;
+    for service in diff.services().into_iter().filter(ServiceDiff::differs) {
+        services.insert(service.service().name().to_owned());
+    }
+    if diff.has_other_metrics() || diff.daemons().iter().any(DaemonDiff::differs) {
+        services.insert(WORKING_COPY.to_owned());
+    }
+    Ok(services)
+}
+
+fn is_list_of_cidr(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(_, name)| name.starts_with("cidr/"))
+}
+
+/// Lists the commits after `from` up to `to`, oldest first. `compare` returns the services that differ between two
+/// targets. Returns `None` for revisions of another history, and for too many.
+pub(crate) fn commit_effects(
+    state: &State,
+    view: &View,
+    from: &Heads,
+    to: &Heads,
+    compare: impl Fn(&Heads, &Heads) -> Result<BTreeSet<String>>,
+) -> Result<Option<Vec<CommitEffect>>> {
+    let mut queues = Vec::new();
+    let mut undone = BTreeMap::new();
+    for (repo, last) in to {
+        let Some(first) = from.get(repo) else { return Ok(None) };
+        if !is_known(state, repo, *first)? || !is_known(state, repo, *last)? {
+            return Ok(None);
+        }
+        if last.revision.saturating_sub(first.revision) > LISTED {
+            return Ok(None);
+        }
+        if first.revision < last.revision {
+            let records = state.revisions(repo, first.revision + 1, last.revision)?;
+            undone.insert(repo.clone(), undone_spans(state, view, &records)?);
+            queues.push(VecDeque::from(records));
+        }
+    }
+
+    let mut effects = Vec::new();
+    let mut before = from.clone();
+    while let Some(records) = next_commit(state, &mut queues)? {
+        let mut after = before.clone();
+        let mut parts = Vec::new();
+        for RevisionRecord { repo, revision, commit, .. } in records {
+            parts.push(CommitPart { repo: repo.to_string(), revision, undone: undone[&repo].get(&revision).copied() });
+            after.insert(repo, Head { revision, commit });
+        }
+        effects.push(CommitEffect { parts, services: compare(&before, &after)? });
+        before = after;
+    }
+    Ok(Some(effects))
+}
+
+/// Whether this history has a revision with that commit.
+pub(crate) fn is_known(state: &State, repo: &RepoName, head: Head) -> Result<bool> {
+    let commit = match state.revision(repo, head.revision)? {
+        Some(record) => record.commit,
+        None if head.revision == 0 => Oid::NULL,
+        None => return Ok(false),
+    };
+    Ok(commit == head.commit)
+}
+
+/// Takes the revisions of the oldest commit from the fronts of the repositories' queues.
+fn next_commit(state: &State, queues: &mut [VecDeque<RevisionRecord>]) -> Result<Option<Vec<RevisionRecord>>> {
+    let mut fronts: Vec<&RevisionRecord> = queues.iter().filter_map(VecDeque::front).collect();
+    fronts.sort_by_key(|record| record.time_ms);
+    let Some(oldest) = fronts.first() else { return Ok(None) };
+    let mut chosen = BTreeSet::from([oldest.repo.clone()]);
+    let parts = state.parts(&oldest.repo, oldest.revision)?;
+    for other in &fronts[1..] {
+        match parts.get(&other.repo) {
+            Some(part) if part.revision == other.revision => drop(chosen.insert(other.repo.clone())),
+            // The clocks of leaders differ. What precedes the other part comes first.
+            Some(part) if part.revision > other.revision => chosen = BTreeSet::from([other.repo.clone()]),
+            _ => {}
+        }
+    }
+    let is_chosen = |queue: &&mut VecDeque<RevisionRecord>| queue.front().is_some_and(|one| chosen.contains(&one.repo));
+    Ok(Some(queues.iter_mut().filter(is_chosen).filter_map(VecDeque::pop_front).collect()))
+}
+
+/// Finds the reverts that undo only revisions among these, and returns the span of each revision involved.
+fn undone_spans(state: &State, view: &View, records: &[RevisionRecord]) -> Result<BTreeMap<u64, UndoneSpan>> {
+    let mut spans = BTreeMap::new();
+    let floor = records.first().map_or(0, |record| record.revision - 1);
+    for revert in records {
+        let mut undone: Vec<&RevisionRecord> = Vec::new();
+        if is_by_cluster(view, revert) {
+            let Some(range) = reverted_by(revert).filter(|range| range.after >= floor) else { continue };
+            undone.extend(records.iter().filter(|one| range.contains(one.revision) && !is_by_cluster(view, one)));
+            undone.retain(|one| !spans.contains_key(&one.revision));
+        } else if Revert::is_claimed_by(&revert.message) {
+            let floor = floor.max(revert.revision.saturating_sub(undoing::SEARCHED));
+            let found = undoing::undone_by(state, view, revert, floor)?;
+            undone.extend(records.iter().filter(|one| found.contains(&one.revision)));
+            // The revert of a revert is a change again, and a rollback of some paths leaves the others.
+            if undone.iter().any(|one| spans.contains_key(&one.revision) || !has_all_paths(revert, one)) {
+                continue;
+            }
+        }
+        let Some(first) = undone.first() else { continue };
+        let span = UndoneSpan { first: first.revision, revert: revert.revision };
+        spans.extend(undone.into_iter().chain([revert]).map(|one| (one.revision, span)));
+    }
+    Ok(spans)
+}
+
+fn has_all_paths(revert: &RevisionRecord, undone: &RevisionRecord) -> bool {
+    let paths: BTreeSet<&String> = revert.paths.iter().collect();
+    undone.paths.iter().all(|path| paths.contains(path))
+}

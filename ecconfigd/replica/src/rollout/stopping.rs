@@ -1,0 +1,147 @@
+//! Stops a rollout, and records what the cluster has to revert. All of it blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::assessment::Halt;
+use super::history::{STOPPED, open_changes, other_parts};
+use super::step::{Ranges, overlaps, running, set, set_reverts};
+use super::stop_reasons;
+use super::verdict::{Case, Parts, ToRevert};
+use crate::entry::{Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord};
+use crate::error::Result;
+use crate::state::{State, View};
+
+/// All nodes get the revisions of before.
+pub(super) fn stopped(view: &View, name: &RepoName, record: &RolloutRecord, rollout: &Rollout, why: &str) -> Op {
+    let repos = view.targets[name].record.repos.clone();
+    let target = TargetRecord { serial: rollout.target.serial + 1, repos };
+    set(name, record, Rollout { phase: Phase::Stopped { why: why.to_owned() }, ..rollout.clone() }, Some(target))
+}
+
+/// Stops the rollout of a subcluster, and those of others that bring what is to be reverted.
+pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> Result<Vec<Op>> {
+    let Some(rollout) = view.rollouts.get(name).and_then(|record| running(record)) else { return Ok(Vec::new()) };
+    let reverts = match (Case { state, view, subcluster: name, rollout }).judge(&halt.failed)? {
+        ToRevert::All => all_changes(state, view, rollout)?,
+        ToRevert::Only(commits) => some_changes(state, view, &commits)?,
+    };
+    let mut ops = Vec::new();
+    // First: if it is refused, the rollouts go on until the next decision, and none stops without its revert.
+    if !reverts.is_empty() {
+        let why = format!("{STOPPED}{name}: {}", halt.summary);
+        ops.push(set_reverts(view, owing(view.reverts.as_ref().clone(), &reverts, &why)));
+    }
+    for (other, record) in view.rollouts.iter() {
+        let Some(rollout) = running(record) else { continue };
+        if other == name {
+            ops.push(stopped(view, other, record, rollout, &halt.whole));
+        } else if reverts.iter().any(|ranges| overlaps(rollout, ranges)) {
+            ops.push(stopped(view, other, record, rollout, &format!("{name}: {}", halt.whole)));
+        }
+    }
+    ops.extend(stop_reasons::record(state, view, rollout, halt)?);
+    Ok(ops)
+}
+
+/// Replaces a partial revert that cannot be committed by the revert of its whole rollout. Returns `None` if that is
+/// what it is already.
+pub(super) fn widen(state: &State, view: &View, revert: &RevertRecord) -> Result<Option<Op>> {
+    let Some((name, _)) = revert.why.strip_prefix(STOPPED).and_then(|rest| rest.split_once(": ")) else {
+        return Ok(None);
+    };
+    let record = name.parse::<RepoName>().ok().and_then(|name| view.rollouts.get(&name));
+    let newest = record.and_then(|record| record.newest.as_ref());
+    let Some(rollout) = newest.filter(|rollout| matches!(rollout.phase, Phase::Stopped { .. })) else {
+        return Ok(None);
+    };
+    let whole = all_changes(state, view, rollout)?;
+    let mut record = view.reverts.as_ref().clone();
+    if whole.iter().all(|ranges| record.reverts.iter().any(|owed| is_within(ranges, &owed.ranges))) {
+        return Ok(None);
+    }
+    record.reverts.retain(|owed| owed.why != revert.why);
+    Ok(Some(set_reverts(view, owing(record, &whole, &revert.why))))
+}
+
+fn is_within(inner: &Ranges, outer: &Ranges) -> bool {
+    inner.iter().all(|(repo, (after, upto))| outer.get(repo).is_some_and(|outer| outer.0 <= *after && *upto <= outer.1))
+}
+
+/// Adds reverts. They include the commits that wait for their confirmation.
+fn owing(mut record: RevertsRecord, reverts: &[Ranges], why: &str) -> RevertsRecord {
+    for ranges in reverts {
+        let revert = RevertRecord { ranges: ranges.clone(), why: why.to_owned(), obstacle: None };
+        record
+            .confirmations
+            .retain(|waiting| !waiting.revisions.iter().any(|(repo, revision)| revert.includes(repo, *revision)));
+        record.reverts.push(revert);
+    }
+    record
+}
+
+/// Returns the reverts that take back all that a rollout brings.
+fn all_changes(state: &State, view: &View, rollout: &Rollout) -> Result<Vec<Ranges>> {
+    let mut ranges = Ranges::new();
+    let mut changes = Vec::new();
+    for repo in rollout.target.repos.keys() {
+        let open = open_changes(state, view, repo, rollout.range(repo))?;
+        if !open.is_empty() {
+            ranges.insert(repo.clone(), rollout.range(repo));
+            changes.extend(open);
+        }
+    }
+    if ranges.is_empty() {
+        return Ok(Vec::new());
+    }
+    let apart = include_other_parts(&mut ranges, other_parts(state, &changes)?);
+    Ok([ranges].into_iter().chain(apart).collect())
+}
+
+/// Returns the reverts that take back these commits, newest first. Adjacent commits share one.
+fn some_changes(state: &State, view: &View, commits: &[Parts]) -> Result<Vec<Ranges>> {
+    let mut whole = Vec::new();
+    let mut time_ms = BTreeMap::new();
+    for commit in commits {
+        let mut changes = Vec::new();
+        for (repo, revision) in commit {
+            changes.extend(open_changes(state, view, repo, (revision - 1, *revision))?);
+        }
+        let parts: Parts = commit.clone().into_iter().chain(other_parts(state, &changes)?).collect();
+        time_ms.insert(parts.clone(), changes.iter().map(|change| change.time_ms).max());
+        whole.push(parts);
+    }
+    whole.sort_by_key(|parts| time_ms[parts]);
+
+    let mut reverts: Vec<Ranges> = Vec::new();
+    for parts in whole {
+        if !reverts.last().is_some_and(|ranges| follows(ranges, &parts)) {
+            reverts.push(Ranges::new());
+        }
+        let ranges = reverts.last_mut().expect("one was just added");
+        for (repo, revision) in parts {
+            ranges.entry(repo).or_insert((revision - 1, revision)).1 = revision;
+        }
+    }
+    reverts.reverse();
+    Ok(reverts)
+}
+
+fn follows(ranges: &Ranges, parts: &Parts) -> bool {
+    parts.iter().all(|(repo, revision)| ranges.get(repo).is_none_or(|(_, upto)| upto + 1 == *revision))
+}
+
+/// A commit to several repositories is reverted as a whole. Returns what needs a revert of its own: the revisions in
+/// between are other people's.
+fn include_other_parts(ranges: &mut Ranges, parts: BTreeSet<(RepoName, u64)>) -> Vec<Ranges> {
+    let mut apart = Vec::new();
+    for (repo, revision) in parts {
+        match ranges.get_mut(&repo) {
+            None => {
+                ranges.insert(repo, (revision - 1, revision));
+            }
+            Some((_, upto)) if *upto + 1 == revision => *upto = revision,
+            Some(_) => apart.push(BTreeMap::from([(repo, (revision - 1, revision))])),
+        }
+    }
+    apart
+}

@@ -1,0 +1,203 @@
+//! What becomes of the commits of a rollout that has failed.
+//!
+//! Invariants:
+//! * Only commits that changed a failed service on a failed node are reverted. Where that cannot be told, or cannot be
+//!   done, all are.
+//! * A partial revert makes a tree that no user has committed. It activates no change that lacks `control`.
+//!
+//! All of it blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::changes::CommitEffect;
+use cluster_documents::{MemoryFiles, Overlay};
+use cluster_plan::Planner;
+use cluster_plan::inputs::Inputs;
+use repos::{Content, TreeChange};
+
+use super::assessment::FailedNode;
+use super::changes::{changed_services, commit_effects, is_partial};
+use super::history::open_changes;
+use super::revert;
+use super::trees::{self, Heads};
+use crate::entry::{NodeRecord, RepoName, RevisionRecord, Rollout};
+use crate::error::{Error, Result};
+use crate::request::RepoChange;
+use crate::state::{State, View};
+use crate::tree_files::in_working_copy;
+
+/// The revisions of one commit, by repository.
+pub(super) type Parts = BTreeMap<RepoName, u64>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ToRevert {
+    All,
+    /// Oldest first. The other commits begin again. None is reverted if waiting commits correct all failures.
+    Only(Vec<Parts>),
+}
+
+/// A failed rollout of a subcluster.
+pub(super) struct Case<'a> {
+    pub(super) state: &'a State,
+    pub(super) view: &'a View,
+    pub(super) subcluster: &'a RepoName,
+    pub(super) rollout: &'a Rollout,
+}
+
+impl Case<'_> {
+    pub(super) fn judge(&self, failed: &[FailedNode]) -> Result<ToRevert> {
+        if failed.is_empty() || failed.iter().any(|node| node.services.is_empty()) {
+            return Ok(ToRevert::All);
+        }
+        let mut blamed: Vec<Parts> = Vec::new();
+        for FailedNode { name, services, .. } in failed {
+            let Some(node) = self.view.nodes.get(name) else { return Ok(ToRevert::All) };
+            let brought = self.effects(node, &self.rollout.from, &self.rollout.target.repos)?;
+            let waiting = self.effects(node, &self.rollout.target.repos, &self.view.target_heads(self.subcluster))?;
+            for service in services {
+                let commits = self.open_commits(&brought, service)?;
+                if commits.is_empty() {
+                    return Ok(ToRevert::All);
+                }
+                if !self.is_corrected(&commits, &self.open_commits(&waiting, service)?)? {
+                    blamed.extend(commits);
+                }
+            }
+        }
+        // Revisions of one repository keep their order.
+        blamed.sort();
+        blamed.dedup();
+        if blamed.is_empty() || self.can_revert_only(&blamed)? { Ok(ToRevert::Only(blamed)) } else { Ok(ToRevert::All) }
+    }
+
+    fn effects(&self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Vec<CommitEffect>> {
+        let compare = |before: &Heads, after: &Heads| changed_services(self.view, node, before, after);
+        Ok(commit_effects(self.state, self.view, from, to, compare)?.unwrap_or_default())
+    }
+
+    /// Returns the commits of users that change a service, and that nothing has undone.
+    fn open_commits(&self, effects: &[CommitEffect], service: &str) -> Result<Vec<Parts>> {
+        let mut commits = Vec::new();
+        for effect in effects.iter().filter(|effect| effect.services.contains(service)) {
+            let mut parts = Parts::new();
+            for part in effect.parts.iter().filter(|part| part.undone.is_none()) {
+                let repo: RepoName = part.repo.parse().map_err(Error::internal)?;
+                if self.open_change(&repo, part.revision)?.is_some() {
+                    parts.insert(repo, part.revision);
+                }
+            }
+            commits.extend((!parts.is_empty()).then_some(parts));
+        }
+        Ok(commits)
+    }
+
+    fn open_change(&self, repo: &RepoName, revision: u64) -> Result<Option<RevisionRecord>> {
+        Ok(open_changes(self.state, self.view, repo, (revision - 1, revision))?.pop())
+    }
+
+    /// Returns the revisions of these commits by repository, oldest first.
+    fn records(&self, commits: &[Parts]) -> Result<BTreeMap<RepoName, Vec<RevisionRecord>>> {
+        let mut records: BTreeMap<RepoName, Vec<RevisionRecord>> = BTreeMap::new();
+        for (repo, revision) in commits.iter().flatten() {
+            records.entry(repo.clone()).or_default().extend(self.open_change(repo, *revision)?);
+        }
+        for of_repo in records.values_mut() {
+            of_repo.sort_by_key(|record| record.revision);
+        }
+        Ok(records)
+    }
+
+    /// Whether a waiting commit has changed the same lines as the failed ones.
+    fn is_corrected(&self, failed: &[Parts], waiting: &[Parts]) -> Result<bool> {
+        let waiting = self.records(waiting)?;
+        for (repo, records) in self.records(failed)? {
+            let Some(later) = waiting.get(&repo) else { continue };
+            let Err(conflicts) = revert::reverted(self.state, self.view, &repo, &records)? else { continue };
+            let paths: BTreeSet<&String> = later.iter().flat_map(|record| &record.paths).collect();
+            if conflicts.iter().any(|conflict| paths.contains(&conflict.path.to_string())) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn can_revert_only(&self, blamed: &[Parts]) -> Result<bool> {
+        if !is_partial(self.state, self.view, self.subcluster, &self.rollout.from)? {
+            return Ok(false);
+        }
+        let mut changes = BTreeMap::new();
+        for (repo, records) in self.records(blamed)? {
+            let Ok(change) = revert::reverted(self.state, self.view, &repo, &records)? else { return Ok(false) };
+            changes.insert(repo, change);
+        }
+        // The same tree would fail again, for ever. A commit is not blamed if it changed a directory that the service did
+        // not install at the time.
+        if changes.values().all(|change| change.changes.is_empty()) {
+            return Ok(false);
+        }
+        Ok(!self.activates(&changes, &self.kept_without_control(blamed)?)?)
+    }
+
+    /// Returns the paths that the other commits of the rollout have changed without `control`.
+    fn kept_without_control(&self, blamed: &[Parts]) -> Result<BTreeSet<String>> {
+        let mut paths = BTreeSet::new();
+        for repo in self.rollout.target.repos.keys() {
+            for record in open_changes(self.state, self.view, repo, self.rollout.range(repo))? {
+                if blamed.iter().any(|parts| parts.get(repo) == Some(&record.revision)) {
+                    continue;
+                }
+                let vetting = self.state.vetting(repo, record.commit)?;
+                let Some(vetting) = vetting.filter(|vetting| !vetting.services.is_empty()) else { continue };
+                let changed = trees::paths_of(self.state, self.view, &record)?;
+                let lacking = changed.iter().filter(|path| !vetting.controlled.contains(*path));
+                paths.extend(lacking.map(|path| in_working_copy(repo, path)));
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Whether a service that can run commands depends on one of these paths once the changes are committed.
+    fn activates(&self, changes: &BTreeMap<RepoName, RepoChange>, paths: &BTreeSet<String>) -> Result<bool> {
+        if paths.is_empty() {
+            return Ok(false);
+        }
+        // A commit to `global` reaches all subclusters.
+        let reaches_all = changes.contains_key(&RepoName::global());
+        for subcluster in self.view.targets.keys().filter(|name| reaches_all || *name == self.subcluster) {
+            let own = changes.iter().filter(|(repo, _)| repo.is_global() || *repo == subcluster);
+            let (written, changed) = in_memory(own);
+            let newest = trees::files(self.view, subcluster, &self.view.target_heads(subcluster))?;
+            let files = Overlay::new(newest, written, changed.iter().map(String::as_str));
+            let (Ok(planner), Ok(inputs)) = (Planner::new(&files), Inputs::new(&files, subcluster.as_str())) else {
+                return Ok(true);
+            };
+            for node in self.view.specs(subcluster) {
+                for service in planner.services(&node).iter().filter(|service| service.declared.runs_commands) {
+                    if !inputs.controlled(&node.name, &service.declared, paths).is_ok_and(|used| used.is_empty()) {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Returns the files that these changes write, and all paths that they write or delete, as in a working copy.
+fn in_memory<'a>(changes: impl Iterator<Item = (&'a RepoName, &'a RepoChange)>) -> (MemoryFiles, Vec<String>) {
+    let mut written = MemoryFiles::default();
+    let mut changed = Vec::new();
+    for (repo, change) in changes {
+        for change in &change.changes {
+            match change {
+                TreeChange::Put { path, content: Content::Bytes(data), .. } => {
+                    written.0.insert(in_working_copy(repo, path), data.to_vec());
+                    changed.push(in_working_copy(repo, path));
+                }
+                TreeChange::Delete { path } => changed.push(in_working_copy(repo, path)),
+                _ => unreachable!("a revert only writes bytes and deletes"),
+            }
+        }
+    }
+    (written, changed)
+}
