@@ -1,5 +1,5 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`. Packages, units and addresses need booted machines: `tests/first_steps/situations/services.md`.
+//! `stories.sh` or `alone.sh`. Packages, units and addresses need booted machines: `tests/first_steps/situations/services.md`.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script =
-        format!(". \"$0/first_steps/helpers.sh\"; . \"$0/managed/site.sh\"; . \"$0/managed/stories.sh\"; {story}");
+        format!("for file in first_steps/helpers managed/{{site,stories,alone}}; do . \"$0/$file.sh\"; done; {story}");
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
     bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
@@ -43,4 +43,24 @@ stories! {
     killed_agent_finishes_with_the_new_declaration,
     #[ignore = "system tier"]
     node_without_servers_takes_a_declaration_back,
+    failed_service_holds_back_only_its_ties,
+    new_node_gets_the_services_that_work,
+    #[cfg(debug_assertions)] // a release cannot act as an older one
+    existing_repository_keeps_its_services_together,
+    revert_changes_only_its_own_service,
+    #[cfg(debug_assertions)] // a release has no fault points
+    killed_agent_finishes_a_partial_update,
+    stopped_rollout_reverts_only_the_failed_service,
+    waiting_correction_gets_its_own_try,
+    canary_has_to_stay_healthy,
+    promote_names_the_awaited_confirmation,
+    #[ignore = "system tier"]
+    cut_off_node_takes_back_a_removal_too,
+}
+
+#[test]
+#[ignore = "system tier"]
+fn lost_files_return_without_a_server() {
+    tiers::needs(&[tiers::Need::Root]);
+    play("lost_files_return_without_a_server");
 }

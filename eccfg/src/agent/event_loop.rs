@@ -11,6 +11,7 @@ use cluster_daemon::identity::ReloadingIdentity;
 use cluster_daemon::os::service_manager;
 use cluster_daemon::os::watch_dir::DirWatch;
 use cluster_documents::schema::boot::Autoupdate;
+use eccfg_agent_core::{Agent as Core, Situation};
 use repos::worktree::{CreateOptions, Scan, WorkingCopy, WorktreeError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -23,14 +24,13 @@ use super::control::revert::{Discard, Reverted, Reverts};
 use super::control::trial::{Trial, Trials};
 use super::report::Reporter;
 use super::servers::Cluster;
-use super::services::debounce::Debounce;
 use super::services::health::Watcher;
 use super::stop::Stop;
-use super::update::attempt::Situation;
+use super::update::driver::{Driver, Stored, system_clock};
+use super::update::effects::Effects;
 use super::update::error::UpdaterError;
-use super::update::managed::{Machine, hold_new_machine};
+use super::update::managed::{Machine, Settings, hold_new_machine};
 use super::update::persistent_error::PersistentError;
-use super::update::updater::{Stored, Updater};
 
 use super::{AgentError, Options, fault, follow, verify_node};
 
@@ -47,6 +47,8 @@ pub(super) struct Agent {
     pub(super) rescue: super::rescue::Rescue,
     /// The earliest time at which the cluster reverts a commit that this node has.
     pub(super) deadline: watch::Sender<Option<Instant>>,
+    /// The services whose probes failed when the last attempt began.
+    pub(super) failing: Vec<String>,
     /// When the services were last verified.
     pub(super) verified: Instant,
     pub(super) targets: follow::Targets,
@@ -73,6 +75,8 @@ pub(super) struct Agent {
     pub(super) status: Arc<Mutex<AgentStatus>>,
     /// False until the agent has tried to reach its target for the first time.
     pub(super) has_attempted: bool,
+    /// Cancelled when the files are back that a reboot has removed.
+    pub(super) restored: CancellationToken,
 }
 
 /// An event that the loop waits for.
@@ -93,6 +97,8 @@ enum Wake {
     Retry,
     /// The node has heard no leader since a deadline, or does again.
     CutOff,
+    /// A service has begun or ceased to fail its probes.
+    Health,
     /// It is time to repeat `verify` during a hold.
     Verify,
     /// `eccfg revert` of installed files, or `eccfg node discard`.
@@ -105,28 +111,20 @@ enum Wake {
 impl Agent {
     pub(super) async fn run(mut self, stored: Stored, stop: Stop) -> Result<(), AgentError> {
         let Some(wc) = self.open_or_create(&stored.data).await? else { return Ok(()) };
-        let subcluster = self.identity.current().peer().subcluster.clone();
-        let mut updater = Updater::new(wc, &self.node, &subcluster, stored, self.reporter.clone(), stop);
-        updater.turns = self.watcher.turns();
-        updater.managed.machine = Some(Machine {
-            config: self.options.config.clone(),
-            client: self.cluster.client.api().clone(),
-            facts: Arc::clone(&self.facts),
-        });
-        updater.watch();
-        self.configure(&mut updater);
-        // The last run may have had invalid files.
-        updater.report_config_error(None);
+        let mut driver = self.start(wc, stored, stop).await;
         let mut reverted: Option<Reverted> = None;
         let mut backoff = Backoff::default();
         let mut persistent_error = PersistentError::default();
-        let mut debounce = Debounce::default();
         let mut scan = Scan::Full;
         let mut is_starting = true;
+        let mut is_verifying = false;
         loop {
             let mut wait = self.config.boot.poll.get();
-            let attempted = self.attempt(&mut updater, &mut debounce).await;
+            let attempted = self.attempt(&mut driver).await;
             self.has_attempted = true;
+            if std::mem::take(&mut is_verifying) {
+                self.verified = Instant::now();
+            }
             if is_starting && matches!(attempted, Ok(None)) && self.has_tried_newest() {
                 is_starting = false;
                 service_manager::notify_ready();
@@ -139,9 +137,9 @@ impl Agent {
                 Ok(None) => {
                     backoff.reset();
                     if persistent_error.end() {
-                        updater.report_last();
+                        driver.tell(|core| core.ledger.report_unstuck());
                     }
-                    self.set_status(&updater, None);
+                    self.set_status(&driver, None);
                 }
                 Ok(Some(remaining)) => wait = remaining,
                 Err(error) => {
@@ -154,65 +152,95 @@ impl Agent {
                     if let Some(target) = target.filter(|_| backoff.failures() > 1)
                         && persistent_error.has_to_report(&why)
                     {
-                        updater.report_stuck(&target, why.clone(), error.failure());
+                        driver.tell(|core| core.ledger.report_stuck(&target, &why, error.failure()));
                     }
-                    self.set_status(&updater, Some(why));
+                    self.set_status(&driver, Some(why));
                 }
             }
+            wait = wait.min(driver.agent().pause(Instant::now()).unwrap_or(wait));
             // Concurrently with the wait: work that is done now does not delay the next update.
-            let maintenance = updater.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
-            let event = self.wait(wait, &mut updater).await;
-            updater.finish_maintenance(maintenance).await;
+            let maintenance = driver.effects.tree.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
+            let event = self.wait(wait, &mut driver).await;
+            driver.effects.tree.finish_maintenance(maintenance).await;
             match event {
-                Wake::Target | Wake::CutOff => {}
-                Wake::Verify => self.verify_in_hold(&mut updater).await,
+                Wake::Target | Wake::CutOff | Wake::Health => {}
+                Wake::Verify => {
+                    driver.tell(Core::expect_verification);
+                    is_verifying = true;
+                }
                 Wake::Timer => {
-                    updater.retry_blocked();
-                    updater.report_edits(Scan::Full).await;
+                    driver.tell(Core::retry_blocked);
+                    driver.report_edits(Scan::Full).await;
                     scan = Scan::Full;
                 }
                 Wake::Reload | Wake::FilesChanged => {
                     let reload = matches!(event, Wake::Reload).then(service_manager::Reload::begin);
-                    updater.report_edits(Scan::Full).await;
-                    if self.follow_config(&event, &mut updater) {
-                        updater.retry_failed();
+                    driver.report_edits(Scan::Full).await;
+                    if self.follow_config(&event, &mut driver) {
+                        driver.retry_failed();
                     }
                     if let Some(reload) = reload {
                         reload.end(locked(&self.status).settings_error.clone());
                     }
                 }
-                Wake::Retry => updater.retry_failed(),
+                Wake::Retry => driver.retry_failed(),
                 Wake::Revert(mut request) => {
                     if let Some(request) = request.discard.take() {
-                        discard(request, &mut updater).await;
+                        discard(request, &mut driver).await;
                         // After the files are restored: an edit may be what a service has refused.
                         self.retries.notify_one();
                     }
-                    updater.expect_installation();
-                    updater.retry_blocked();
+                    driver.expect_installation();
+                    driver.tell(Core::retry_blocked);
                     reverted = Some(request);
                 }
-                Wake::Try(trial) => self.try_revisions(&mut updater, trial).await,
+                Wake::Try(trial) => self.try_revisions(&mut driver, trial).await,
                 Wake::Update => {
-                    self.follow_config(&event, &mut updater);
-                    updater.retry_blocked();
+                    self.follow_config(&event, &mut driver);
+                    driver.tell(Core::retry_blocked);
                 }
                 Wake::Stop => return Ok(()),
             }
         }
     }
 
+    /// Returns the driver of updates, once it has ended what the last agent has left, and has restored lost files.
+    async fn start(&mut self, wc: WorkingCopy, stored: Stored, stop: Stop) -> Driver {
+        let subcluster = self.identity.current().peer().subcluster.clone();
+        let (mut effects, files) = Effects::new(wc, &self.node, &subcluster, stored, self.reporter.clone(), stop);
+        effects.commands.turns = self.watcher.turns();
+        effects.managed.machine = Some(Machine {
+            config: self.options.config.clone(),
+            client: self.cluster.client.api().clone(),
+            facts: Arc::clone(&self.facts),
+        });
+        effects.tree.watch();
+        let mut driver = Driver::new(files, effects);
+        self.configure(&mut driver);
+        // The last run may have had invalid files.
+        driver.tell(|core| core.ledger.report_config_error(None));
+        self.publish_deadline(&driver);
+        if let Err(error) = driver
+            .attempt(Situation { only_restores: true, ..Situation::default() }, &self.cluster, &system_clock)
+            .await
+        {
+            tracing::debug!(error = error.explain(), "the next attempt goes on with it");
+        }
+        self.restored.cancel();
+        driver
+    }
+
     /// Waits for an event, and reports meanwhile which files are edited by hand. A target that such edits
     /// blocked is tried again when they change.
-    async fn wait(&mut self, wait: Duration, updater: &mut Updater) -> Wake {
+    async fn wait(&mut self, wait: Duration, driver: &mut Driver) -> Wake {
         let mut event = std::pin::pin!(self.wake(wait));
         loop {
             tokio::select! {
                 biased;
                 event = &mut event => return event,
-                () = updater.written() => {
-                    let is_unblocked = updater.report_edits(Scan::Watched).await && updater.retry_blocked();
-                    if updater.notice_returned().await || is_unblocked {
+                () = driver.effects.written() => {
+                    let is_unblocked = driver.report_edits(Scan::Watched).await && driver.tell(Core::retry_blocked);
+                    if driver.notice_returned().await || is_unblocked {
                         return Wake::Target;
                     }
                 }
@@ -222,6 +250,9 @@ impl Agent {
 
     async fn wake(&mut self, wait: Duration) -> Wake {
         let verification = self.next_verification();
+        let mut outbox = self.reporter.subscribe();
+        let failing = self.failing.clone();
+        let health = async move { outbox.wait_for(|outbox| outbox.states.failing() != failing).await.map(drop) };
         tokio::select! {
             // In this order: a stopping agent begins nothing new, and changed files count before the next
             // target does.
@@ -235,36 +266,34 @@ impl Agent {
             changed = self.targets.changed() => if changed.is_ok() { Wake::Target } else { Wake::Stop },
             Some(trial) = self.trials.recv() => Wake::Try(trial),
             Ok(()) = self.cluster.cut_off.changed() => Wake::CutOff,
+            Ok(()) = health, if verification.is_some() => Wake::Health,
             () = tokio::time::sleep(verification.unwrap_or_default()), if verification.is_some() => Wake::Verify,
             () = tokio::time::sleep(wait) => Wake::Timer,
         }
     }
 
-    /// See [`Updater::attempt`].
-    async fn attempt(
-        &mut self,
-        updater: &mut Updater,
-        debounce: &mut Debounce,
-    ) -> Result<Option<Duration>, UpdaterError> {
+    /// See [`Driver::attempt`].
+    async fn attempt(&mut self, driver: &mut Driver) -> Result<Option<Duration>, UpdaterError> {
         // Also before the attempt, which may wait for a server that never answers.
-        self.publish_deadline(updater);
+        self.publish_deadline(driver);
+        self.failing = self.reporter.states().failing();
         let newest = self.targets.borrow_and_update().clone();
         let situation = Situation {
             newest: self.rescue.admit(newest, &self.cluster).await,
             has_waited: self.has_attempted,
-            cut_off: self.cluster.cut_off.borrow_and_update().then(Instant::now),
+            only_restores: false,
+            is_cut_off: *self.cluster.cut_off.borrow_and_update(),
         };
-        let attempted = super::secrets::attempt(updater, &situation, &self.cluster, debounce).await;
-        updater.settle_services().await;
-        if updater.managed.is_on {
-            self.watcher.watch(&updater.services);
+        let attempted = driver.attempt(situation, &self.cluster, &system_clock).await;
+        if driver.effects.managed.is_on() {
+            self.watcher.watch(&driver.effects.managed.services);
         }
-        self.publish_deadline(updater);
+        self.publish_deadline(driver);
         attempted
     }
 
-    fn publish_deadline(&self, updater: &Updater) {
-        let deadline = updater.way_back.deadline();
+    fn publish_deadline(&self, driver: &Driver) {
+        let deadline = driver.ledger().way_back().deadline();
         self.deadline.send_if_modified(|known| std::mem::replace(known, deadline) != deadline);
     }
 
@@ -276,16 +305,6 @@ impl Agent {
         let next = self.verified.max(received) + (hold / 10).clamp(HOLD_INTERVAL.0, HOLD_INTERVAL.1);
         (next.duration_since(received) < hold && received.elapsed() < hold)
             .then(|| next.saturating_duration_since(Instant::now()))
-    }
-
-    async fn verify_in_hold(&mut self, updater: &mut Updater) {
-        if let Some(target) = self.target()
-            && let Err(error) = updater.verify_in_hold(&target).await
-        {
-            // The next attempt goes on with it.
-            tracing::warn!(error = error.explain(), "cannot go back yet");
-        }
-        self.verified = Instant::now();
     }
 
     /// The newest known target.
@@ -300,14 +319,14 @@ impl Agent {
     }
 
     /// Reads the node-local files again, and applies them. Returns false when they cannot be used.
-    fn follow_config(&mut self, event: &Wake, updater: &mut Updater) -> bool {
+    fn follow_config(&mut self, event: &Wake, driver: &mut Driver) -> bool {
         let error = self.reload_config(event).err();
         let is_valid = error.is_none();
         if is_valid {
-            self.configure(updater);
-            self.refresh_metadata(&updater.wc);
+            self.configure(driver);
+            self.refresh_metadata(&driver.effects.tree.wc);
         }
-        updater.report_config_error(error.map(|error| Chain(&error).to_string()));
+        driver.tell(|core| core.ledger.report_config_error(error.map(|error| Chain(&error).to_string())));
         is_valid
     }
 
@@ -345,18 +364,20 @@ impl Agent {
         Ok(config)
     }
 
-    fn configure(&mut self, updater: &mut Updater) {
-        updater.reload = self.config.boot.reload_config_on_update;
-        updater.only_unchanged = self.config.boot.autoupdate == Autoupdate::IfUnchanged;
-        updater.is_manual = self.config.boot.autoupdate == Autoupdate::Never;
-        updater.configure_services(&self.config);
-        self.watcher.watch(&updater.services);
+    fn configure(&mut self, driver: &mut Driver) {
+        let boot = &self.config.boot;
+        driver.effects.commands.reload = boot.reload_config_on_update;
+        driver.effects.only_unchanged = boot.autoupdate == Autoupdate::IfUnchanged;
+        let local = self.config.services.clone();
+        let settings = Settings { is_managed: boot.managed, package_time: boot.package_time.get(), local };
+        driver.configure(settings, boot.autoupdate == Autoupdate::Never);
+        self.watcher.watch(&driver.effects.managed.services);
     }
 
-    fn set_status(&self, updater: &Updater, last_error: Option<String>) {
+    fn set_status(&self, driver: &Driver, last_error: Option<String>) {
         let mut status = locked(&self.status);
         status.target = self.target();
-        let record = updater.record.get();
+        let record = driver.ledger().record();
         status.report = self.reporter.shown(record.report.as_ref());
         let report = status.report.as_ref();
         let failed = report.filter(|report| matches!(report.state, ReportState::Refused | ReportState::Failed));
@@ -387,6 +408,7 @@ impl Agent {
                 return Ok(Some(wc));
             }
         }
+        self.restored.cancel();
         loop {
             self.targets.mark_unchanged();
             let (client, is_managed) = (self.cluster.client.api(), self.config.boot.managed);
@@ -399,6 +421,7 @@ impl Agent {
             }
             match self.wake(Duration::from_secs(1)).await {
                 Wake::Target | Wake::Timer | Wake::Retry | Wake::CutOff | Wake::Verify => {}
+                Wake::Health => self.failing = self.reporter.states().failing(),
                 // Nothing is installed yet.
                 Wake::Revert(request) => drop(request),
                 Wake::Try(trial) => drop(trial),
@@ -457,11 +480,14 @@ impl Agent {
 }
 
 /// Drops the edits that an operator has asked for, and answers.
-async fn discard(Discard { service, answer }: Discard, updater: &mut Updater) {
-    let found =
-        service.as_ref().map(|name| updater.services.named(std::slice::from_ref(name)).pop().cloned().ok_or(name));
+async fn discard(Discard { service, answer }: Discard, driver: &mut Driver) {
+    let found = service
+        .as_ref()
+        .map(|name| driver.effects.managed.services.named(std::slice::from_ref(name)).pop().cloned().ok_or(name));
     let result = match found.transpose() {
-        Ok(service) => updater.discard_edits(service.as_ref()).await.map_err(|error| Failure::new(error.explain())),
+        Ok(service) => {
+            driver.effects.discard_edits(service.as_ref()).await.map_err(|error| Failure::new(error.explain()))
+        }
         Err(name) => Err(Failure::new(format!("this node has no service {name}"))),
     };
     // The operator's command may have disconnected.

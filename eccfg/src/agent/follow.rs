@@ -13,13 +13,13 @@ use std::time::Duration;
 use cluster_api::error::Chain;
 use cluster_api::{AgentTarget, ClientError};
 use cluster_daemon::client::{ApiClient, Call, Incoming, escape};
+use eccfg_agent_core::Followed;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::epoch::SeenEpoch;
 use super::held::Gatekeeper;
-use super::update::attempt::Followed;
 
 /// When an agent that has just started says that no server has answered yet. A server that is switched off
 /// does not even refuse a connection.

@@ -5,9 +5,9 @@
 //! that it needs is on disk. Node-local files (`boot.toml`, `agent.toml`) decide what it runs, and whether the
 //! repository may declare services too.
 //!
-//! One loop ([`event_loop`]) handles every event: a new target, a signal, a changed file, a timer. One update runs at a time,
-//! and [`update`] brings it to an end. It runs the commands of [`services`], and has [`install`] put their files in
-//! place. [`control`] answers the requests of operators.
+//! One loop ([`event_loop`]) handles every event: a new target, a signal, a changed file, a timer. After each,
+//! [`eccfg_agent_core`] decides what is due, and [`update`] does it. That runs the commands of [`services`], and has
+//! [`install`] put their files in place. [`control`] answers the requests of operators.
 
 mod condition;
 mod config;
@@ -25,7 +25,6 @@ mod renewal;
 mod report;
 mod rescue;
 mod rescued;
-mod secrets;
 mod servers;
 mod services;
 #[cfg(test)]
@@ -49,6 +48,7 @@ use cluster_daemon::os::watch_dir::{DirWatch, WatchError};
 use dir_lock::{DirLock, LockError, Owner};
 use repos::worktree::WorktreeError;
 use tokio::sync::{Notify, mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::client::ConfigClient;
 use crate::local_agent::AgentStatus;
@@ -68,10 +68,9 @@ use services::leftover;
 use services::step::TERM_GRACE;
 use services::turns::Turns;
 use stop::Stop;
-use update::record::RecordFile;
-use update::updater::Stored;
+use update::driver::{Stored, system_clock};
+use update::stored::LedgerFiles;
 use update::uplink::Uplink;
-use update::way_back::WayBack;
 
 pub(crate) use config::managed_services;
 pub use services::isolate;
@@ -135,9 +134,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let _lock = acquire(&data, &node).await?;
     leftover::end(&data, &options.wc, TERM_GRACE).await;
     health::end_leftovers(&data, &options.wc).await;
-    let way_back = WayBack::open(&data, Instant::now()).map_err(|error| AgentError::Record(Box::new(error)))?;
-    let record = RecordFile::open(&data).map_err(|error| AgentError::Record(Box::new(error)))?;
-    let is_new = record.get().applied.is_empty();
+    let ledger = LedgerFiles::open(&data, system_clock()).map_err(|error| AgentError::Record(Box::new(error)))?;
+    let accepted = ledger.record().accepted();
+    let is_new = ledger.record().applied.is_empty();
     let running = config.services.0.iter().filter(|_| !is_new).map(|service| service.name.clone());
     let activated = ActivatedServices::open(&data, running);
     let installer = Installer::open(&data, &[&options.config, &options.identity, &options.wc])
@@ -177,15 +176,15 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     shutdown.spawn(following);
     shutdown.spawn(reporting);
     shutdown.spawn(Arc::clone(&identity).watch(stop.clone()));
-    if let Some(report) = &record.get().report {
+    if let Some(report) = &ledger.record().report {
         // The last run may have ended before a server received it.
-        reporter.send(report.clone());
+        reporter.send(report.clone(), accepted.partial());
     }
     shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
 
     let status = AgentStatus {
         node: node.clone(),
-        report: reporter.shown(record.get().report.as_ref()),
+        report: reporter.shown(ledger.record().report.as_ref()),
         ..AgentStatus::default()
     };
     let status = Arc::new(Mutex::new(status));
@@ -224,8 +223,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
+    let restored = CancellationToken::new();
     // Untracked, because a stop does not wait for it.
-    tokio::spawn(limit_start(targets.clone()));
+    tokio::spawn(limit_start(targets.clone(), restored.clone()));
     let uplink = Uplink::new(client.clone(), Some(Arc::clone(&identity)), &data);
     let ((deadline, deadlines), (is_cut_off, cut_off)) = (watch::channel(None), watch::channel(false));
     shutdown.spawn(servers::listen(uplink.clone(), targets.clone(), deadlines, is_cut_off));
@@ -237,6 +237,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         identity,
         cluster: Cluster { client, stop: shutdown.token(), cut_off },
         deadline,
+        failing: Vec::new(),
         verified: Instant::now(),
         targets,
         retries,
@@ -252,9 +253,10 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         stop: shutdown.token(),
         status,
         has_attempted: false,
+        restored,
         options,
     };
-    agent.run(Stored { data, record, activated, installer, way_back, uplink }, Stop::new(&shutdown)).await
+    agent.run(Stored { data, ledger, activated, installer, uplink }, Stop::new(&shutdown)).await
 }
 
 /// Locks the data directory. The lock of an agent that was killed a moment ago may still be held by a command
@@ -291,12 +293,13 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// … nor longer than this for the first update. systemd gives up after 90 s.
 const FIRST_UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reports the agent as started, however far it got by then.
-async fn limit_start(targets: follow::Targets) {
+/// Reports the agent as started, however far it got by then. Only the files that a reboot has removed come first.
+async fn limit_start(targets: follow::Targets, restored: CancellationToken) {
     tokio::time::sleep(SERVER_TIMEOUT).await;
     if targets.borrow().is_some() {
         tokio::time::sleep(FIRST_UPDATE_TIMEOUT).await;
     }
+    restored.cancelled().await;
     service_manager::notify_ready();
 }
 

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_api::backoff::Backoff;
-use cluster_api::report::Report;
+use cluster_api::report::{Partial, Report};
 use cluster_api::spec::Declarations;
 use cluster_api::sync::locked;
 use cluster_api::version;
@@ -43,6 +43,8 @@ pub(crate) struct Reporter {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
     newest: Option<NodeReport>,
+    /// What the node runs, if that is a part of a target.
+    partial: Option<Partial>,
     /// The node's services. Only the servers get them.
     declarations: Declarations,
     pub(crate) states: States,
@@ -54,8 +56,16 @@ impl Outbox {
     /// The report that the servers should have.
     pub(crate) fn report(&self) -> Option<Report> {
         let mut recorded = self.newest.clone()?;
+        let was_healthy = recorded.state == ReportState::Healthy;
         self.states.amend(&mut recorded);
         let mut report = Report::from_old_form(recorded);
+        report.partial.clone_from(&self.partial);
+        if was_healthy && report.progress.state == ReportState::Failed {
+            report.partial = Some(Partial { revisions: report.progress.repos.clone(), ..Partial::default() });
+        }
+        if let Some(partial) = &mut report.partial {
+            self.states.add_unverified(partial);
+        }
         if self.is_held {
             report.progress.state = ReportState::Refused;
             report.progress.detail = Withheld::WentBack.to_string();
@@ -84,8 +94,11 @@ impl Reporter {
     }
 
     /// Queues a report; it replaces one that was not delivered yet.
-    pub(crate) fn send(&self, report: NodeReport) {
-        self.outbox.send_modify(|outbox| outbox.newest = Some(report));
+    pub(crate) fn send(&self, report: NodeReport, partial: Option<Partial>) {
+        self.outbox.send_modify(|outbox| {
+            outbox.newest = Some(report);
+            outbox.partial = partial;
+        });
     }
 
     /// Says in all reports whether the node waits for a new epoch. Returns true if that has changed.

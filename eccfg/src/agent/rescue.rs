@@ -16,11 +16,11 @@ use cluster_api::version::Feature;
 use cluster_api::{ClientError, HeldSecret, LostSecretsRequest, SecretInfo, epoch};
 use cluster_daemon::client::{Call, Reply, escape};
 use cluster_daemon::os::files::{self, FileError};
+use eccfg_agent_core::Followed;
 
 use super::install::Installer;
 use super::rescued::Rescued;
 use super::servers::Cluster;
-use super::update::attempt::Followed;
 use crate::client::random_key;
 
 const EPOCH_FILE: &str = "rescue-epoch";

@@ -2,21 +2,26 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_api::Revert;
+use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::error::Chain;
 use cluster_api::version::Feature;
+use cluster_api::{ClientError, Revert, SecretBytes, SecretFetch, Target};
+use cluster_daemon::client::escape;
+use eccfg_agent_core::{GRACE, is_owed};
 use repos::worktree::{Targets, WorkingCopy};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::follow;
-use super::update::attempt::Servers;
+use super::update::driver::Servers;
 use super::update::uplink::Uplink;
-use super::update::way_back::{GRACE, is_owed};
-use crate::client::ConfigClient;
+use crate::client::{ConfigClient, random_key};
 use crate::update::{self, UpdateError};
 
 /// Between two questions for the leader, once a deadline has passed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The report of a failure waits this long for the servers to say what else may go on.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Cluster {
     pub(super) client: ConfigClient,
@@ -48,6 +53,31 @@ impl Servers for Cluster {
             true => Ok(self.client.reverts(repo, after, upto).await?),
             false => Ok(Vec::new()),
         }
+    }
+
+    async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
+        let path = format!("/api/v1/nodes/{}/target?fresh=true", escape(node));
+        Ok(self.unless_urgent(self.client.api().get_json(&path)).await.transpose()?)
+    }
+
+    async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges> {
+        let path = format!("/api/v1/nodes/{}/changes", escape(node));
+        let key = random_key();
+        let asked = tokio::time::timeout(CHANGES_TIMEOUT, self.client.api().post_json_idempotent(&path, request, &key));
+        match self.unless_urgent(asked).await?.ok()? {
+            Ok(changes) => Some(changes),
+            // Below cluster version 4 all services stay together.
+            Err(error) if matches!(error.status(), Some(404 | 405 | 409)) => Some(NodeChanges::default()),
+            Err(error) => {
+                tracing::debug!(error = %Chain(&error), "the servers do not say which commit changes which service");
+                None
+            }
+        }
+    }
+
+    async fn secret(&self, node: &str, request: &SecretFetch) -> Option<Result<SecretBytes, ClientError>> {
+        let path = format!("/api/v1/nodes/{}/secret", escape(node));
+        self.unless_urgent(self.client.api().post_json_idempotent(&path, request, &random_key())).await
     }
 }
 

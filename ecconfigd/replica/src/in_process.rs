@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::{AgentTarget, NodeReport, Revert, RevisionSpec};
+use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::report::Report;
+use cluster_api::{AgentTarget, Revert, RevisionSpec};
 use cluster_plan::gate::GateLimits;
 use openraft::EntryPayload;
 use repos::{RefName, TreeChange};
@@ -16,7 +18,10 @@ use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
 use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord};
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
-use crate::rollout::{Work, abort, announce, confirm, meant, next, observe, record_obstacle, resume, reverts, timers};
+use crate::rollout::{
+    Heads, Work, abort, announce, changed_services, confirm, meant, next, node_changes, observe, record_obstacle,
+    resume, reverts, timers,
+};
 use crate::state::{State, View};
 
 /// More steps than any event can cause.
@@ -96,9 +101,9 @@ impl Leader {
         self.apply(resume(&self.view(), repo), Vec::new())
     }
 
-    pub fn report(&mut self, node: &NodeName, report: &NodeReport) -> Result<()> {
+    pub fn report(&mut self, node: &NodeName, report: &Report) -> Result<()> {
         let json = serde_json::to_vec(report).map_err(Error::internal)?;
-        let record = ReportRecord { node: node.clone(), program: report.program.clone(), json };
+        let record = ReportRecord { node: node.clone(), program: report.progress.program.clone(), json };
         self.apply(vec![Op::PutReport(record)], Vec::new())
     }
 
@@ -114,6 +119,13 @@ impl Leader {
 
     pub fn reverts(&self, repo: &RepoName, range: (u64, u64)) -> Result<Vec<Revert>> {
         reverts(&self.state, &self.view(), repo, range)
+    }
+
+    pub fn changes(&self, node: &NodeName, request: &ChangesRequest) -> Result<NodeChanges> {
+        let view = self.view();
+        let record = &view.nodes[node];
+        let compare = |before: &Heads, after: &Heads| changed_services(&view, record, before, after);
+        node_changes(&self.state, &view, record, request, compare)
     }
 
     pub fn revision(&self, repo: &RepoName, revision: u64) -> Result<Option<crate::entry::RevisionRecord>> {

@@ -27,7 +27,7 @@ const MAX_BYTES: u64 = 1 << 30;
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
 /// A file or link as far as the agent manages it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct FileState {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -35,7 +35,7 @@ pub(crate) struct FileState {
     pub(crate) kind: Kind,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
     File {

@@ -53,16 +53,20 @@ impl Refusal {
     pub(crate) fn failure(&self, targets: &[Target]) -> NodeFailure {
         let at = |cause: FailureCause, path: &str| NodeFailure { service: service_at(path, targets), ..cause.into() };
         match self {
-            Self::Edited(paths) => at(FailureCause::Edits, paths.first().map_or("", String::as_str)),
+            Self::Edited { service, .. } => {
+                NodeFailure { service: Some(service.clone()), ..FailureCause::Edits.into() }
+            }
             Self::Immutable(path) => NodeFailure { path: Some(path.clone()), ..at(FailureCause::ImmutableFile, path) },
-            Self::NothingLeft { service } => {
+            Self::NothingLeft { service } | Self::Taken { service, .. } => {
                 NodeFailure { service: Some(service.clone()), ..FailureCause::Change.into() }
             }
             Self::Occupied { path, .. }
             | Self::MountPoint { to: path, .. }
             | Self::Own(path)
             | Self::MountedFile(path) => at(FailureCause::Change, path),
-            Self::Wanted(_) => FailureCause::Change.into(),
+            Self::Wanted(error) => {
+                NodeFailure { service: error.service().map(str::to_owned), ..FailureCause::Change.into() }
+            }
             Self::Access(error) => error.failure(targets),
         }
     }

@@ -16,15 +16,18 @@
 mod absent;
 mod obstacles;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use eccfg_agent_core::Revisions;
 
 use super::access::{self, AccessError, FileState, Kind};
 use super::change::is_within;
-use super::former::{Former, Revisions, Undone, narrowed};
+use super::former::{Former, narrowed};
 use super::inventory::{InstalledFile, Inventory, above, below};
 use super::mounts;
 use super::plan::{Change, Plan, Refusal};
 use super::saved::Saved;
+use super::undone::Undone;
 use super::wanted::{Target, Wanted, WantedFile};
 
 /// A reboot empties these, so a missing file there is no edit.
@@ -50,8 +53,8 @@ pub(super) struct Facts<'a> {
 struct Decision<'a> {
     facts: Facts<'a>,
     plan: Plan,
-    /// The edits that block the update.
-    edited: BTreeSet<String>,
+    /// The edits that block the update, each with its service.
+    edited: BTreeMap<String, String>,
     removed: BTreeSet<String>,
     /// The paths that are written, each with its entry of `agent.toml`.
     written: Vec<(String, &'a Target)>,
@@ -109,11 +112,10 @@ impl<'a> Facts<'a> {
             || below(&self.inventory.files, path).any(|(other, _)| stays(other))
     }
 
-    /// Whether an edit gives way to a change of the plan. An update is applied as a whole, so none may block one that
-    /// has a revert for this node.
-    fn may_replace(self, path: &str, there: Option<&FileState>) -> bool {
+    /// Whether an edit gives way to a change of the plan. None may block a service for which the update has a revert.
+    fn may_replace(self, target: &Target, path: &str, there: Option<&FileState>) -> bool {
         let is_adopted = self.inventory.adopted.get(path).is_some_and(|adopted| adopted.as_ref() == there);
-        self.discarded.contains(path) || !self.undone.is_empty() || is_adopted
+        self.discarded.contains(path) || self.undone.concerns(&target.service) || is_adopted
     }
 }
 
@@ -132,8 +134,8 @@ impl<'a> Decision<'a> {
             there => there?,
         };
         let is_edited = there.is_some() && !is_same(path, there.as_ref(), Some(&installed.state));
-        if is_edited && !self.facts.may_replace(path, there.as_ref()) {
-            self.edited.insert(path.to_owned());
+        if is_edited && !self.facts.may_replace(target, path, there.as_ref()) {
+            self.edited.insert(path.to_owned(), target.service.clone());
             return Ok(());
         }
         match self.returning(path).filter(|_| self.facts.undone.covers(path)) {
@@ -245,13 +247,13 @@ impl<'a> Decision<'a> {
             there => Some(there?),
         };
         let is = |state: &FileState| there.as_ref().is_some_and(|there| is_same(path, there.as_ref(), Some(state)));
-        let is_lost = matches!(there, Some(None)) && VOLATILE.iter().any(|directory| is_within(path, directory));
+        let is_lost = matches!(there, Some(None)) && is_volatile(path);
         let is_edited = !is(&installed.state) && !is_lost;
         if is(&desired) || (is_edited && is_accepted && !facts.discarded.contains(path)) {
             return Ok(());
         }
-        if is_edited && !facts.may_replace(path, there.as_ref().and_then(Option::as_ref)) {
-            self.edited.insert(path.to_owned());
+        if is_edited && !facts.may_replace(target, path, there.as_ref().and_then(Option::as_ref)) {
+            self.edited.insert(path.to_owned(), target.service.clone());
             return Ok(());
         }
         let there = there.map_or_else(|| self.make_way(target, path, true), Ok)?;
@@ -332,8 +334,9 @@ impl<'a> Decision<'a> {
     }
 
     fn finish(mut self) -> Result<(Plan, Vec<Vec<u8>>), Refusal> {
-        if !self.edited.is_empty() {
-            return Err(Refusal::Edited(self.edited.into_iter().collect()));
+        if let Some(service) = self.edited.values().next().cloned() {
+            self.edited.retain(|_, other| *other == service);
+            return Err(Refusal::Edited { paths: self.edited.into_keys().collect(), service });
         }
         self.plan.directories = self.missing_directories()?;
         self.record_directories();
@@ -350,6 +353,10 @@ impl<'a> Decision<'a> {
         }
         Ok((plan, self.restored))
     }
+}
+
+pub(super) fn is_volatile(path: &str) -> bool {
+    VOLATILE.iter().any(|directory| is_within(path, directory))
 }
 
 fn is_same(path: &str, one: Option<&FileState>, other: Option<&FileState>) -> bool {

@@ -1,5 +1,6 @@
 //! Installed files that were edited by hand: where the actual state differs from the accepted plan.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use super::adopt::Known;
@@ -30,6 +31,12 @@ impl Installer {
             }
         }
         edited
+    }
+
+    /// The installed files that a reboot has removed.
+    pub(crate) fn lost(&self) -> BTreeSet<String> {
+        let volatile = self.inventory.files.keys().filter(|path| decide::is_volatile(path));
+        volatile.filter(|path| matches!(access::stamp(path), Ok(None))).cloned().collect()
     }
 
     /// The files that must be absent and are there. The result differs for each file that comes back.

@@ -3,16 +3,12 @@
 //! Invariants: a revert of the commit that displaced such a file brings it back, with its owner and mode. Its
 //! successors are readable for no more users than it was, unless the service's own entry sets `mode`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use eccfg_agent_core::Revisions;
 use nix::unistd::{Gid, getegid, geteuid, getgroups};
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, Kind};
 use super::wanted::OwnKeys;
-
-/// Revision numbers by repository.
-pub(crate) type Revisions = BTreeMap<String, u64>;
 
 /// A file or link of the machine. Its content is among the [saved](super::saved) files once it was replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,34 +20,6 @@ pub(crate) struct Former {
     /// A plain commit has deleted its successor since then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_deleted: bool,
-}
-
-/// The part of an update that takes earlier commits back.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Undone {
-    /// The paths of the machine whose files the reverts may change.
-    pub(crate) paths: BTreeSet<String>,
-    /// They may change any: they change the node's layers.
-    pub(crate) is_everything: bool,
-    /// They take back changes after these revisions.
-    pub(crate) after: Revisions,
-}
-
-impl Undone {
-    pub(super) fn is_empty(&self) -> bool {
-        !self.is_everything && self.paths.is_empty()
-    }
-
-    pub(super) fn covers(&self, path: &str) -> bool {
-        self.is_everything || self.paths.contains(path)
-    }
-
-    /// Whether a file comes back when the reverts remove its successor. After a deletion it does only if they reach back
-    /// to the commit that has displaced it.
-    pub(super) fn brings_back(&self, former: &Former) -> bool {
-        !former.is_deleted
-            || self.after.iter().any(|(repo, after)| former.since.get(repo).is_some_and(|since| after < since))
-    }
 }
 
 /// The state of a file that takes the place of one which not every user could read.

@@ -103,6 +103,13 @@ impl Inventory {
         })
     }
 
+    /// Returns the paths at which an entry of `install` has a file, or allows none.
+    pub(super) fn paths_of<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = &'a String> {
+        let files = self.files.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
+        let absent = self.absent.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
+        files.chain(absent).filter(|path| target.install.covers(path))
+    }
+
     /// Replaces the entries of one part of the inventory by those of another. Returns false if that changes nothing.
     /// Idempotent.
     pub(super) fn replace(&mut self, old: &Inventory, new: &Inventory) -> bool {

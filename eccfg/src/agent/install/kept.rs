@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use cluster_daemon::os::files::{self, FileError};
+use eccfg_agent_core::Revisions;
 
-use super::former::{Revisions, Undone};
 use super::journal::Journal;
+use super::undone::Undone;
 use super::wanted::{Target, Wanted, WantedFile};
 use super::{BEGUN, InstallError, Installer, Planned, Refusal};
 
@@ -50,13 +51,19 @@ impl Installer {
         let (earlier, later) = (&journal.plan.earlier.files, &journal.plan.inventory.files);
         let mut scope: BTreeSet<String> = later.keys().filter(|path| !earlier.contains_key(*path)).cloned().collect();
         let mut wanted = Wanted::default();
-        // Without its content a file had been edited into its new state before the update.
-        for (path, installed) in earlier.iter().filter(|(_, installed)| journal.has(&installed.state)) {
+        for (path, installed) in earlier {
             let Some(target) =
                 targets.iter().find(|target| installed.belongs_to(target) && target.install.covers(path))
             else {
                 continue;
             };
+            if !journal.has(&installed.state) {
+                // The update has forgotten the file, or it had been edited into its new state before.
+                if !later.contains_key(path) && !self.inventory.files.contains_key(path) {
+                    wanted.recalled.insert(path.clone(), installed.clone());
+                }
+                continue;
+            }
             let file = WantedFile {
                 service: target.service.clone(),
                 from: installed.from.clone(),
@@ -74,7 +81,6 @@ impl Installer {
         scope.extend(wanted.absent.keys().chain(journal.plan.inventory.absent.keys()).cloned());
         wanted.scope = Some(scope);
         let undone = Undone { is_everything: true, after: from.clone(), ..Undone::default() };
-        self.replaceable.clear();
         self.plan_wanted(wanted, &undone, targets, from, None)
     }
 }

@@ -32,15 +32,18 @@ pub(crate) mod preview;
 mod saved;
 pub(crate) mod sealed;
 mod secrets;
+mod undone;
 mod wanted;
 mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash as _, Hasher};
 use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::files::FileError;
 use cluster_documents::Files;
-use cluster_plan::{CLUSTER_FILE, Change, PlanError, Planner};
+use cluster_plan::{Change, PlanError, Planner};
+use eccfg_agent_core::Revisions;
 
 use super::fault;
 use access::{AccessError, Ownership, Stamp};
@@ -48,13 +51,12 @@ pub(crate) use adopt::{AdoptedFile, DeletedFile, Found, Selection, deleted, find
 use change::{Changer, Side};
 use decide::Facts;
 pub(crate) use edits::Returned;
-pub(crate) use former::Revisions;
-use former::Undone;
 use inventory::{Inventory, above, below};
 use journal::{Journal, JournalError};
 use plan::Plan;
 pub(crate) use plan::Refusal;
 use saved::Saved;
+pub(crate) use undone::{ChangedFiles, Undone, changed_files};
 pub(crate) use wanted::{OwnKeys, Target, wanted_files};
 use wanted::{Selected, Wanted, WantedError};
 
@@ -80,11 +82,11 @@ pub(crate) struct Installer {
     next: Option<Journal>,
     /// A planned update that changes no file, and so needs no journal.
     unrecorded: Option<Plan>,
-    /// Entries whose declaration the next plan reverts. Their files leave, where those of other former entries stay.
-    pub(crate) withdrawn: Vec<Target>,
+    /// The last agent was killed between planning an installation and beginning it.
+    was_left_unbegun: bool,
     /// Paths whose edits the next plan may replace.
     discarded: BTreeSet<String>,
-    /// Those that the last plan could replace.
+    /// Those that a plan has seen. They count until the agent's attempt ends.
     replaceable: BTreeSet<String>,
     /// What is known about files that were not touched since they were last read.
     seen: BTreeMap<String, (Option<Stamp>, bool)>,
@@ -112,33 +114,38 @@ pub(crate) struct Preview {
     pub(crate) scratch: PathBuf,
 }
 
-/// The tree that is to be installed.
+/// What is to be installed.
 pub(crate) struct Request<'a> {
-    pub(crate) files: &'a dyn Files,
+    pub(crate) parts: &'a [Part<'a>],
+    /// The directories of held services. Their files stay as they are.
+    pub(crate) untouched: &'a [Target],
+    /// Entries whose declarations are reverted. Their files leave, where those of other former entries stay.
+    pub(crate) withdrawn: &'a [Target],
+    pub(crate) limit: Option<Limit<'a>>,
+    /// Only the files that a reboot has removed are installed.
+    pub(crate) only_lost: bool,
     /// It is only checked, so it needs no value that the node lacks.
     pub(crate) is_trial: bool,
-    pub(crate) revisions: Revisions,
+    pub(crate) revisions: &'a Revisions,
     pub(crate) node: &'a str,
     /// That of the certificate.
     pub(crate) subcluster: &'a str,
-    pub(crate) targets: &'a [Target],
-    /// The tree that was accepted last.
-    pub(crate) before: &'a dyn Files,
-    /// The paths in which the trees differ, if the installed files are known to be those of `before`. Then only what
-    /// they touch is planned.
-    pub(crate) changed: Option<&'a BTreeSet<String>>,
-    pub(crate) reverted: &'a Reverted,
+    pub(crate) undone: &'a Undone,
     /// The number under which the journal is [`kept`].
     pub(crate) keep_as: Option<u64>,
 }
 
-/// What reverts have changed between the accepted revisions and those of an update.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Reverted {
-    /// Of the working copy.
-    pub(crate) paths: BTreeSet<String>,
-    /// They take back changes after these revisions.
-    pub(crate) after: Revisions,
+/// Directories that get their files from one tree.
+pub(crate) struct Part<'a> {
+    pub(crate) files: &'a dyn Files,
+    pub(crate) targets: &'a [Target],
+}
+
+/// Says that all installed files are those of one tree. Then only what the changed paths touch is planned.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit<'a> {
+    pub(crate) before: &'a dyn Files,
+    pub(crate) changed: &'a BTreeSet<String>,
 }
 
 /// What an update is about to install.
@@ -155,8 +162,7 @@ pub(crate) struct Planned {
 impl Installer {
     /// `data` is the agent's data directory, `others` are further directories in which nothing is installed.
     pub(crate) fn open(data: &Path, others: &[&Path]) -> Result<Installer, InstallError> {
-        // Planned by an agent that was killed before it began.
-        let _ = std::fs::remove_file(data.join(NEXT));
+        let was_left_unbegun = std::fs::remove_file(data.join(NEXT)).is_ok();
         Ok(Installer {
             data: data.to_owned(),
             own: others.iter().chain([&data]).flat_map(|path| [path.display().to_string(), real_path(path)]).collect(),
@@ -166,7 +172,7 @@ impl Installer {
             begun: Journal::load(&data.join(BEGUN))?,
             next: None,
             unrecorded: None,
-            withdrawn: Vec::new(),
+            was_left_unbegun,
             discarded: BTreeSet::new(),
             replaceable: BTreeSet::new(),
             seen: BTreeMap::new(),
@@ -178,52 +184,60 @@ impl Installer {
         self.inventory.files.is_empty() && self.inventory.absent.is_empty()
     }
 
-    /// Plans the installation of what a tree has for the node. Nothing changes yet.
-    pub(crate) fn plan(&mut self, request: &Request<'_>) -> Result<Result<Planned, Refusal>, InstallError> {
-        self.abandon();
-        let (wanted, mut undone) = match self.desire(request) {
-            Ok(desired) => desired,
-            // The target is not at fault, so it is not rejected.
-            Err(WantedError::Later(error)) => return Err(*error),
-            Err(error) => return Ok(Err(error.into())),
-        };
-        for target in &self.withdrawn {
-            let files = self.inventory.files.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
-            let absent = self.inventory.absent.iter().filter(|(_, file)| file.belongs_to(target)).map(|(path, _)| path);
-            undone.paths.extend(files.chain(absent).cloned());
-        }
-        self.replaceable = std::mem::take(&mut self.discarded);
-        self.plan_wanted(wanted, &undone, request.targets, &request.revisions, request.keep_as)
+    pub(crate) fn was_left_unbegun(&self) -> bool {
+        self.was_left_unbegun
     }
 
-    /// The desired plan as far as it can differ from the accepted one, and what of that is due to reverts.
-    fn desire(&self, request: &Request<'_>) -> Result<(Wanted, Undone), WantedError> {
-        let Request { targets, before, reverted, .. } = *request;
-        if targets.is_empty() {
-            return Ok(Default::default());
+    /// Plans an installation. Nothing changes yet.
+    pub(crate) fn plan(&mut self, request: &Request<'_>) -> Result<Result<Planned, Refusal>, InstallError> {
+        self.abandon();
+        if !request.is_trial {
+            self.replaceable.append(&mut self.discarded);
         }
-        let spec = wanted::spec_of(request.node, request.subcluster, targets);
-        let templates = wanted::installed_templates(&self.inventory);
-        let planner =
-            Planner::on_node(request.files, request.node, Some(request.subcluster))?.with_templates(&templates);
-        let unknown = BTreeSet::new();
-        let change = Change::leading_to(planner, before, request.changed.unwrap_or(&unknown));
-        let is_limited = request.changed.is_some() && self.discarded.is_empty();
-        let diff = if is_limited { change.diff(&spec).ok() } else { None };
-        let selected = match diff.and_then(|diff| Selected::changed(&diff, &self.inventory)) {
-            Some(selected) => selected,
-            None => Selected::whole(&change.after().plan(&spec))?,
-        };
-        let mut wanted = Wanted::of(&selected, targets)?;
-        self.secrets.reveal(&selected, &mut wanted, request.is_trial)?;
+        let lost = request.only_lost.then(|| self.lost());
+        let mut wanted = Wanted::default();
+        for part in request.parts {
+            // A mistake in another directory must not keep lost files away.
+            let mut targets = part.targets.to_vec();
+            if let Some(lost) = &lost {
+                targets.retain(|target| self.inventory.paths_of(target).any(|path| lost.contains(path)));
+            }
+            match self.desire(request, &Part { files: part.files, targets: &targets }) {
+                Ok(more) => wanted.add(more),
+                // The target is not at fault, so it is not rejected.
+                Err(WantedError::Later(error)) => return Err(*error),
+                Err(error) => return Ok(Err(error.into())),
+            }
+        }
+        if let Some(lost) = &lost {
+            wanted.limit_to(lost);
+        } else if let Err(refusal) = wanted.leave_out(request.untouched, &self.inventory) {
+            return Ok(Err(refusal));
+        }
+        let undone = request.undone.with_withdrawn(request.withdrawn, &self.inventory);
+        let targets = request.parts.iter().flat_map(|part| part.targets).chain(request.withdrawn);
+        let targets: Vec<Target> = targets.cloned().collect();
+        self.plan_wanted(wanted, &undone, &targets, request.revisions, request.keep_as)
+    }
 
-        let layers = change.after().layers(request.node);
-        let is_everything = reverted.paths.contains(CLUSTER_FILE)
-            && !change.before().is_ok_and(|former| former.layers(request.node) == layers);
-        let paths =
-            wanted::touched(&change.after().touched(&spec, &reverted.paths), targets, &self.inventory, &selected);
-        let undone = Undone { paths, is_everything, after: reverted.after.clone() };
-        Ok((wanted, undone))
+    /// Returns the desired files of one part, as far as they can differ from the accepted ones.
+    fn desire(&self, request: &Request<'_>, part: &Part<'_>) -> Result<Wanted, WantedError> {
+        let spec = wanted::spec_of(request.node, request.subcluster, part.targets);
+        let templates = wanted::installed_templates(&self.inventory);
+        let planner = Planner::on_node(part.files, request.node, Some(request.subcluster))?.with_templates(&templates);
+        let selected = match request.limit.filter(|_| self.replaceable.is_empty()) {
+            Some(Limit { before, changed }) => {
+                let change = Change::leading_to(planner, before, changed);
+                match change.diff(&spec).ok().and_then(|diff| Selected::changed(&diff, &self.inventory)) {
+                    Some(selected) => selected,
+                    None => Selected::whole(&change.after().plan(&spec))?,
+                }
+            }
+            None => Selected::whole(&planner.plan(&spec))?,
+        };
+        let mut wanted = Wanted::of(&selected, part.targets)?;
+        self.secrets.reveal(&selected, &mut wanted, request.is_trial)?;
+        Ok(wanted)
     }
 
     fn plan_wanted(
@@ -234,14 +248,14 @@ impl Installer {
         revisions: &Revisions,
         kept_as: Option<u64>,
     ) -> Result<Result<Planned, Refusal>, InstallError> {
-        let targets = &[targets, self.withdrawn.as_slice()].concat();
         let (inventory, own, discarded, saved) =
             (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
         let facts = Facts { wanted: &wanted, inventory, targets, own, discarded, undone, revisions, saved };
-        let (plan, restored) = match decide::decide(facts) {
+        let (mut plan, restored) = match decide::decide(facts) {
             Ok(decided) => decided,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        plan.inventory.files.extend(wanted.recalled);
         let changed =
             plan.changes.iter().map(|change| &change.path).chain(plan.directories.iter().map(|new| &new.path));
         let touched: BTreeSet<&str> = changed.flat_map(|path| [path.as_str(), access::split(path).0]).collect();
@@ -250,7 +264,9 @@ impl Installer {
         }
         let services = plan.services.keys().cloned().collect();
         let mut planned = Planned { services, emptied: plan.emptied.clone(), preview: None };
-        if plan.changes.is_empty() {
+        // A way back also needs the entries of files that the update only forgets.
+        let forgets_files = plan.earlier.files.keys().any(|path| !plan.inventory.files.contains_key(path));
+        if plan.changes.is_empty() && !(kept_as.is_some() && forgets_files) {
             self.unrecorded = Some(plan);
             return Ok(Ok(planned));
         }
@@ -269,6 +285,15 @@ impl Installer {
     /// The paths that it changes for each service.
     pub(crate) fn changed_paths(&self) -> BTreeMap<String, BTreeSet<String>> {
         self.current().map(|plan| plan.services.clone()).unwrap_or_default()
+    }
+
+    /// Hashes the files that it gives one service.
+    pub(crate) fn hash_changes(&self, service: &str, hasher: &mut impl Hasher) {
+        let Some(plan) = self.current() else { return };
+        for path in plan.services.get(service).into_iter().flatten() {
+            let file = plan.inventory.files.get(path);
+            (path, file.map(|file| (&file.state, &file.secrets))).hash(hasher);
+        }
     }
 
     /// The services that it leaves without any file.
@@ -292,10 +317,9 @@ impl Installer {
         }
     }
 
-    /// Forgets what was planned until the same is planned again.
-    pub(crate) fn postpone(&mut self) {
-        self.abandon();
-        self.discarded.append(&mut self.replaceable);
+    /// Protects the edits again that the plans so far could replace.
+    pub(crate) fn forget_discarded(&mut self) {
+        self.replaceable.clear();
     }
 
     /// Begins the planned installation: from here on it can be brought to an end after a crash. Files that

@@ -54,9 +54,11 @@ pub(crate) struct Plan {
 /// Why an update cannot be installed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// The paths that were edited by hand, and that the update changes.
-    #[error("{}", edited_message(.0))]
-    Edited(Vec<String>),
+    /// The paths that were edited by hand, and that the update changes. `service` has the first one.
+    #[error("{}", edited_message(paths))]
+    Edited { paths: Vec<String>, service: String },
+    #[error("{service} takes over {path} from {holder}, which is held back")]
+    Taken { path: String, service: String, holder: String },
     #[error("{service} would be left without any file; remove its `install` from agent.toml to keep what is there")]
     NothingLeft { service: String },
     #[error("{path} is a directory with {other}, which the agent has not installed; move that away")]
@@ -80,7 +82,12 @@ pub(crate) enum Refusal {
 impl Refusal {
     /// True if the operator can make the same update possible without changing anything else.
     pub(crate) fn is_edit(&self) -> bool {
-        matches!(self, Refusal::Edited(_))
+        matches!(self, Refusal::Edited { .. })
+    }
+
+    /// Returns the held service that the refused one waits for.
+    pub(crate) fn holder(&self) -> Option<&str> {
+        if let Refusal::Taken { holder, .. } = self { Some(holder) } else { None }
     }
 }
 

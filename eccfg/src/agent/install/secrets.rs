@@ -136,7 +136,7 @@ impl Store {
             let mut values = BTreeMap::new();
             for secret in secrets {
                 if let Some(finding) = planned.secret_refusal(secret, &file.service) {
-                    return Err(WantedError::Plan(finding.into()));
+                    return Err(WantedError::of(&file.service, finding.into()));
                 }
                 let held = HeldSecret { name: secret.name.clone(), version: secret.version.clone() };
                 if let Some(value) = self.value(&held).map_err(later)? {
@@ -148,7 +148,7 @@ impl Store {
                 }
             }
             if values.len() == secrets.len() && (!is_trial || self.has_evaluated(path, file)) {
-                let revealed = planned.reveal(values)?;
+                let revealed = planned.reveal(values).map_err(|error| WantedError::of(&file.service, error))?;
                 self.remember(path, file, &revealed.forms).map_err(later)?;
                 file.data = revealed.content.0;
                 if let Kind::File { sha256, .. } = &mut file.state.kind {

@@ -75,7 +75,7 @@ impl Machine {
     }
 
     fn plan(&mut self, files: &MemoryFiles) -> Result<Planned, Refusal> {
-        self.plan_with(files, None, &Reverted::default())
+        self.plan_with(files, None, &Undone::default())
     }
 
     /// With the `accepted` tree, only what differs from it is planned.
@@ -83,19 +83,20 @@ impl Machine {
         &mut self,
         files: &MemoryFiles,
         accepted: Option<&MemoryFiles>,
-        reverted: &Reverted,
+        undone: &Undone,
     ) -> Result<Planned, Refusal> {
         let changed = accepted.map(|accepted| changed_paths(accepted, files));
         let request = Request {
-            files,
-            revisions: [("default".to_owned(), self.revision)].into(),
+            parts: &[Part { files, targets: &self.targets }],
+            untouched: &[],
+            withdrawn: &[],
+            limit: accepted.zip(changed.as_ref()).map(|(before, changed)| Limit { before, changed }),
+            only_lost: false,
+            revisions: &[("default".to_owned(), self.revision)].into(),
             is_trial: false,
             node: "n1",
             subcluster: "default",
-            targets: &self.targets,
-            before: accepted.unwrap_or(files),
-            changed: changed.as_ref(),
-            reverted,
+            undone,
             keep_as: None,
         };
         self.revision += 1;
@@ -105,8 +106,11 @@ impl Machine {
     /// An update that takes the last one back, whose tree was `from`.
     fn revert(&mut self, from: &[(&str, &str)], to: &[(&str, &str)]) {
         let after = [("default".to_owned(), self.revision - 2)].into();
-        let reverted = Reverted { paths: changed_paths(&tree(from), &tree(to)), after };
-        self.plan_with(&tree(to), Some(&tree(from)), &reverted).unwrap();
+        let spec = wanted::spec_of("n1", "default", &self.targets);
+        let changed = changed_files(&tree(from), &tree(to), &changed_paths(&tree(from), &tree(to)), &spec).unwrap();
+        let services = changed.keys().cloned().collect();
+        let undone = Undone { paths: changed.into_values().flatten().collect(), services, after, is_everything: false };
+        self.plan_with(&tree(to), Some(&tree(from)), &undone).unwrap();
         self.installer.begin().unwrap();
         self.installer.complete().unwrap();
     }
@@ -117,6 +121,7 @@ impl Machine {
         self.installer.begin().unwrap();
         self.installer.install().unwrap();
         self.installer.finish().unwrap();
+        self.installer.forget_discarded();
         Ok(())
     }
 
@@ -208,7 +213,7 @@ fn edits_by_hand_are_kept_or_block_updates() {
     assert_eq!(machine.installer.discard_edits(&[to.trim_end_matches('/').to_owned()]).len(), 2);
     // An update that comes too early is planned again.
     machine.plan(&tree(&[("default/app/a", "by hand"), ("default/app/b", "2")])).unwrap();
-    machine.installer.postpone();
+    machine.installer.abandon();
     machine.update(&[("default/app/a", "by hand"), ("default/app/b", "2")]).unwrap();
     assert_eq!(machine.files(), texts(&[("a", "by hand"), ("b", "2")]));
 }
@@ -566,7 +571,7 @@ proptest! {
         let (mut installed, mut accepted) = (BTreeMap::new(), None);
         for (layers, is_accepted, killed_at, killed_again_at) in updates {
             let expected = model(&layers);
-            match machine.plan_with(&tree_of(&layers), accepted.as_ref(), &Reverted::default()) {
+            match machine.plan_with(&tree_of(&layers), accepted.as_ref(), &Undone::default()) {
                 Ok(_) => {}
                 Err(Refusal::NothingLeft { .. }) => {
                     prop_assert!(expected.is_empty() && !installed.is_empty());

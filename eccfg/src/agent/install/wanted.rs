@@ -7,12 +7,13 @@ use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
 use cluster_documents::schema::agent::Install;
 use cluster_documents::{FileKind, Files};
 use cluster_plan::templates::EXTENSION;
-use cluster_plan::{Names, Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, declare_directory, executable_mode};
+use cluster_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, declare_directory, executable_mode};
 use nix::unistd::{getegid, geteuid};
 
 use super::InstallError;
 use super::access::{FileState, Kind, hash};
 use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
+use super::plan::Refusal;
 use super::secrets;
 use crate::ownership::{self, OwnershipError};
 
@@ -39,12 +40,51 @@ pub(crate) struct Wanted {
     pub(crate) absent: BTreeMap<String, AbsentFile>,
     /// The paths that were planned. At all others the accepted plan holds. `None`: all paths.
     pub(crate) scope: Option<BTreeSet<String>>,
+    /// Entries that return to the inventory, while their files stay as they are.
+    pub(crate) recalled: BTreeMap<String, InstalledFile>,
 }
 
 impl Wanted {
     /// Whether a path was planned.
     pub(super) fn covers(&self, path: &str) -> bool {
         self.scope.as_ref().is_none_or(|scope| scope.contains(path))
+    }
+
+    /// Adds the plan of other services. Only a plan of all services has a scope.
+    pub(super) fn add(&mut self, mut other: Self) {
+        self.files.append(&mut other.files);
+        self.absent.append(&mut other.absent);
+        self.scope = other.scope;
+    }
+
+    /// Keeps only the files at these paths.
+    pub(super) fn limit_to(&mut self, paths: &BTreeSet<String>) {
+        self.files.retain(|path, _| paths.contains(path));
+        self.absent.clear();
+        self.scope = Some(self.files.keys().cloned().collect());
+    }
+
+    /// Takes the accepted files of these entries out of the scope. Fails if another service needs their places.
+    pub(super) fn leave_out(&mut self, untouched: &[Target], inventory: &Inventory) -> Result<(), Refusal> {
+        if untouched.is_empty() {
+            return Ok(());
+        }
+        let mut holders: BTreeMap<String, &str> = BTreeMap::new();
+        for target in untouched {
+            holders.extend(inventory.paths_of(target).map(|path| (path.clone(), target.service.as_str())));
+        }
+        for (path, file) in &self.files {
+            let outer = above(path).chain([path.as_str()]).find_map(|other| holders.get(other));
+            if let Some(holder) = outer.or_else(|| below(&holders, path).map(|(_, holder)| holder).next()) {
+                let holder = (*holder).to_owned();
+                return Err(Refusal::Taken { path: path.clone(), service: file.service.clone(), holder });
+            }
+        }
+        self.absent.retain(|path, _| !holders.contains_key(path));
+        let accepted = inventory.files.keys().chain(inventory.absent.keys());
+        let all = accepted.chain(self.files.keys()).chain(self.absent.keys());
+        self.scope = Some(all.filter(|path| !holders.contains_key(*path)).cloned().collect());
+        Ok(())
     }
 }
 
@@ -81,8 +121,9 @@ impl WantedFile {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WantedError {
-    #[error(transparent)]
-    Plan(PlanError),
+    /// With the service whose plan it is, unless no service has one.
+    #[error("{1}")]
+    Plan(Option<String>, PlanError),
     /// No fault of the tree, so it may succeed later.
     #[error(transparent)]
     Later(Box<InstallError>),
@@ -92,7 +133,28 @@ pub(crate) enum WantedError {
 
 impl From<PlanError> for WantedError {
     fn from(error: PlanError) -> Self {
-        if error.is_worth_retrying() { Self::Later(Box::new(InstallError::Template(error))) } else { Self::Plan(error) }
+        if error.is_worth_retrying() {
+            Self::Later(Box::new(InstallError::Template(error)))
+        } else {
+            Self::Plan(None, error)
+        }
+    }
+}
+
+impl WantedError {
+    pub(super) fn of(service: &str, error: PlanError) -> Self {
+        match error.into() {
+            Self::Plan(_, error) => Self::Plan(Some(service.to_owned()), error),
+            later => later,
+        }
+    }
+
+    pub(super) fn service(&self) -> Option<&str> {
+        match self {
+            Self::Plan(service, _) => service.as_deref(),
+            Self::Owner { service, .. } => Some(service),
+            Self::Later(_) => None,
+        }
     }
 }
 
@@ -166,10 +228,10 @@ pub(super) struct Selected<'a> {
 
 impl<'a> Selected<'a> {
     /// Fails if the plan of any service cannot be made.
-    pub(super) fn whole(plan: &Plan<'a>) -> Result<Self, PlanError> {
+    pub(super) fn whole(plan: &Plan<'a>) -> Result<Self, WantedError> {
         let mut selected = Self::default();
         for service in &plan.services {
-            service.files.as_ref().map_err(PlanError::clone)?;
+            service.files.as_ref().map_err(|error| WantedError::of(service.service.name(), error.clone()))?;
             for file in service.with_usage(Usage::Installed) {
                 selected.add(service.service.name(), file);
             }
@@ -215,32 +277,6 @@ pub(super) fn installed_templates(inventory: &Inventory) -> BTreeSet<String> {
     inventory.files.values().map(|file| &file.layer).filter(|source| source.ends_with(EXTENSION)).cloned().collect()
 }
 
-/// Returns the paths of the machine that a change of these paths of the working copy touches, as long as the node has
-/// the same layers. `selected` are the files that the update installs.
-pub(super) fn touched(
-    scope: &cluster_plan::Scope,
-    targets: &[Target],
-    inventory: &Inventory,
-    selected: &Selected<'_>,
-) -> BTreeSet<String> {
-    let mut paths = BTreeSet::new();
-    for target in targets {
-        let Install { from, to, .. } = &target.install;
-        match scope.of(from) {
-            None => {}
-            Some(Names::Only(names)) => paths.extend(names.iter().map(|name| format!("{to}/{name}"))),
-            Some(Names::All) => {
-                let installed = below(&inventory.files, to).filter(|(_, file)| file.belongs_to(target));
-                let planned = below(&selected.files, to).filter(|(_, (_, file))| file.key.from == *from);
-                paths.extend(installed.map(|(path, _)| path.clone()));
-                paths.extend(planned.map(|(path, _)| path.clone()));
-                paths.extend(below(&inventory.absent, to).map(|(path, _)| path.clone()));
-            }
-        }
-    }
-    paths
-}
-
 impl Wanted {
     /// Renders the selected files. Their secrets are still placeholders.
     pub(super) fn of(selected: &Selected<'_>, targets: &[Target]) -> Result<Self, WantedError> {
@@ -259,7 +295,8 @@ impl Wanted {
                 if file.source.is_absent {
                     wanted.absent.insert(path.clone(), AbsentFile { from: from.clone(), to: to.clone() });
                 } else {
-                    wanted.files.insert(path.clone(), WantedFile::of(file, target, permissions)?);
+                    let file = WantedFile::of(file, target, permissions);
+                    wanted.files.insert(path.clone(), file.map_err(|error| WantedError::of(&target.service, error))?);
                 }
             }
         }

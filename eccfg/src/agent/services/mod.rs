@@ -1,7 +1,6 @@
 //! The services of `agent.toml`: which of them a change affects, and what is run for each.
 
 pub(super) mod activated;
-pub(super) mod debounce;
 pub(super) mod health;
 pub mod isolate;
 pub(super) mod leftover;
@@ -12,7 +11,6 @@ pub(super) mod systemd;
 pub(super) mod turns;
 pub(super) mod verify;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_api::spec::{DeclaredBy, DeclaredService};
@@ -64,13 +62,6 @@ pub(crate) struct Service {
 pub(crate) struct Services(pub(crate) Vec<Service>);
 
 impl Services {
-    /// The services that one of these paths belongs to, or whose installed files change, in declared order.
-    pub(crate) fn affected(&self, changed: &BTreeSet<String>, installed: &BTreeSet<String>) -> Vec<Service> {
-        let is_affected =
-            |service: &&Service| installed.contains(&service.name) || changed.iter().any(|path| service.owns(path));
-        self.0.iter().filter(is_affected).cloned().collect()
-    }
-
     /// In the order that `after` asks for. A cycle across `agent.toml` and `services.toml` keeps the declared order.
     pub(crate) fn ordered(&self) -> Services {
         let keys: Vec<_> = self.0.iter().map(|service| (service.name.as_str(), service.after.as_slice())).collect();
@@ -181,23 +172,10 @@ mod tests {
         Service::from_document(&document, |_| OwnKeys::default()).unwrap()
     }
 
-    fn names(services: &[Service]) -> Vec<String> {
-        services.iter().map(|service| service.name.clone()).collect()
-    }
-
     #[test]
-    fn services_are_affected_in_declared_order() {
-        let services = Services(vec![
-            service("b", &["default/b/**", "n1/b/**"]),
-            service("a", &["default/*.conf"]),
-            service("all", &["**"]),
-        ]);
-        let changed = |paths: &[&str]| paths.iter().map(|path| (*path).to_owned()).collect::<BTreeSet<_>>();
-        let affected = |paths: &[&str]| names(&services.affected(&changed(paths), &BTreeSet::new()));
-        assert_eq!(affected(&["default/a.conf", "n1/b/x/y"]), ["b", "a", "all"]);
-        assert_eq!(affected(&["default/deep/a.conf"]), ["all"]);
-        assert_eq!(affected(&[]), [""; 0]);
-        let installed = BTreeSet::from(["a".to_owned()]);
-        assert_eq!(names(&services.affected(&changed(&["n1/b/x"]), &installed)), ["b", "a", "all"]);
+    fn service_owns_the_paths_of_its_patterns() {
+        let service = service("a", &["default/*.conf", "n1/a/**"]);
+        assert!(service.owns("default/a.conf") && service.owns("n1/a/x/y"));
+        assert!(!service.owns("default/deep/a.conf"));
     }
 }

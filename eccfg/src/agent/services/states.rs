@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
+use cluster_api::report::{HeldService, Partial};
 use cluster_api::{Fact, FailureCause, NodeFailure, NodeReport, ReportState, ServiceHealth, ServiceState};
+use eccfg_agent_core::Failure;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "health.json";
@@ -29,18 +31,52 @@ pub(crate) struct Unverified {
     pub(crate) tried_at: Option<u64>,
 }
 
+impl Unverified {
+    fn describe(&self, service: &str) -> String {
+        format!("{service} has not recovered since its rollback: {}", self.why)
+    }
+}
+
+fn failed_rollback(service: &str) -> NodeFailure {
+    NodeFailure { service: Some(service.to_owned()), ..FailureCause::RollbackFailed.into() }
+}
+
 impl States {
     /// Adds to the report of an update what has held before it, and still does.
     pub(crate) fn amend(&self, report: &mut NodeReport) {
-        let Some((service, first)) = self.unverified.first_key_value() else { return };
+        // The failure of one service must not be blamed on another that has been dead for long.
+        let failed = Failure { message: String::new(), steps: report.steps.clone() }.cause().service;
+        let found = match failed {
+            Some(name) if self.services.contains_key(&name) => self.unverified.get_key_value(&name),
+            _ => self.unverified.first_key_value(),
+        };
+        let Some((service, first)) = found else { return };
         if report.state == ReportState::Healthy {
             let is_due = self.unverified.values().any(|service| service.tried_at != Some(report.serial));
             report.state = if is_due { ReportState::Applied } else { ReportState::Failed };
-            report.detail = format!("{service} has not recovered since its rollback: {}", first.why);
+            report.detail = first.describe(service);
             report.steps.push(Fact::Runs(report.repos.clone()).into());
         }
-        let failure = NodeFailure { service: Some(service.clone()), ..FailureCause::RollbackFailed.into() };
-        report.steps.push(Fact::Failure(failure).into());
+        report.steps.push(Fact::Failure(failed_rollback(service)).into());
+    }
+
+    /// Lists the services whose rollback has failed among those that have failed, so that others do not count as such.
+    pub(crate) fn add_unverified(&self, partial: &mut Partial) {
+        for (name, unverified) in &self.unverified {
+            let runs = partial.revisions.clone();
+            let held = partial.held.entry(name.clone()).or_insert(HeldService { runs, ..HeldService::default() });
+            held.behind = None;
+            held.failure = Some(failed_rollback(name));
+            if held.reason.is_empty() {
+                held.reason = unverified.describe(name);
+            }
+        }
+    }
+
+    /// Returns the names of the services whose probes fail.
+    pub(crate) fn failing(&self) -> Vec<String> {
+        let failing = self.services.iter().filter(|(_, service)| service.state == ServiceHealth::Failing);
+        failing.map(|(name, _)| name.clone()).collect()
     }
 
     /// Records the result of probes.

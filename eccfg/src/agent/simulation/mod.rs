@@ -2,7 +2,8 @@
 //! node.
 //!
 //! The agents have their working copies, installers and commands; only the network and the clock are simulated
-//! ([`node`]). Several users commit, revert, confirm, abort, edit and adopt, while commands fail, agents crash and
+//! ([`node`]). Half of the nodes are managed. Several users commit, change declarations, groups and a secret, revert,
+//! confirm, abort, edit and adopt, while commands fail, agents crash and
 //! connections are lost ([`world`]). The promises are checked after every event ([`model`]). To see that this notices,
 //! each is also broken on purpose, where the agent or the leader gets its input.
 //!
@@ -11,6 +12,7 @@
 
 mod model;
 mod node;
+mod services;
 mod world;
 
 use world::World;
@@ -38,6 +40,20 @@ enum Promise {
     Adopt,
     /// No file becomes readable for more users.
     Mode,
+    /// A service that fails holds back only what is tied to it.
+    Alone,
+    /// The revert of something else lets no refused change through.
+    History,
+    /// A plan that has failed after its reload is not loaded again by an unrelated commit.
+    Once,
+    /// A stopped rollout reverts no commit that leaves the failed service alone.
+    Blame,
+    /// A service whose probes fail during a hold stops the rollout.
+    Canary,
+    /// The report names the revisions that each service runs.
+    Shown,
+    /// A value leaves a node when no file and no way back has it.
+    Secret,
 }
 
 /// A promise that was broken, and how.
@@ -45,9 +61,8 @@ type Violation = (Promise, String);
 
 const EVENTS: usize = 50;
 
-/// Plays a seed. `broken` is the promise that is broken on purpose.
-fn play(seed: u64, broken: Option<Promise>) -> Result<(), (Violation, Vec<String>)> {
-    let mut world = World::new(seed, broken);
+fn play(seed: u64) -> Result<(), (Violation, Vec<String>)> {
+    let mut world = World::new(seed, None);
     let played = (0..EVENTS).try_for_each(|_| world.step()).and_then(|()| world.finish());
     played.map_err(|violation| (violation, world.story))
 }
@@ -55,7 +70,7 @@ fn play(seed: u64, broken: Option<Promise>) -> Result<(), (Violation, Vec<String
 fn keep_promises(seeds: std::ops::Range<u64>) {
     let chosen = std::env::var("ECCLUSTER_SEED").ok().map(|seed| seed.parse::<u64>().unwrap());
     for seed in chosen.map_or(seeds, |seed| seed..seed + 1) {
-        if let Err(((promise, how), story)) = play(seed, None) {
+        if let Err(((promise, how), story)) = play(seed) {
             panic!("seed {seed} breaks {promise:?}: {how}\n{}", story.join("\n"));
         }
     }
@@ -64,6 +79,8 @@ fn keep_promises(seeds: std::ops::Range<u64>) {
 #[test]
 fn promises_hold() {
     keep_promises(0..8);
+    // The failing file was committed while its service had a misspelt directory.
+    keep_promises(21..22);
 }
 
 #[test]
@@ -73,14 +90,13 @@ fn promises_hold_for_many_seeds() {
 }
 
 #[test]
-#[ignore = "system tier"]
 fn every_broken_promise_is_noticed() {
-    use Promise::{Adopt, Hold, Meant, Mode, Reload, Revert, Stop, WayBack, Witness};
-    for promise in [Revert, WayBack, Reload, Witness, Hold, Stop, Meant, Adopt, Mode] {
-        let is_noticed = |seed: &u64| play(*seed, Some(promise)).is_err_and(|((noticed, _), _)| noticed == promise);
-        // Only these seeds have rings, and a canary that proves nothing by itself.
-        let seed = (3..400).step_by(4).find(is_noticed);
-        assert!(seed.is_some(), "{promise:?}");
-        eprintln!("seed {seed:?} notices {promise:?}");
+    use Promise::{Adopt, Alone, Blame, Canary, History, Hold, Meant, Mode, Once, Reload, Revert, Secret, Shown};
+    use Promise::{Stop, WayBack, Witness};
+    let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret];
+    for promise in [Revert, WayBack, Reload, Witness, Hold, Stop, Meant, Adopt, Mode].into_iter().chain(of_services) {
+        assert_eq!(World::rely_on(promise, None), Ok(()), "{promise:?}");
+        let noticed = World::rely_on(promise, Some(promise)).map_err(|(noticed, _)| noticed);
+        assert_eq!(noticed, Err(promise));
     }
 }

@@ -5,17 +5,21 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use cluster_api::ReportState;
 use cluster_documents::Files as _;
+use eccfg_agent_core::Heads;
 use ecconfigd_replica::entry::Rollout;
 use ecconfigd_replica::in_process::Leader;
 use ecconfigd_replica::tree_files::TreeFiles;
 
-use super::node::{Files, Node, OWN_FILE, SERVICES};
+use super::node::{Files, Node, OWN_FILE, SERVICES, value_of};
 use super::{Promise, Violation};
-use crate::agent::update::record::Heads;
 
 /// Revision numbers: of `default`, and of `global`.
 pub(super) type At = [u64; 2];
 pub(super) const REPOS: [&str; 2] = ["default", "global"];
+/// The file that has the version of the only secret, in the repository `default`.
+pub(super) const SECRET: &str = ".secrets/pw.ref.toml";
+/// The only group. `w1` joins and leaves it.
+pub(super) const GROUP: &str = "blue";
 
 /// A commit of a user.
 #[derive(Clone, Debug)]
@@ -36,8 +40,10 @@ pub(super) struct Model {
     pub(super) commits: Vec<Commit>,
     /// By node: every edit that was made there, as path and text.
     pub(super) edits: BTreeMap<String, Vec<(String, String)>>,
-    /// By node: the revisions that it has accepted so far.
-    accepted: BTreeSet<(String, At)>,
+    /// By node and service: the revisions that it has accepted so far.
+    accepted: BTreeSet<(String, &'static str, At)>,
+    /// By node and service: what it has last loaded and failed with.
+    pub(super) failed_loads: BTreeMap<(String, &'static str), String>,
     /// By node and commit: when it has to have gone back without a leader.
     pub(super) deadlines: BTreeMap<(String, usize, u64), u64>,
 }
@@ -62,15 +68,26 @@ pub(super) fn tree(leader: &Leader, repo: usize, revision: u64) -> Files {
 /// For each name the file of the most specific layer.
 pub(super) fn plan(leader: &Leader, node: &str, at: At) -> Files {
     let (mut plan, own) = (tree(leader, 1, at[1]), tree(leader, 0, at[0]));
-    for layer in ["default", node] {
+    let is_member = node == "w1" && plan.get("cluster.toml").is_some_and(|text| text.contains(GROUP));
+    for layer in ["default"].into_iter().chain(is_member.then_some(GROUP)).chain([node]) {
         let inside = own.iter().filter_map(|(path, text)| Some((path.strip_prefix(layer)?.strip_prefix('/')?, text)));
         plan.extend(inside.map(|(name, text)| (name.to_owned(), text.clone())));
+    }
+    if plan.remove("b/pw.j2").is_some() {
+        plan.insert("b/pw".to_owned(), value_of(own[SECRET].split('"').nth(1).unwrap()));
     }
     plan.retain(|name, _| SERVICES.iter().any(|service| name.starts_with(&format!("{service}/"))));
     plan
 }
 
-fn of_service(mut files: Files, service: &str) -> Files {
+/// The files of each service at the revisions that it has accepted.
+pub(super) fn accepted_plan(leader: &Leader, node: &Node) -> Files {
+    let accepted = node.record().accepted();
+    let of = |service| of_service(plan(leader, &node.name, at(accepted.of(service))), service);
+    SERVICES.into_iter().flat_map(of).collect()
+}
+
+pub(super) fn of_service(mut files: Files, service: &str) -> Files {
     files.retain(|name, _| name.starts_with(service));
     files
 }
@@ -82,7 +99,7 @@ impl Model {
 
     /// Checks a node whose agent has come to the end of an attempt. `before` is what was on its disk before that.
     pub(super) fn check_node(&mut self, leader: &Leader, node: &Node, before: &Files) -> Result<(), Violation> {
-        let (name, record, files) = (&node.name, node.updater.record.get(), node.files());
+        let (name, record, files) = (&node.name, node.record(), node.files());
         let (own, own_text, own_mode) = OWN_FILE;
         if !self.edits.get(name).into_iter().flatten().any(|edit| edit.0 == own)
             && let Ok(there) = node.path(own).metadata()
@@ -96,11 +113,15 @@ impl Model {
                 files.get(path) == Some(text) || is_committed || node.saved().values().any(|saved| saved == text);
             require(is_kept, Promise::Revert, || format!("{name}: the edit {text} is lost"))?;
         }
-        let Some(report) = record.report.as_ref().filter(|_| node.updater.way_back.went_back().is_empty()) else {
+        let Some(report) = record.report.as_ref().filter(|_| node.way_back().went_back().is_empty()) else {
             return Ok(());
         };
-        let (applied, plan) = (at(&record.applied), plan(leader, name, at(&record.applied)));
-        self.accepted.insert((name.clone(), applied));
+        let accepted = record.accepted();
+        let applied = SERVICES.map(|service| at(accepted.of(service)));
+        let plan = accepted_plan(leader, node);
+        self.accepted.extend(SERVICES.into_iter().zip(applied).map(|(service, at)| (name.clone(), service, at)));
+        let has_base = files.contains_key("a/base") || !before.contains_key("a/base") || applied[0] == [0, 0];
+        require(has_base, Promise::History, || format!("{name} has lost the service a"))?;
         let is_planned = |path: &String, found: Option<&String>| {
             found == plan.get(path) || found.is_some_and(|text| self.is_edit(name, path, text))
         };
@@ -120,7 +141,8 @@ impl Model {
             let how = || format!("{name} at {applied:?} has loaded {loaded:?} instead of {plan:?}");
             require(plan.keys().all(|path| is_planned(path, loaded.get(path))), Promise::Reload, how)?;
         }
-        if record.rejected.as_ref().is_some_and(|rejected| rejected.local_edits) {
+        if record.rejected.as_ref().is_some_and(|rejected| rejected.is_transient) {
+            let applied = at(&record.applied);
             let target = at(&report.repos);
             let is_between =
                 |commit: &&Commit| applied[commit.repo] < commit.revision && commit.revision <= target[commit.repo];
@@ -153,7 +175,8 @@ impl Model {
         for service in SERVICES.into_iter().filter(|_| rollout.active() > 1) {
             let of = |node: &Node, at| of_service(plan(leader, &node.name, at), service);
             let affected: Vec<&Node> = nodes.iter().filter(|node| of(node, from) != of(node, to)).collect();
-            let is_witness = |node: &&Node| ring(node) == 0 && self.accepted.contains(&(node.name.clone(), to));
+            let is_witness =
+                |node: &&Node| ring(node) == 0 && self.accepted.contains(&(node.name.clone(), service, to));
             let how = || format!("no node of the first ring has loaded {service} at {to:?}");
             require(affected.is_empty() || affected.iter().any(is_witness), Promise::Witness, how)?;
         }

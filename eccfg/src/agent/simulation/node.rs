@@ -1,17 +1,19 @@
-//! A machine with a real updater and two services, `a` and `b`.
+//! A machine with a real agent and three services: `a`, `b`, and `c`, which comes after `b`.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
-use cluster_api::{NodeReport, Revert};
+use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::report::Report;
+use cluster_api::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, ServiceState, Target};
 use cluster_daemon::client::{ApiClient, Credentials};
 use cluster_daemon::identity::Ca;
 use cluster_documents::local::parse_local;
 use cluster_documents::schema::agent::Agent;
+use eccfg_agent_core::{Followed, Now, Record, WayBack};
 use ecconfigd_replica::in_process::Leader;
 use repos::PackLimits;
 use repos::protocol::client::{FetchRequest, fetch_request, read_fetch_response};
@@ -25,14 +27,14 @@ use crate::agent::report::{Outbox, Reporter};
 use crate::agent::services::Services;
 use crate::agent::services::activated::ActivatedServices;
 use crate::agent::stop::Stop;
-use crate::agent::update::attempt::{Followed, Servers};
-use crate::agent::update::record::RecordFile;
-use crate::agent::update::updater::{Stored, Updater};
+use crate::agent::update::driver::{Driver, Servers, Stored};
+use crate::agent::update::effects::Effects;
+use crate::agent::update::managed::Settings;
+use crate::agent::update::stored::LedgerFiles;
 use crate::agent::update::uplink::Uplink;
-use crate::agent::update::way_back::WayBack;
 use crate::update::{self, UpdateError};
 
-pub(super) const SERVICES: [&str; 2] = ["a", "b"];
+pub(super) const SERVICES: [&str; 3] = ["a", "b", "c"];
 /// The file that every machine has before its first installation, with its text and mode.
 pub(super) const OWN_FILE: (&str, &str, u32) = ("a/x", "of the machine", 0o600);
 /// A file with this word fails `verify`.
@@ -44,7 +46,8 @@ pub(super) type Files = BTreeMap<String, String>;
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) dir: PathBuf,
-    pub(super) updater: Updater,
+    pub(super) is_managed: bool,
+    pub(super) driver: Driver,
     outbox: watch::Receiver<Outbox>,
     pub(super) is_connected: bool,
     /// The last target that has reached it.
@@ -58,7 +61,14 @@ pub(super) fn client(listener: &TcpListener) -> ApiClient {
 }
 
 impl Node {
-    pub(super) fn new(name: &str, dir: PathBuf, client: &ApiClient, now: Instant, broken: Option<Promise>) -> Node {
+    pub(super) fn new(
+        name: &str,
+        dir: PathBuf,
+        is_managed: bool,
+        client: &ApiClient,
+        now: Now,
+        broken: Option<Promise>,
+    ) -> Node {
         for directory in ["data", "etc/a"] {
             std::fs::create_dir_all(dir.join(directory)).unwrap();
         }
@@ -67,20 +77,46 @@ impl Node {
         std::fs::set_permissions(dir.join("etc").join(path), std::fs::Permissions::from_mode(mode)).unwrap();
         let mounts = update::mounts(["default", "global"], "https://unused");
         WorkingCopy::create(&dir.join("wc"), CreateOptions { mounts, ownership: Default::default() }).unwrap();
-        let (updater, outbox) = start(name, &dir, client, now, broken);
-        Node { name: name.to_owned(), dir, updater, outbox, is_connected: true, newest: None }
+        let (driver, outbox) = start(name, &dir, is_managed, client, now, broken);
+        Node { name: name.to_owned(), dir, is_managed, driver, outbox, is_connected: true, newest: None }
     }
 
     /// Starts the agent anew, as after a crash.
-    pub(super) fn restart(&mut self, client: &ApiClient, now: Instant, broken: Option<Promise>) {
-        (self.updater, self.outbox) = start(&self.name, &self.dir, client, now, broken);
+    pub(super) fn restart(&mut self, client: &ApiClient, now: Now, broken: Option<Promise>) {
+        (self.driver, self.outbox) = start(&self.name, &self.dir, self.is_managed, client, now, broken);
         self.newest = None;
     }
 
     /// The newest report, if it was not taken yet.
-    pub(super) fn take_report(&mut self) -> Option<NodeReport> {
+    pub(super) fn take_report(&mut self) -> Option<Report> {
         let is_new = self.outbox.has_changed().unwrap();
-        self.outbox.borrow_and_update().report().filter(|_| is_new).map(|report| report.to_old_form())
+        self.outbox.borrow_and_update().report().filter(|_| is_new)
+    }
+
+    /// The report that the servers have, or are going to get.
+    pub(super) fn report(&self) -> Option<Report> {
+        self.outbox.borrow().report()
+    }
+
+    /// Lets the probes of all services find this.
+    pub(super) fn set_health(&self, state: ServiceHealth) {
+        set_health(&self.driver.effects.commands.reporter, state);
+    }
+
+    pub(super) fn record(&self) -> &Record {
+        self.driver.ledger().record()
+    }
+
+    pub(super) fn way_back(&self) -> &WayBack {
+        self.driver.ledger().way_back()
+    }
+
+    /// Takes the list of what a service has loaded since the last call, a line for each reload.
+    pub(super) fn take_loads(&self, service: &str) -> Vec<String> {
+        let path = self.dir.join(format!("{service}.loads"));
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        let _ = std::fs::remove_file(path);
+        text.lines().map(str::to_owned).collect()
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -107,39 +143,65 @@ impl Node {
 fn start(
     name: &str,
     dir: &Path,
+    is_managed: bool,
     client: &ApiClient,
-    now: Instant,
+    now: Now,
     broken: Option<Promise>,
-) -> (Updater, watch::Receiver<Outbox>) {
+) -> (Driver, watch::Receiver<Outbox>) {
     let data = dir.join("data");
     let stored = Stored {
-        record: RecordFile::open(&data).unwrap(),
+        ledger: LedgerFiles::open(&data, now).unwrap(),
         activated: ActivatedServices::open(&data, []),
         installer: Arc::new(Mutex::new(Installer::open(&data, &[]).unwrap())),
-        way_back: WayBack::open(&data, now).unwrap(),
         uplink: Uplink::new(client.clone(), None, &data),
         data,
     };
     let (reporter, outbox) = Reporter::without_delivery(&stored.data);
-    stored.record.get().report.iter().for_each(|report| reporter.send(report.clone()));
-    let wc = WorkingCopy::open(&dir.join("wc")).unwrap();
-    let mut updater = Updater::new(wc, name, "default", stored, reporter, Stop::never());
-    let dir = dir.display();
-    let service = |name: &str| {
-        format!(
-            "[[service]]\nname = \"{name}\"\ninstall = [{{ from = \"{name}\", to = \"{dir}/etc/{name}\" }}]\n\
-             reload = [\"sh\", \"-c\", \"cd {dir}/etc; grep -rs . {name} > ../{name}; true\"]\n\
-             verify = [\"sh\", \"-c\", \"test ! -e {dir}/dead && ! grep -q {BAD} {dir}/{name}\"]\n\
-             settle = \"0s\"\ndebounce = \"0s\"\n"
-        )
-    };
-    let document: Agent = parse_local("agent.toml", SERVICES.map(service).concat().as_bytes()).unwrap();
-    let own = OwnKeys { mode: broken == Some(Promise::Mode), owner: false };
-    updater.set_services(Services::from_document(&document, |_, _| own).unwrap());
-    if broken == Some(Promise::Witness) {
-        updater.reporter.declare(&Default::default());
+    if let Some(report) = &stored.ledger.record().report {
+        reporter.send(report.clone(), stored.ledger.record().accepted().partial());
     }
-    (updater, outbox)
+    set_health(&reporter, ServiceHealth::Healthy);
+    let wc = WorkingCopy::open(&dir.join("wc")).unwrap();
+    let (effects, files) = Effects::new(wc, name, "default", stored, reporter.clone(), Stop::never());
+    let mut driver = Driver::new(files, effects);
+    let mut text = String::new();
+    for service in SERVICES.iter().filter(|_| !is_managed) {
+        text.push_str(&format!("[[service]]\nname = \"{service}\"\n{}", keys_of(service, dir)));
+    }
+    let document: Agent = parse_local("agent.toml", text.as_bytes()).unwrap();
+    let own = OwnKeys { mode: broken == Some(Promise::Mode), owner: false };
+    let local = Services::from_document(&document, |_, _| own).unwrap();
+    driver.configure(Settings { is_managed, local, ..Settings::default() }, false);
+    if broken == Some(Promise::Witness) {
+        reporter.declare(&Default::default());
+    }
+    (driver, outbox)
+}
+
+fn set_health(reporter: &Reporter, state: ServiceHealth) {
+    let services = SERVICES.map(|name| (name.to_owned(), ServiceState { state, ..ServiceState::default() }));
+    reporter.change_states(|states| states.services = services.into());
+}
+
+/// Returns the `services.toml` of a managed machine in this directory.
+pub(super) fn services_toml(dir: &Path) -> String {
+    SERVICES.map(|service| format!("[service.{service}]\n{}", keys_of(service, dir))).concat()
+}
+
+fn keys_of(name: &str, dir: &Path) -> String {
+    let dir = dir.display();
+    let after = if name == "c" { "after = [\"b\"]\n" } else { "" };
+    format!(
+        "install = [{{ from = \"{name}\", to = \"{dir}/etc/{name}\" }}]\n\
+         reload = [\"sh\", \"-c\", \"cd {dir}/etc; grep -rs . {name} > ../{name}; echo $(sort ../{name}) >> ../{name}.loads\"]\n\
+         verify = [\"sh\", \"-c\", \"test ! -e {dir}/dead && ! grep -q {BAD} {dir}/{name}\"]\n\
+         settle = \"0s\"\ndebounce = \"0s\"\n{after}"
+    )
+}
+
+/// Returns the value of a version of the only secret.
+pub(super) fn value_of(version: &str) -> String {
+    format!("password-{version}")
 }
 
 fn read_all(root: &Path) -> Files {
@@ -161,7 +223,7 @@ fn read_all(root: &Path) -> Files {
 pub(super) struct Connection<'a> {
     /// `None` while it is lost.
     pub(super) leader: Option<&'a Leader>,
-    pub(super) hides_reverts: bool,
+    pub(super) broken: Option<Promise>,
 }
 
 impl Servers for Connection<'_> {
@@ -187,7 +249,32 @@ impl Servers for Connection<'_> {
 
     async fn reverts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<Revert>, UpdateError> {
         let lost = || UpdateError::Answer { repo: repo.to_owned(), reason: "the connection is lost".into() };
-        let reverts = self.leader.ok_or_else(lost)?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
-        Ok(if self.hides_reverts { Vec::new() } else { reverts })
+        let mut reverts = self.leader.ok_or_else(lost)?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
+        match self.broken {
+            Some(Promise::Revert) => reverts.clear(),
+            // Each revert seems to reach over all commits that the node lacks.
+            Some(Promise::History) => {
+                let commit_at = |revision| self.leader?.revision(&repo.parse().unwrap(), revision).unwrap();
+                for (revert, first) in reverts.iter_mut().zip(commit_at(after)) {
+                    revert.replaced = first.commit.to_string();
+                }
+            }
+            _ => {}
+        }
+        Ok(reverts)
+    }
+
+    async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
+        Ok(self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|timed| timed.target))
+    }
+
+    async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges> {
+        let mut changes = self.leader?.changes(&node.parse().unwrap(), request).unwrap();
+        changes.partial &= self.broken != Some(Promise::Alone);
+        Some(changes)
+    }
+
+    async fn secret(&self, _: &str, request: &SecretFetch) -> Option<Result<SecretBytes, ClientError>> {
+        self.leader.map(|_| Ok(SecretBytes(value_of(&request.version).into_bytes())))
     }
 }

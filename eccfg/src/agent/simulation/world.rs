@@ -1,34 +1,41 @@
 //! A cluster, its users, and the events that happen to it.
 
+mod stories;
+
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use cluster_api::sync::locked;
-use cluster_api::{ReportState, Timers};
+use cluster_api::{ReportState, ServiceHealth, Timers};
 use cluster_daemon::client::ApiClient;
+use eccfg_agent_core::{Agent, Followed, GRACE, Now, Situation};
 use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 use repos::{Content, RepoPath, TreeChange};
 use tokio::runtime::Runtime;
 
-use super::model::{Commit, Model, REPOS, at, plan, require, tree};
-use super::node::{BAD, Connection, Node, client};
+use super::model::{Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, require, tree};
+use super::node::{BAD, Connection, Node, SERVICES, client, services_toml};
+use super::services::{check_alone, check_secrets, check_shown, inputs};
 use super::{Promise, Violation};
 use crate::agent::fault::crash;
 use crate::agent::install::{Selection, find, wanted_files};
-use crate::agent::update::attempt::{Followed, Situation};
-use crate::agent::update::way_back::GRACE;
 use crate::trees::CommittedFiles;
 
 const USERS: [&str; 2] = ["alice", "bob"];
 const POLICY: &str = "[[ring]]\nname = \"canary\"\nnodes = [\"w0\"]\nhold = \"1m\"\n";
+const SPELT: &str = "from = \"a\"";
+const TYPO: &str = "from = \"typo\"";
+const NODES: usize = 4;
 const CONFIRM_MS: u64 = 150_000;
 /// What commits change: the repository, the path there, and the name on a node. `a/y` is a file or a directory.
-const PATHS: [(usize, &str, &str); 7] = [
+const PATHS: [(usize, &str, &str); 9] = [
     (0, "default/a/x", "a/x"),
     (0, "default/a/y", "a/y"),
     (0, "default/a/y/z", "a/y/z"),
     (0, "default/b/x", "b/x"),
+    (0, "default/c/x", "c/x"),
+    (0, "blue/c/x", "c/x"),
     (0, "w0/a/x", "a/x"),
     (1, "a/x", "a/x"),
     (1, "b/w", "b/w"),
@@ -39,6 +46,7 @@ type Checked = Result<(), Violation>;
 pub(super) struct World {
     random: fastrand::Rng,
     broken: Option<Promise>,
+    seed: u64,
     leader: Leader,
     nodes: Vec<Node>,
     model: Model,
@@ -48,6 +56,8 @@ pub(super) struct World {
     start: Instant,
     /// False if a node was away, or has joined, since the last moment without a rollout.
     is_calm: bool,
+    /// A user has made a commit that needs a confirmation, or has aborted one.
+    has_asked_for_reverts: bool,
     pub(super) story: Vec<String>,
     dir: tempfile::TempDir,
 }
@@ -64,6 +74,20 @@ fn change(path: &str, text: Option<&str>) -> TreeChange {
     }
 }
 
+fn reference(version: usize) -> String {
+    format!("version = \"{version:016x}\"\nservices = [\"b\"]\ngroups = [\"all\"]\n")
+}
+
+/// Every fifth seed keeps all services of a node together, as existing repositories do.
+fn is_partial(seed: u64) -> bool {
+    seed % 5 != 4
+}
+
+/// The tests of modes and witnesses break the declarations of `agent.toml`.
+fn is_managed(seed: u64, index: usize, broken: Option<Promise>) -> bool {
+    (seed / 4 + index as u64) % 2 == 1 && !matches!(broken, Some(Promise::Mode | Promise::Witness))
+}
+
 impl World {
     /// Odd seeds have rings. In half of these, the canary has its own version of a file from the start.
     pub(super) fn new(seed: u64, broken: Option<Promise>) -> World {
@@ -71,15 +95,22 @@ impl World {
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let mut leader =
             Leader::new(&dir.path().join("server"), cluster_api::version::NEWEST, &[repo(1), repo(0)]).unwrap();
-        let policy = (seed % 2 == 1).then(|| change(".rollout.toml", Some(POLICY)));
-        let own = (seed % 4 == 3).then(|| change("w0/a/x", Some("own")));
-        let first = [change("default/a/base", Some("base"))].into_iter().chain(policy).chain(own).collect();
+        let policy = format!("partial = {}\n{}", is_partial(seed), if seed % 2 == 1 { POLICY } else { "" });
+        let mut first = vec![change(".rollout.toml", Some(&policy)), change(SECRET, Some(&reference(0)))];
+        first.extend(SERVICES.map(|service| change(&format!("default/{service}/base"), Some("base"))));
+        first.push(change("default/b/pw.j2", Some("{{ secret('pw') }}")));
+        first.extend((seed % 4 == 3).then(|| change("w0/a/x", Some("own"))));
+        for index in (0..NODES).filter(|index| is_managed(seed, *index, broken)) {
+            let services = services_toml(&dir.path().canonicalize().unwrap().join(format!("w{index}")));
+            first.push(change(&format!("w{index}/services.toml"), Some(&services)));
+        }
         leader.commit("admin", (&repo(1), 0), vec![change("motd", Some("hello"))], "First", None).unwrap();
         leader.commit("admin", (&repo(0), 0), first, "First", None).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut world = World {
             random: fastrand::Rng::with_seed(seed),
             broken,
+            seed,
             leader,
             nodes: Vec::new(),
             model: Model::default(),
@@ -88,6 +119,7 @@ impl World {
             _listener: listener,
             start: Instant::now(),
             is_calm: true,
+            has_asked_for_reverts: false,
             story: Vec::new(),
             dir,
         };
@@ -103,7 +135,7 @@ impl World {
     pub(super) fn step(&mut self) -> Checked {
         let (user, node) = (USERS[self.random.usize(..2)], self.random.usize(..self.nodes.len()));
         let (pause_ms, fault_point) = (30_000 * self.random.u64(1..8), self.random.usize(..12));
-        match self.random.usize(..36) {
+        match self.random.usize(..44) {
             0..7 => self.commit(user),
             7..10 => self.revert(user)?,
             10..12 => self.confirm(user)?,
@@ -111,11 +143,15 @@ impl World {
             13..15 => self.edit(node),
             15..17 => self.adopt(user, node)?,
             17..19 => self.switch(node),
-            19 if self.nodes.len() < 4 => self.join(),
-            19..22 => self.fail_in_hold()?,
+            19 if self.nodes.len() < NODES => self.join(),
+            19..22 => self.fail_in_hold(fault_point % 2 == 0)?,
             22..26 => self.pass(pause_ms),
             26..28 => self.act(node, Some(fault_point))?,
             28..32 => self.act(node, None)?,
+            32..34 => self.redeclare(user, node),
+            34 => self.regroup(user),
+            35..37 => self.rotate(user),
+            37 => self.commit_to_two(user),
             _ => (0..self.nodes.len()).try_for_each(|node| self.act(node, None))?,
         }
         self.lead()
@@ -128,36 +164,41 @@ impl World {
             (0..REPOS.len()).for_each(|index| self.leader.resume(&repo(index)).unwrap());
             self.mend();
             for index in 0..self.nodes.len() {
-                let updater = &mut self.nodes[index].updater;
-                self.runtime.block_on(updater.discard_edits(None)).unwrap();
-                updater.expect_installation();
-                updater.forget_rejected();
+                let driver = &mut self.nodes[index].driver;
+                self.runtime.block_on(driver.effects.discard_edits(None)).unwrap();
+                driver.expect_installation();
+                driver.retry_failed();
+                self.model.failed_loads.clear();
                 self.act(index, None)?;
             }
             self.pass(70_000);
             self.lead()?;
             let newest = [self.head(0), self.head(1)];
             let has_newest = |node: &Node| {
-                let record = node.updater.record.get();
+                let record = node.record();
                 let is_healthy = record.report.as_ref().is_some_and(|report| report.state == ReportState::Healthy);
                 let files = node.files();
                 let is_installed =
                     plan(&self.leader, &node.name, newest).iter().all(|(path, text)| files.get(path) == Some(text));
-                is_healthy
-                    && at(&record.applied) == newest
-                    && is_installed
-                    && node.updater.way_back.entries().is_empty()
+                is_healthy && at(&record.applied) == newest && is_installed && node.way_back().entries().is_empty()
             };
-            if self.leader.view().reverts.is_empty() && self.nodes.iter().all(has_newest) {
+            // The announcement of a refused commit has no revisions, and lasts for an hour.
+            let owed = self.leader.view().reverts.clone();
+            let is_settled = owed.reverts.is_empty() && owed.confirmations.iter().all(|one| one.revisions.is_empty());
+            if is_settled && self.nodes.iter().all(has_newest) {
                 return Ok(());
             }
         }
-        let reports: Vec<_> = self.nodes.iter().map(|node| node.updater.record.get().report.clone()).collect();
-        Err((Promise::Plan, format!("the nodes do not get the newest revisions: {reports:#?}")))
+        let mut states = format!("{:?}", self.leader.view().reverts);
+        for node in &self.nodes {
+            states.push_str(&format!("\n{:?} {:?} {:?}", node.record().accepted(), node.way_back(), node.files()));
+        }
+        Err((Promise::Plan, format!("the nodes do not get the newest revisions: {states}")))
     }
 
-    fn now(&self) -> Instant {
-        self.start + Duration::from_millis(self.leader.clock_ms)
+    fn now(&self) -> Now {
+        let passed = Duration::from_millis(self.leader.clock_ms);
+        Now { instant: self.start + passed, wall: SystemTime::UNIX_EPOCH + passed }
     }
 
     fn head(&self, index: usize) -> u64 {
@@ -179,11 +220,48 @@ impl World {
     fn lead(&mut self) -> Checked {
         let connected = self.nodes.iter().filter(|node| node.is_connected);
         self.leader.heard = connected.map(|node| node.name.parse().unwrap()).collect();
-        let is_heard = |node: &Node| node.is_connected && node.updater.record.get().report.is_some();
+        let is_heard = |node: &Node| node.is_connected && node.record().report.is_some();
         self.is_calm = (self.is_calm || self.rollout().is_none()) && self.nodes.iter().all(is_heard);
-        self.leader.lead().unwrap();
+        let running = self.rollout().filter(|_| self.is_calm);
+        let heads = [self.head(0), self.head(1)];
+        if let Err(error) = self.leader.lead() {
+            let view = self.leader.view();
+            return Err((Promise::Plan, format!("{error}\n{:?}\n{:?}", view.reverts, view.rollouts)));
+        }
+        for (index, known) in heads.into_iter().enumerate() {
+            for revision in known + 1..=self.head(index) {
+                let record = self.leader.revision(&repo(index), revision).unwrap().unwrap();
+                self.tell(format!("r{revision} of {}: {:?}", REPOS[index], record.message));
+            }
+        }
+        if let Some(rollout) = running {
+            self.check_blame(&rollout, heads)?;
+        }
         let rollout = self.rollout().filter(|_| self.is_calm);
         rollout.map_or(Ok(()), |rollout| self.model.check_rings(&self.leader, &rollout, &self.nodes))
+    }
+
+    /// Checks the commits that the cluster has made since `heads`, if it has stopped a rollout for one service.
+    fn check_blame(&self, rollout: &Rollout, heads: [u64; 2]) -> Checked {
+        let now = [self.head(0), self.head(1)];
+        let has_other_reverts = self.has_asked_for_reverts || !is_partial(self.seed);
+        let failing: Vec<&Node> = self.nodes.iter().filter(|node| node.record().rejected.is_some()).collect();
+        let ([node], false) = (failing.as_slice(), now == heads || has_other_reverts) else { return Ok(()) };
+        let Some(failed) = node.report().and_then(|report| report.failure?.service) else { return Ok(()) };
+        let from = REPOS.map(|name| rollout.from[&name.parse().unwrap()].revision);
+        let pending = self.model.commits.iter().filter(|commit| commit.revision > from[commit.repo]);
+        // Commits that change several services, or that undo others, can tie any revert to them.
+        if pending.clone().any(|commit| commit.names.len() != 1 || commit.is_revert)
+            || node.record().accepted().held.values().filter(|held| held.behind.is_none()).count() > 1
+        {
+            return Ok(());
+        }
+        for service in SERVICES.into_iter().filter(|service| *service != failed) {
+            let is_kept =
+                inputs(&self.leader, &node.name, service, heads) == inputs(&self.leader, &node.name, service, now);
+            require(is_kept, Promise::Blame, || format!("{failed} has failed, and {service} is reverted"))?;
+        }
+        Ok(())
     }
 
     fn pass(&mut self, ms: u64) {
@@ -195,7 +273,14 @@ impl World {
         self.tell(format!("{name} enrols"));
         self.leader.enrol(name.parse().unwrap(), repo(0)).unwrap();
         let dir = self.dir.path().canonicalize().unwrap().join(&name);
-        self.nodes.push(Node::new(&name, dir, &self.client, self.now(), self.broken));
+        self.nodes.push(Node::new(
+            &name,
+            dir,
+            is_managed(self.seed, self.nodes.len(), self.broken),
+            &self.client,
+            self.now(),
+            self.broken,
+        ));
     }
 
     fn switch(&mut self, index: usize) {
@@ -215,6 +300,7 @@ impl World {
         confirm: bool,
     ) -> Option<u64> {
         let before = self.head(commit.repo);
+        self.has_asked_for_reverts |= confirm;
         let result = self.leader.commit(
             commit.user,
             (&repo(commit.repo), base),
@@ -247,8 +333,41 @@ impl World {
         let replaced = files.keys().filter(is_in_the_way).map(|other| change(other, None));
         let changes = replaced.chain([change(path, text.as_deref())]).collect();
         let commit = Commit { user, repo, revision: 0, names: vec![name.to_owned()], text, is_revert: false };
-        let confirm = self.random.usize(..3) == 0;
+        let confirm = self.random.usize(..3) == 0 && !self.seed.is_multiple_of(3);
         self.send(commit, base, changes, &format!("Change {path}"), confirm);
+    }
+
+    /// Commits one file that the model does not follow by its text.
+    fn commit_file(&mut self, user: &'static str, repo: usize, path: &str, text: &str) {
+        let commit = Commit { user, repo, revision: 0, names: Vec::new(), text: None, is_revert: false };
+        self.send(commit, self.head(repo), vec![change(path, Some(text))], &format!("Change {path}"), false);
+    }
+
+    /// Misspells the directory of `a` on a managed node, or corrects it.
+    fn redeclare(&mut self, user: &'static str, index: usize) {
+        let path = format!("w{index}/services.toml");
+        let Some(text) = tree(&self.leader, 0, self.head(0)).remove(&path) else { return };
+        let edited = if text.contains(TYPO) { text.replace(TYPO, SPELT) } else { text.replace(SPELT, TYPO) };
+        self.commit_file(user, 0, &path, &edited);
+    }
+
+    fn regroup(&mut self, user: &'static str) {
+        let is_member =
+            tree(&self.leader, 1, self.head(1)).get("cluster.toml").is_some_and(|text| text.contains(GROUP));
+        let groups = if is_member { String::new() } else { format!("groups = [\"{GROUP}\"]\n") };
+        self.commit_file(user, 1, "cluster.toml", &format!("[node.w1]\n{groups}"));
+    }
+
+    fn rotate(&mut self, user: &'static str) {
+        self.commit_file(user, 0, SECRET, &reference(self.story.len()));
+    }
+
+    fn commit_to_two(&mut self, user: &'static str) {
+        let text = format!("v{}", self.story.len());
+        let changes = ["default/a/two", "default/b/two"].map(|path| change(path, Some(&text))).into();
+        let names = vec!["a/two".to_owned(), "b/two".to_owned()];
+        let commit = Commit { user, repo: 0, revision: 0, names, text: Some(text), is_revert: false };
+        self.send(commit, self.head(0), changes, "Change two services", false);
     }
 
     /// Replaces what nodes would refuse.
@@ -258,8 +377,12 @@ impl World {
             if repo == 0 {
                 files.entry("default/b/x".into()).or_insert_with(|| BAD.into());
             }
-            let bad = files.iter().filter(|(_, text)| text.contains(BAD));
-            let changes: Vec<_> = bad.map(|(path, _)| change(path, Some("mended"))).collect();
+            let bad = files.iter().filter(|(_, text)| text.starts_with(BAD));
+            let mut changes: Vec<_> = Vec::new();
+            for (path, text) in bad.chain(files.iter().filter(|(_, text)| text.contains(TYPO))) {
+                let mended = if path.ends_with("services.toml") { text.replace(TYPO, SPELT) } else { "mended".into() };
+                changes.push(change(path, Some(&mended)));
+            }
             if !changes.is_empty() {
                 let commit =
                     Commit { user: USERS[0], repo, revision: 0, names: Vec::new(), text: None, is_revert: false };
@@ -276,7 +399,10 @@ impl World {
 
     /// `eccfg revert --commit`.
     fn revert(&mut self, user: &'static str) -> Checked {
-        let Some(undone) = self.recent_commit() else { return Ok(()) };
+        self.recent_commit().map_or(Ok(()), |undone| self.undo(user, undone))
+    }
+
+    fn undo(&mut self, user: &'static str, undone: Commit) -> Checked {
         let [before, after] = [1, 0].map(|back| tree(&self.leader, undone.repo, undone.revision - back));
         let deleted = after.keys().filter(|path| !before.contains_key(*path)).map(|path| change(path, None));
         let restored = before.iter().filter(|(path, text)| after.get(*path) != Some(text));
@@ -311,6 +437,7 @@ impl World {
 
     fn abort(&mut self, user: &'static str) -> Checked {
         let Some(Commit { repo: index, revision, .. }) = self.recent_commit() else { return Ok(()) };
+        self.has_asked_for_reverts = true;
         let aborted = self.leader.abort(user, &repo(index), Some(revision)).unwrap_or_default();
         self.tell(format!("{user} aborts {aborted:?}"));
         let is_meant = aborted.is_empty() || aborted == [(repo(index), vec![revision])].into();
@@ -319,9 +446,11 @@ impl World {
 
     fn edit(&mut self, index: usize) {
         let node = &self.nodes[index];
-        let installed = plan(&self.leader, &node.name, at(&node.updater.record.get().applied)).into_keys();
-        let is_quiet = node.updater.record.get().pending.is_none() && node.updater.way_back.went_back().is_empty();
-        let Some(name) = self.random.choice(installed).filter(|name| is_quiet && node.path(name).is_file()) else {
+        let mut installed = accepted_plan(&self.leader, node);
+        installed.remove("b/pw");
+        let is_quiet = node.record().pending.is_none() && node.way_back().went_back().is_empty();
+        let Some(name) = self.random.choice(installed.into_keys()).filter(|name| is_quiet && node.path(name).is_file())
+        else {
             return;
         };
         let text = format!("edit{}", self.story.len());
@@ -333,17 +462,22 @@ impl World {
     /// `eccfg adopt`, after an editor has left a file behind.
     fn adopt(&mut self, user: &'static str, index: usize) -> Checked {
         let node = &self.nodes[index];
-        let (targets, base) = (node.updater.services.install_targets(), at(&node.updater.base().unwrap()));
-        if base == [0, 0] || node.updater.record.get().pending.is_some() || node.updater.way_back.returning().is_some()
-        {
+        let (targets, base) =
+            (node.driver.effects.managed.services.install_targets(), at(&node.driver.effects.tree.base().unwrap()));
+        if base == [0, 0] || !node.driver.ledger().is_between_updates() || !node.path("a").exists() {
             return Ok(());
         }
         let leftover = node.path("a/base~");
         std::fs::write(&leftover, "leftover").unwrap();
         let wanted =
-            wanted_files(&CommittedFiles::open(&node.updater.wc).unwrap(), &node.name, None, &targets).unwrap();
-        let known =
-            locked(&node.updater.installer).known(&[node.path("").display().to_string().trim_end_matches('/').into()]);
+            wanted_files(&CommittedFiles::open(&node.driver.effects.tree.wc).unwrap(), &node.name, None, &targets)
+                .unwrap();
+        let known = locked(&node.driver.effects.installer).known(&[node
+            .path("")
+            .display()
+            .to_string()
+            .trim_end_matches('/')
+            .into()]);
         let named = (self.broken == Some(Promise::Adopt)).then(|| leftover.display().to_string());
         let selection = Selection { known: Some(known), named: named.into_iter().collect(), layer: "default".into() };
         let found = targets.iter().filter_map(|target| find(target, &wanted, &selection).unwrap());
@@ -365,7 +499,7 @@ impl World {
                 is_revert: false,
             };
             if self.send(commit, base[repo], vec![change(path, Some(&text))], "Adopt", false).is_some() {
-                locked(&self.nodes[index].updater.installer)
+                locked(&self.nodes[index].driver.effects.installer)
                     .mark_adopted(std::slice::from_ref(&file.path), true)
                     .unwrap();
             }
@@ -381,38 +515,49 @@ impl World {
         let (now, node) = (self.now(), &mut self.nodes[index]);
         let before = node.files();
         // The bytes are there already, so nothing seems to need a reload.
-        node.updater.reload =
+        node.driver.effects.commands.reload =
             !(self.broken == Some(Promise::Reload) && before.values().any(|text| text.starts_with("edit")));
-        node.updater.retry_blocked();
-        let situation =
-            Situation { newest: node.newest.clone(), has_waited: true, cut_off: (!node.is_connected).then_some(now) };
-        let leader = node.is_connected.then_some(&self.leader);
-        let connection = Connection { leader, hides_reverts: self.broken == Some(Promise::Revert) };
-        let attempt = || self.runtime.block_on(node.updater.attempt(&situation, &connection, &mut Default::default()));
+        node.driver.tell(Agent::retry_blocked);
+        if self.broken == Some(Promise::Once) {
+            node.driver.tell(Agent::retry_failed);
+        }
+        let situation = Situation {
+            newest: node.newest.clone(),
+            has_waited: true,
+            is_cut_off: !node.is_connected,
+            only_restores: false,
+        };
+        let connection = Connection { leader: node.is_connected.then_some(&self.leader), broken: self.broken };
+        let values = (self.broken == Some(Promise::Secret)).then(|| node.dir.join("data/secrets"));
+        let attempt = || self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now));
         let Some(attempted) = crash::after(killed_at.unwrap_or(usize::MAX), attempt) else {
             node.restart(&self.client, now, self.broken);
-            // The simulated time has not passed for the wall clock.
-            let due_ms = self.leader.clock_ms + CONFIRM_MS + GRACE.as_secs() * 1000;
-            self.model
-                .deadlines
-                .iter_mut()
-                .filter(|((name, ..), _)| *name == node.name)
-                .for_each(|(_, due)| *due = due_ms);
+            self.model.failed_loads.retain(|(name, _), _| *name != node.name);
             self.tell(format!("w{index} crashes"));
             return Ok(());
         };
+        if let Some(values) = values.filter(|values| values.exists()) {
+            std::fs::write(values.join("pw@left-behind"), "").unwrap();
+        }
         assert!(attempted.is_ok() || !node.is_connected, "{attempted:?}\n{}", self.story.join("\n"));
-        self.report(index);
+        self.report(index)?;
         let node = &self.nodes[index];
         if !node.is_connected {
             self.model.check_cut_off(node, self.leader.clock_ms)?;
         }
         self.model.check_node(&self.leader, node, &before)?;
+        if node.is_connected {
+            self.model.check_loads(&self.leader, node)?;
+            check_secrets(&self.leader, node)?;
+            if is_partial(self.seed) {
+                check_alone(&self.leader, node)?;
+            }
+        }
         self.lead()
     }
 
     fn receive(&mut self, index: usize) {
-        let (received, node) = (self.now(), &mut self.nodes[index]);
+        let (received, node) = (self.now().instant, &mut self.nodes[index]);
         let Some(mut timed) = self.leader.target(&node.name.parse().unwrap()).filter(|_| node.is_connected) else {
             return;
         };
@@ -431,17 +576,30 @@ impl World {
         node.newest = Some(Followed { target: timed.target, timers: timed.timers, received });
     }
 
-    fn report(&mut self, index: usize) {
+    fn report(&mut self, index: usize) -> Checked {
         let node = &mut self.nodes[index];
-        let Some(report) = node.is_connected.then(|| node.take_report()).flatten() else { return };
+        let Some(mut report) = node.is_connected.then(|| node.take_report()).flatten() else { return Ok(()) };
+        match self.broken {
+            Some(Promise::Shown) => report.partial = None,
+            Some(Promise::Blame) => {
+                report.partial = None;
+                report.failure = report.failure.map(|failure| failure.cause.into());
+            }
+            _ => {}
+        }
+        if self.broken != Some(Promise::Blame) {
+            check_shown(&self.leader, node, &report)?;
+        }
         self.leader.report(&node.name.parse().unwrap(), &report).unwrap();
-        self.tell(format!("w{index} is {:?} at {:?} {}", report.state, at(&report.repos), report.detail));
+        let progress = report.progress;
+        self.tell(format!("w{index} is {:?} at {:?} {}", progress.state, at(&progress.repos), progress.detail));
+        Ok(())
     }
 
-    /// The services of a node die while its ring holds.
-    fn fail_in_hold(&mut self) -> Checked {
+    /// The services of a node die while its ring holds. Either `verify` notices it, or their probes do.
+    fn fail_in_hold(&mut self, by_probes: bool) -> Checked {
         let is_holding = |node: &Node| {
-            let (timed, record) = (self.leader.target(&node.name.parse().unwrap()).unwrap(), node.updater.record.get());
+            let (timed, record) = (self.leader.target(&node.name.parse().unwrap()).unwrap(), node.record());
             let report = record
                 .report
                 .as_ref()
@@ -461,16 +619,30 @@ impl World {
         let Some(index) = self.nodes.iter().position(is_holding) else { return Ok(()) };
         self.act(index, None)?;
         let Some(rollout) = self.rollout() else { return Ok(()) };
+        let now = self.now();
         let node = &mut self.nodes[index];
-        let target = node.newest.clone().unwrap().target;
         let was_away = rollout.rings[0].failing.iter().any(|name| name.as_str() == node.name);
-        std::fs::write(node.dir.join("dead"), "").unwrap();
-        self.runtime.block_on(node.updater.verify_in_hold(&target)).unwrap().unwrap();
-        std::fs::remove_file(node.dir.join("dead")).unwrap();
-        self.tell(format!("the services of w{index} die"));
-        self.report(index);
+        if by_probes {
+            node.set_health(if self.broken == Some(Promise::Canary) {
+                ServiceHealth::Unknown
+            } else {
+                ServiceHealth::Failing
+            });
+        } else {
+            std::fs::write(node.dir.join("dead"), "").unwrap();
+            node.driver.tell(Agent::expect_verification);
+        }
+        let situation =
+            Situation { newest: node.newest.clone(), has_waited: true, is_cut_off: false, only_restores: false };
+        let connection = Connection { leader: Some(&self.leader), broken: self.broken };
+        self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now)).unwrap();
+        let _ = std::fs::remove_file(node.dir.join("dead"));
+        node.set_health(ServiceHealth::Healthy);
+        self.tell(format!("the services of w{index} die; their probes notice it: {by_probes}"));
+        self.report(index)?;
         self.lead()?;
         let goes_on = !was_away && self.rollout().is_some_and(|now| now.target == rollout.target);
-        require(!goes_on, Promise::Hold, || format!("the rollout goes on although w{index} has failed"))
+        let promise = if by_probes { Promise::Canary } else { Promise::Hold };
+        require(!goes_on, promise, || format!("the rollout goes on although w{index} has failed"))
     }
 }

@@ -1,50 +1,111 @@
 //! Runs the commands of the services that an update affects: `check` on the staged tree, `reload` and
 //! `verify` after the exchange.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster_api::sync::locked;
-use cluster_api::{NodeReport, ReportState, ServiceState, StepReport, Target};
+use cluster_api::{ReportState, ServiceState, StepReport, Target};
 use cluster_daemon::os::service_manager;
+use eccfg_agent_core::{Ledger, Transition};
 
-use super::updater::Updater;
-use super::uplink::Reached;
+use super::managed::Managed;
+use super::tree::Tree;
+use super::uplink::{Reached, Uplink};
 use crate::agent::fault;
+use crate::agent::report::Reporter;
+use crate::agent::services::activated::ActivatedServices;
 use crate::agent::services::isolate::{self, View};
 use crate::agent::services::leftover::since_boot;
 use crate::agent::services::running::Units;
 use crate::agent::services::step::{Step, StepKind, why_failed};
 use crate::agent::services::systemd::{self, Past, UnitCommand};
+use crate::agent::services::turns::Turns;
 use crate::agent::services::{Service, verify};
 use crate::agent::stop::Stop;
 
-/// Whether the services after a failed one are activated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnFailure {
-    /// No: the update is about to be rolled back.
-    Stop,
-    /// Yes: every service has to load what is in place now, and nothing else would make it do so.
-    Continue,
+/// In the data directory: for each service the list that `EC_CHANGED` names.
+pub(super) const CHANGED: &str = "changed";
+
+/// What the commands of all services share.
+pub(crate) struct Commands {
+    tree: Tree,
+    /// The agent's data directory.
+    pub(super) data: PathBuf,
+    /// Shared with the probes of the services.
+    pub(crate) turns: Turns,
+    pub(crate) reporter: Reporter,
+    /// False when files are updated and checked, but no service is reloaded (`reload_config_on_update = false`).
+    pub(crate) reload: bool,
+    pub(super) activated: ActivatedServices,
+    /// When each service's last reload began: see `EC_RELOADED`.
+    reloaded: Mutex<BTreeMap<String, String>>,
+    pub(super) uplink: Uplink,
+    pub(crate) stop: Stop,
+}
+
+/// What a report about a running action is made of.
+pub(super) struct Progress<'a> {
+    pub(super) ledger: &'a Ledger,
+    /// `None` if the servers do not hear of the action.
+    pub(super) target: Option<Target>,
+}
+
+impl<'a> Progress<'a> {
+    pub(super) fn new(ledger: &'a Ledger, transition: &Transition) -> Self {
+        Self { ledger, target: transition.shows_progress().then(|| transition.target()) }
+    }
 }
 
 /// The agent stops, so the commands say nothing about the revision. The next start runs them again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Interrupted;
 
-impl Updater {
+impl Commands {
+    pub(super) fn new(
+        tree: &Tree,
+        data: PathBuf,
+        activated: ActivatedServices,
+        uplink: Uplink,
+        reporter: Reporter,
+        stop: Stop,
+    ) -> Self {
+        let turns = Turns::default();
+        Self {
+            tree: tree.clone(),
+            data,
+            turns,
+            reporter,
+            reload: true,
+            activated,
+            reloaded: Mutex::default(),
+            uplink,
+            stop,
+        }
+    }
+
+    /// Reports what the node is doing.
+    pub(super) fn say(&self, progress: &Progress<'_>, state: ReportState, detail: String) {
+        let Progress { ledger, target: Some(target) } = progress else { return };
+        if let Some(report) = ledger.progress(target, state, detail, Vec::new()) {
+            self.reporter.send(report, ledger.accepted().partial());
+        }
+    }
+
     /// Runs every check on the staged tree, until `stop`. Returns why the first one failed that did.
-    pub(crate) async fn check(
+    pub(super) async fn check(
         &self,
         services: &[Service],
         view: View<'_>,
-        target: &Target,
+        transition: &Transition,
         stop: &Stop,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
         for service in services.iter().filter(|service| !service.check.is_empty() && !service.is_idle) {
-            let mut step = self.step(service, StepKind::Check, &service.check, target);
+            let mut step = self.step(service, StepKind::Check, &service.check, &transition.target_of(&service.name));
             step.argv = isolated(view, &service.check);
             step.arg0 = Some("eccfg".into());
             // The working copy itself is entered only after the staged tree has been bound over it.
@@ -58,80 +119,70 @@ impl Updater {
         Ok(None)
     }
 
-    /// Reloads and verifies service by service. Returns what failed.
-    pub(crate) async fn activate(
+    /// Reloads and verifies service by service. Returns what failed. `emptied` are the services without any file.
+    pub(super) async fn activate(
         &self,
         services: &[Service],
-        target: &Target,
-        on_failure: OnFailure,
+        transition: &Transition,
+        emptied: BTreeSet<String>,
+        managed: &Managed,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
+        if services.is_empty() {
+            return Ok(None);
+        }
         // The files are in place. A unit that systemd starts after the agent may be one of the services, and its
         // reload would wait for the agent's start.
         service_manager::notify_ready();
+        if !self.reload {
+            return Ok(None);
+        }
+        let reached = self.reached_before(services, transition).await;
         let mut failures: Vec<String> = Vec::new();
-        // A rollback has to end in any case.
-        let can_fail = self.reload && on_failure == OnFailure::Stop;
-        let guarded = services.iter().filter(|service| can_fail && self.stays_connected(service));
-        let declared = guarded.clone().filter(|service| service.stay_connected && !self.is_revert);
-        let longest = declared.map(|service| service.timeout).max();
-        let timeout = guarded.map(|service| service.timeout).max();
-        if let Some(longest) = longest {
-            self.uplink.await_server(target.serial, longest, &self.stop).await;
-        }
-        let reached = match timeout {
-            // The way back must not wait for peers that the reverted commit has cut off.
-            Some(timeout) => {
-                Some(self.uplink.before(target.serial, if self.is_revert { Duration::ZERO } else { timeout }).await)
-            }
-            None => None,
-        };
-        let mut emptied = locked(&self.installer).emptied();
-        emptied.extend(services.iter().filter(|service| service.is_idle).map(|service| service.name.clone()));
-        for service in services.iter().filter(|_| self.reload) {
-            let failure = self.activate_service(service, target, reached.as_ref(), steps).await?;
-            if let Some(why) =
-                failure.clone().filter(|_| on_failure == OnFailure::Continue && !emptied.contains(&service.name))
-            {
-                self.mark_unverified(service, why, steps, target);
-            }
+        for service in services {
+            let target = transition.target_of(&service.name);
+            let reached = reached.as_ref().filter(|_| stays_connected(service, transition));
+            let Some(why) = self.activate_service(service, &target, reached, managed, steps).await? else { continue };
             // It may be unable to run without a file, as before its first one.
-            failures.extend(failure.filter(|_| !(emptied.contains(&service.name) && on_failure == OnFailure::Stop)));
-            if !failures.is_empty() && on_failure == OnFailure::Stop {
-                break;
+            let is_empty = service.is_idle || emptied.contains(&service.name);
+            match (transition.course.can_fail(), is_empty) {
+                (true, true) => continue,
+                (true, false) => return Ok(Some(why)),
+                (false, true) => {}
+                (false, false) => self.mark_unverified(service, why.clone(), steps, &target),
             }
-        }
-        if reached.is_some() && failures.is_empty() {
-            self.uplink.forget();
+            failures.push(why);
         }
         Ok((!failures.is_empty()).then(|| failures.join("; ")))
     }
 
-    /// A node that has gone back by itself may have been cut off by any service.
-    fn stays_connected(&self, service: &Service) -> bool {
-        service.stay_connected || !self.way_back.went_back().is_empty()
+    /// Finds the servers that the node reaches, if one of these services may cut it off. A rollback has to end in any case.
+    async fn reached_before(&self, services: &[Service], transition: &Transition) -> Option<Reached> {
+        let guarded = services.iter().filter(|service| stays_connected(service, transition));
+        let timeout = guarded.map(|service| service.timeout).max().filter(|_| transition.course.can_fail())?;
+        // The way back must not wait for peers that the reverted commit has cut off.
+        let is_revert = services.iter().any(|service| transition.reverted.services.contains_key(&service.name));
+        let patience = if is_revert { Duration::ZERO } else { timeout };
+        Some(self.uplink.before(transition.serial, patience, &self.stop).await)
     }
 
-    /// Repeats each `verify` that has passed in an accepted update. Returns why the first one fails that does, with its
+    /// Repeats `verify` of services that have accepted an update. Returns why the first one fails that does, with its
     /// report in `steps`.
     pub(super) async fn verify_again(
         &self,
-        accepted: &NodeReport,
+        services: &[&Service],
         target: &Target,
+        progress: &Progress<'_>,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
-        let has_passed = |service: &&Service| {
-            let is_its = |step: &StepReport| step.service == service.name && step.step == StepKind::Verify.name();
-            !service.verify.is_empty() && accepted.steps.iter().any(|step| is_its(step) && step.ok)
-        };
-        for service in self.services.0.iter().filter(has_passed) {
+        for service in services.iter().filter(|service| !service.verify.is_empty()) {
             let _turn = self.turns.of(&service.name).for_update().await;
             let step = self.verify_step(service, target);
             if step.run(&self.stop).await.ok {
                 continue;
             }
             // The ring must not pass while the service has its time to recover.
-            self.report(target, ReportState::Applied, format!("verify of {} fails", service.name), Vec::new());
+            self.say(progress, ReportState::Applied, format!("verify of {} fails", service.name));
             let report = verify::hold(&step, service.settle, Units::default(), &self.stop).await;
             if let Some(why) = self.record_step(report, steps).await? {
                 return Ok(Some(why));
@@ -154,22 +205,24 @@ impl Updater {
         service: &Service,
         target: &Target,
         reached: Option<&Reached>,
+        managed: &Managed,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
-        if self.is_dormant(service).await {
+        if managed.is_dormant(service).await {
             return Ok(None);
         }
         let turn = self.turns.of(&service.name);
         let _guard = turn.for_update().await;
         turn.reloaded.notify_one();
         // Without its `reload`, a service that has one is verified against the last.
-        if self.services.0.iter().any(|declared| declared.name == service.name && declared.reload == service.reload) {
+        if managed.services.0.iter().any(|declared| declared.name == service.name && declared.reload == service.reload)
+        {
             locked(&self.reloaded).insert(service.name.clone(), since_boot());
         }
         // The first installation starts a service's units. Its `reload` does that for those that it names.
         let named = UnitCommand::for_watching(&service.reload).map(|command| command.units).unwrap_or_default();
         let (by_reload, others): (Vec<_>, Vec<_>) =
-            self.claim_units(service).await.into_iter().partition(|unit| named.contains(unit));
+            managed.claim_units(service).await.into_iter().partition(|unit| named.contains(unit));
         if named.is_empty()
             && let Some(why) = self.start(service, &others, target, steps).await?
         {
@@ -196,7 +249,7 @@ impl Updater {
             let report = verify::hold(&self.verify_step(service, target), service.settle, units, &self.stop).await;
             failure = self.record_step(report, steps).await?;
         }
-        if let Some(reached) = reached.filter(|_| self.stays_connected(service) && failure.is_none())
+        if let Some(reached) = reached.filter(|_| failure.is_none())
             && let Some(report) = self.uplink.verify(reached, service, &self.stop).await
         {
             failure = self.record_step(report, steps).await?;
@@ -289,10 +342,10 @@ impl Updater {
     }
 
     pub(super) fn step(&self, service: &Service, kind: StepKind, command: &[String], target: &Target) -> Step {
-        let mut env = kind.variables(&self.node, &service.name, self.wc.root());
+        let mut env = kind.variables(&self.tree.node, &service.name, self.tree.wc.root());
         env.push(("EC_SERIAL".into(), target.serial.to_string().into()));
-        env.push(("EC_CHANGED".into(), self.changes_file(&service.name).into()));
-        if let Some(outer) = self.wc.mounts().first()
+        env.push(("EC_CHANGED".into(), self.data.join(CHANGED).join(&service.name).into()));
+        if let Some(outer) = self.tree.wc.mounts().first()
             && let Some(head) = target.repos.get(&outer.name)
         {
             env.push(("EC_REPO".into(), outer.name.clone().into()));
@@ -305,7 +358,7 @@ impl Updater {
             argv: command.iter().map(OsString::from).collect(),
             arg0: None,
             env,
-            cwd: self.wc.root().to_owned(),
+            cwd: self.tree.wc.root().to_owned(),
             timeout: service.timeout,
             data: Some(self.data.clone()),
         }
@@ -339,6 +392,10 @@ impl Updater {
     }
 }
 
+fn stays_connected(service: &Service, transition: &Transition) -> bool {
+    service.stay_connected || transition.guards_all
+}
+
 enum Reloaded {
     Done(Units),
     /// No unit of the service runs, on purpose.
@@ -366,11 +423,6 @@ fn remark(step: &StepReport) -> Option<&str> {
 
 pub(super) fn is_reload(step: &StepReport) -> bool {
     step.step == StepKind::Reload.name()
-}
-
-/// What a healthy update has to say: which services were left alone.
-pub(crate) fn remarks(steps: &[StepReport]) -> Vec<String> {
-    steps.iter().filter_map(remark).map(str::to_owned).collect()
 }
 
 /// The services that these steps belong to, if they were activated.

@@ -6,7 +6,7 @@ use cluster_api::error::Chain;
 use cluster_api::{ClientError, FailureCause, NodeFailure, SecretFetch};
 use repos::worktree::WorktreeError;
 
-use super::record::RecordError;
+use super::stored::RecordError;
 use crate::agent::install::{InstallError, cause};
 use crate::update;
 
@@ -25,6 +25,8 @@ pub(crate) enum UpdaterError {
     Update(#[from] update::UpdateError),
     #[error("cannot fetch the secret {name}", name = .0.name)]
     Secret(Box<SecretFetch>, #[source] Box<ClientError>),
+    #[error("the working copy cannot go back: {0}")]
+    Blocked(String),
     #[error("the installed files")]
     Install(#[from] InstallError),
 }

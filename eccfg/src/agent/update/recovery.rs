@@ -3,20 +3,20 @@
 //! `verify` may have side effects, so no timer repeats it. It runs once for each target that the node reaches, and when
 //! an operator asks for it.
 
-use cluster_api::{ReportState, StepReport, Target};
+use cluster_api::{StepReport, Target};
 
-use super::activation::{Interrupted, is_reload};
-use super::updater::Updater;
+use super::activation::{Commands, Interrupted, is_reload};
+use super::managed::Managed;
 use crate::agent::services::Service;
 use crate::agent::services::states::Unverified;
 
-impl Updater {
-    /// Gives the rejected target and these services another try.
-    pub(crate) fn retry_failed(&mut self) {
-        self.forget_rejected();
+impl Commands {
+    /// Makes another try of these services due.
+    pub(super) fn retry_unverified(&self) {
         self.reporter.change_states(|states| {
             for service in states.unverified.values_mut() {
-                (service.needs_reload, service.tried_at) = (true, None);
+                service.needs_reload = true;
+                service.tried_at = None;
             }
         });
     }
@@ -28,23 +28,21 @@ impl Updater {
         self.reporter.change_states(|states| drop(states.unverified.insert(service.name.clone(), unverified)));
     }
 
-    /// Tries the services again for which that is due, if nothing else keeps the node from being healthy.
-    pub(super) async fn recover(&self) -> Result<(), Interrupted> {
-        let report = self.record.get().report.as_ref().filter(|report| report.state == ReportState::Healthy);
-        let Some(report) = report else { return Ok(()) };
-        let target = Target { serial: report.serial, repos: report.repos.clone(), frozen: Vec::new() };
+    /// Tries the services again that have not been tried at this target.
+    pub(super) async fn recover(&self, target: &Target, managed: &Managed) -> Result<(), Interrupted> {
         let due = self.reporter.states().unverified;
-        for service in &self.services.0 {
+        for service in &managed.services.0 {
             let Some(known) = due.get(&service.name).filter(|known| known.tried_at != Some(target.serial)) else {
                 continue;
             };
             let reload = if known.needs_reload && self.reload { service.reload.clone() } else { Vec::new() };
-            let (service, mut steps) = (Service { reload, ..service.clone() }, Vec::new());
-            let failure = self.activate_service(&service, &target, None, &mut steps).await?;
+            let service = Service { reload, ..service.clone() };
+            let mut steps = Vec::new();
+            let failure = self.activate_service(&service, target, None, managed, &mut steps).await?;
             if self.reporter.states().unverified.contains_key(&service.name) {
                 // Without a failure, its steps were skipped.
                 let why = failure.or_else(|| steps.last().map(|step| step.output.clone())).unwrap_or_default();
-                self.mark_unverified(&service, why, &steps, &target);
+                self.mark_unverified(&service, why, &steps, target);
             }
         }
         Ok(())

@@ -1,61 +1,146 @@
-//! What reverts have changed between the accepted revisions and a target.
+//! What reverts change between the accepted plan and a target.
 //!
 //! The servers decide which revisions are reverts. They are asked only if a commit's message calls it one, so other
 //! updates wait for no further request. A target with a lower revision, as after a rollout has stopped, is a revert too.
+//!
+//! Invariant: a revert counts only for the services whose own plans it changes, and only if they ran what it undoes.
 
-use cluster_api::{Head, Revert, Target};
+use std::collections::BTreeSet;
 
-use super::attempt::Servers;
+use cluster_api::changes::WORKING_COPY;
+use cluster_api::spec::NodeSpec;
+use cluster_api::sync::blocking;
+use cluster_api::{Head, Revert};
+use eccfg_agent_core::{Heads, NodePlan, Reverted, WayBack};
+
+use super::driver::Servers;
+use super::effects::Effects;
 use super::error::UpdaterError;
-use super::record::Heads;
-use super::updater::{Updater, commit_of};
-use crate::agent::install::Reverted;
+use super::tree::{Tree, commit_of};
+use crate::agent::install::{ChangedFiles, changed_files};
+use crate::update::UpdateError;
 
 /// With more new commits than this, asking takes less time than reading their messages.
 const READ_COMMITS: usize = 64;
 
-impl Updater {
+/// One revert, as a step between two trees of the node.
+#[derive(Clone)]
+struct Undoing {
+    repo: String,
+    /// It undoes changes after this revision.
+    after_revision: u64,
+    before: Heads,
+    after: Heads,
+}
+
+impl Effects {
     /// The target's objects must be in the working copy's stores.
-    pub(super) async fn reverted(&self, target: &Target, servers: &impl Servers) -> Result<Reverted, UpdaterError> {
+    pub(super) async fn reverted(
+        &mut self,
+        accepted: &NodePlan,
+        target: &Heads,
+        way_back: &WayBack,
+        servers: &impl Servers,
+    ) -> Result<Reverted, UpdaterError> {
         let mut reverted = Reverted::default();
-        for (repo, head) in &target.repos {
-            let Some(applied) = self.record.get().applied.get(repo) else { continue };
-            let mut add = |after: u64, from: &str, to: &str| -> Result<(), UpdaterError> {
-                let heads =
-                    |commit: &str| Heads::from([(repo.clone(), Head { revision: 0, commit: commit.to_owned() })]);
-                reverted.paths.extend(self.changed_paths(&heads(from), &heads(to))?);
-                reverted.after.entry(repo.clone()).and_modify(|known| *known = after.min(*known)).or_insert(after);
-                Ok(())
-            };
-            if head.revision < applied.revision {
-                add(head.revision, &applied.commit, &head.commit)?;
-            } else if head.revision > applied.revision && self.claims_revert(repo, applied, head)? {
-                let reverts = servers.reverts(repo, applied.revision, head.revision).await?;
-                // The others take back what this node never had.
-                for revert in reverts.iter().filter(|revert| revert.after < applied.revision) {
-                    add(revert.after, &revert.replaced, &revert.commit)?;
+        let mut all_paths = BTreeSet::new();
+        for runs in accepted.distinct() {
+            for undoing in undoings(&self.tree, runs, target, servers).await? {
+                let paths = self.tree.changed_paths(&undoing.before, &undoing.after)?;
+                for (name, files) in self.files_changed_by(&undoing, &paths).await? {
+                    if accepted.of(&name) == runs {
+                        let revert = reverted.services.entry(name.clone()).or_default();
+                        revert.files.extend(files);
+                        self.managed.judge_revert(&name, &undoing.before, &undoing.after, revert);
+                    }
+                }
+                if accepted.of(WORKING_COPY) == runs {
+                    reverted.paths.extend(paths.iter().cloned());
+                }
+                all_paths.extend(paths);
+                let after = reverted.after.entry(undoing.repo).or_insert(undoing.after_revision);
+                *after = undoing.after_revision.min(*after);
+            }
+        }
+        for entry in way_back.entries().iter().filter(|_| !all_paths.is_empty()) {
+            let before = entry.before();
+            for from in before.distinct().into_iter().chain(before.is_empty().then_some(&entry.from)) {
+                if !self.tree.changed_paths(from, &entry.to)?.is_disjoint(&all_paths) {
+                    reverted.entries.insert(entry.number);
                 }
             }
         }
         Ok(reverted)
     }
 
-    /// False if no commit after `from` up to `to` calls itself a revert.
-    fn claims_revert(&self, repo: &str, from: &Head, to: &Head) -> Result<bool, UpdaterError> {
-        let reader = self.wc.objects(repo).map_err(|error| self.failed(error))?.reader()?;
-        let (from, mut next) = (commit_of(from)?, Some(commit_of(to)?));
-        for _ in 0..READ_COMMITS {
-            let Some(id) = next.filter(|id| reader.contains(*id)) else { break };
-            if id == from {
-                return Ok(false);
-            }
-            let commit = reader.commit(id)?;
-            // A merge may bring one from its other side.
-            if Revert::is_claimed_by(&commit.message) || commit.parents.len() > 1 {
-                break;
-            }
-            next = commit.parents.first().copied();
-        }
-        Ok(true)
+    async fn files_changed_by(
+        &mut self,
+        undoing: &Undoing,
+        paths: &BTreeSet<String>,
+    ) -> Result<ChangedFiles, UpdaterError> {
+        let spec = NodeSpec::new(&self.tree.node, &self.tree.subcluster, self.managed.own_declarations());
+        let tree = self.tree.clone();
+        let undoing = undoing.clone();
+        let paths = paths.clone();
+        let compare = move || {
+            // The objects of the former revisions may be missing, as after the store was made anew.
+            let Ok(before) = tree.files_at(&undoing.before) else { return Ok(ChangedFiles::new()) };
+            Ok(changed_files(&before, &tree.files_at(&undoing.after)?, &paths, &spec)?)
+        };
+        blocking(compare).await.map_err(UpdateError::Died)?
     }
+}
+
+/// Returns the reverts on the way from `runs` to the target that undo something of `runs`.
+async fn undoings(
+    tree: &Tree,
+    runs: &Heads,
+    target: &Heads,
+    servers: &impl Servers,
+) -> Result<Vec<Undoing>, UpdaterError> {
+    let mut undoings = Vec::new();
+    for (repo, head) in target {
+        let Some(running) = runs.get(repo) else { continue };
+        if head.revision < running.revision {
+            undoings.push(Undoing::new(target, repo, head.revision, &running.commit, &head.commit));
+        } else if head.revision > running.revision && claims_revert(tree, repo, running, head)? {
+            for revert in servers.reverts(repo, running.revision, head.revision).await? {
+                if revert.after < running.revision {
+                    undoings.push(Undoing::new(target, repo, revert.after, &revert.replaced, &revert.commit));
+                }
+            }
+        }
+    }
+    Ok(undoings)
+}
+
+impl Undoing {
+    /// The other repository is at the target on both sides.
+    fn new(target: &Heads, repo: &str, after_revision: u64, replaced: &str, commit: &str) -> Self {
+        let mut before = target.clone();
+        before.insert(repo.to_owned(), Head { revision: 0, commit: replaced.to_owned() });
+        let mut after = target.clone();
+        after.insert(repo.to_owned(), Head { revision: 0, commit: commit.to_owned() });
+        Self { repo: repo.to_owned(), after_revision, before, after }
+    }
+}
+
+/// False if no commit after `from` up to `to` calls itself a revert.
+fn claims_revert(tree: &Tree, repo: &str, from: &Head, to: &Head) -> Result<bool, UpdaterError> {
+    let reader = tree.wc.objects(repo).map_err(|error| tree.failed(error))?.reader()?;
+    let from = commit_of(from)?;
+    let mut next = Some(commit_of(to)?);
+    for _ in 0..READ_COMMITS {
+        let Some(id) = next.filter(|id| reader.contains(*id)) else { break };
+        if id == from {
+            return Ok(false);
+        }
+        let commit = reader.commit(id)?;
+        // A merge may bring one from its other side.
+        if Revert::is_claimed_by(&commit.message) || commit.parents.len() > 1 {
+            break;
+        }
+        next = commit.parents.first().copied();
+    }
+    Ok(true)
 }

@@ -73,15 +73,18 @@ impl Uplink {
 
     /// Gives servers that have loaded the same change first, and were cut off by it, the time to take it back.
     /// Otherwise this node would reach none before its reload, and keep a change that cuts it off too.
-    pub(crate) async fn await_server(&self, serial: u64, timeout: Duration, stop: &Stop) {
-        if self.stored(serial).is_some() || !reachable(&self.client.known_servers()).await.is_empty() {
-            return;
+    async fn await_servers(&self, timeout: Duration, stop: &Stop) -> Vec<ServerUrl> {
+        let mut servers = reachable(&self.client.known_servers()).await;
+        if !servers.is_empty() || timeout.is_zero() {
+            return servers;
         }
         tracing::warn!("no server accepts a new connection; waiting for one before the reload");
         let end = Instant::now() + timeout + 2 * ROLLBACK_TIME;
-        while reachable(&self.client.known_servers()).await.is_empty() && Instant::now() < end && !stop.has_expired() {
+        while servers.is_empty() && Instant::now() < end && !stop.has_expired() {
             tokio::time::sleep(PAUSE).await;
+            servers = reachable(&self.client.known_servers()).await;
         }
+        servers
     }
 
     /// The servers that this node reaches before the reloads of an update, or has reached before the first
@@ -89,11 +92,13 @@ impl Uplink {
     ///
     /// A server that has just got a commit had a majority a moment ago. If it has none now, the others have probably
     /// loaded the same change first. So it waits until they have taken it back, within the `timeout` of the services.
-    pub(crate) async fn before(&self, serial: u64, timeout: Duration) -> Reached {
+    /// With a `timeout` of zero, nothing is awaited.
+    pub(crate) async fn before(&self, serial: u64, timeout: Duration, stop: &Stop) -> Reached {
         if let Some(reached) = self.stored(serial) {
             return reached;
         }
-        let (begun, servers) = (Instant::now(), reachable(&self.client.known_servers()).await);
+        let servers = self.await_servers(timeout, stop).await;
+        let begun = Instant::now();
         let (peers, majority) = self.peers().await;
         let mut connected = self.connected(&peers, majority).await;
         while connected < majority && !timeout.is_zero() && begun.elapsed() < timeout + ROLLBACK_TIME {
@@ -258,11 +263,10 @@ mod tests {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let server: ServerUrl = socket.local_addr().unwrap().to_string().parse().unwrap();
         let (uplink, stop) = (uplink(server.clone(), dir.path()), Stop::never());
-        let mut waiting = std::pin::pin!(uplink.await_server(1, Duration::from_secs(600), &stop));
+        let mut waiting = std::pin::pin!(uplink.before(1, Duration::from_secs(600), &stop));
         assert!(tokio::time::timeout(3 * PAUSE, &mut waiting).await.is_err());
         let _listener = socket.listen(8).unwrap();
-        waiting.await;
-        assert_eq!(uplink.before(1, Duration::ZERO).await.servers, [server]);
+        assert_eq!(waiting.await.servers, [server]);
     }
 
     /// An operator may restart the machine because it was cut off.
@@ -271,13 +275,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let up = TcpListener::bind("127.0.0.1:0").unwrap();
         let (uplink, restarted) = (uplink(url(&up), dir.path()), uplink(url(&up), dir.path()));
-        let reached = uplink.before(7, Duration::ZERO).await;
+        let reached = uplink.before(7, Duration::ZERO, &Stop::never()).await;
         assert_eq!(reached.servers, [url(&up)]);
         drop(up);
         let uplink = restarted;
-        assert_eq!(uplink.before(7, Duration::ZERO).await, reached);
-        assert!(uplink.before(8, Duration::ZERO).await.servers.is_empty());
+        assert_eq!(uplink.before(7, Duration::ZERO, &Stop::never()).await, reached);
+        assert!(uplink.before(8, Duration::ZERO, &Stop::never()).await.servers.is_empty());
         uplink.forget();
-        assert!(uplink.before(7, Duration::ZERO).await.servers.is_empty());
+        assert!(uplink.before(7, Duration::ZERO, &Stop::never()).await.servers.is_empty());
     }
 }

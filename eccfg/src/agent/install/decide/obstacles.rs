@@ -28,7 +28,7 @@ impl<'a> Decision<'a> {
             there => return Ok(there?),
         };
         // An edit refuses the update later, with all others.
-        if above(path).any(|directory| self.removed.contains(directory) || self.edited.contains(directory)) {
+        if above(path).any(|directory| self.removed.contains(directory) || self.edited.contains_key(directory)) {
             return Ok(None);
         }
         let to = &target.install.to;
@@ -62,7 +62,7 @@ impl<'a> Decision<'a> {
             let inner = format!("{path}/{}", name.to_string_lossy());
             if kind == FileType::Directory {
                 self.clear(target, file, &inner, is_forced)?;
-            } else if self.removed.contains(&inner) || self.edited.contains(&inner) {
+            } else if self.removed.contains(&inner) || self.edited.contains_key(&inner) {
                 continue;
             } else if is_forced {
                 let there = access::state(&inner)?;

@@ -5,52 +5,51 @@ use cluster_daemon::enroll::installed_units;
 use cluster_daemon::os::node_orders::Order;
 use cluster_documents::{ConfError, DocumentKind, NodeConf};
 use cluster_plan::daemons::{DAEMONS, Tasks};
+use eccfg_agent_core::{Heads, NodePlan};
 
+use super::Managed;
 use super::units::{show, systemctl};
-use crate::agent::update::record::Heads;
-use crate::agent::update::updater::Updater;
 
-impl Updater {
+impl Managed {
     pub(super) async fn start_daemons(&mut self) {
-        let has_units =
-            self.managed.machine.as_ref().is_some_and(|machine| installed_units::are_installed(&machine.config));
-        let Some(base) = self.base().ok().filter(|base| has_units && *base != self.managed.daemons_at) else { return };
+        let has_units = self.machine.as_ref().is_some_and(|machine| installed_units::are_installed(&machine.config));
+        let Some(base) = self.tree.base().ok().filter(|base| has_units && *base != self.daemons_at) else { return };
         // The gate has validated the documents.
         let daemons = self.new_daemons(&base).unwrap_or_default();
         let mut started = 0;
         for (daemon, unit) in show(&daemons).await {
             // Without waiting: a unit may be ordered after the agent's own start.
             if unit.get("LoadState") == "masked" || systemctl(&["enable", "--now", "--no-block", &daemon]).await {
-                self.managed.state.change(|state| state.daemons.extend([daemon]));
+                self.state.change(|state| state.daemons.extend([daemon]));
                 started += 1;
             }
         }
         if started == daemons.len() {
-            self.managed.daemons_at = base;
+            self.daemons_at = base;
         }
     }
 
     fn new_daemons(&self, heads: &Heads) -> Result<Vec<String>, ConfError> {
         let files = self.files_at(heads)?;
-        let conf = NodeConf::read(&files, &self.node, Some(self.subcluster.as_str()))?;
-        let is_member = conf.cluster().nodes.get(&self.node).is_some_and(|node| node.duravip);
-        let started = self.managed.state.get().daemons;
+        let conf = NodeConf::read(&files, &self.tree.node, Some(self.tree.subcluster.as_str()))?;
+        let is_member = conf.cluster().nodes.get(&self.tree.node).is_some_and(|node| node.duravip);
+        let started = self.state.get().daemons;
         let mut daemons = Vec::new();
         for kind in DAEMONS.into_iter().filter(|kind| is_member || *kind != DocumentKind::Duravip) {
             let daemon = kind.file_name().trim_end_matches(".toml");
-            if !started.contains(daemon) && Tasks::of(kind, conf.document(kind)?.root()).concern(&self.node) {
+            if !started.contains(daemon) && Tasks::of(kind, conf.document(kind)?.root()).concern(&self.tree.node) {
                 daemons.push(daemon.to_owned());
             }
         }
         Ok(daemons)
     }
 
-    pub(super) fn order_metrics(&mut self) {
-        let metrics = self.accepted_services().document.metrics;
-        let Some(machine) = &self.managed.machine else { return };
+    pub(super) fn order_metrics(&mut self, accepted: &NodePlan) {
+        let metrics = self.accepted_services(accepted).document.metrics;
+        let Some(machine) = &self.machine else { return };
         for (program, address) in [("agent", metrics.agent), ("duravip", metrics.duravip)] {
             let address = address.map(|address| address.to_string());
-            if let Err(error) = Order::metrics(&machine.config, &self.node, program).set(address.as_deref()) {
+            if let Err(error) = Order::metrics(&machine.config, &self.tree.node, program).set(address.as_deref()) {
                 tracing::warn!(program, error = %Chain(&error), "the address of its metrics stays as it was");
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use cluster_api::changes::WORKING_COPY;
 use cluster_api::spec::DeclaredBy;
 use cluster_documents::recipes::system;
 use cluster_documents::services::{Entry, FILE, NodeServices};
@@ -12,11 +13,12 @@ use crate::agent::install::OwnKeys;
 use crate::agent::services::Service;
 use crate::agent::services::systemd::UnitCommand;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Declared {
     pub(super) document: NodeServices,
     pub(super) services: Vec<Service>,
-    pub(super) layers: Vec<String>,
+    /// The node's layers in each tree that a service comes from.
+    pub(super) layers: BTreeSet<Vec<String>>,
     /// The paths of the document's layers, and of the recipes.
     pub(super) sources: Vec<String>,
 }
@@ -30,11 +32,26 @@ impl Declared {
         for entry in document.entries.values() {
             services.push(Service { is_idle: lacks_files(files, &layers, entry)?, ..service_of(entry)? });
         }
-        Ok(Declared { document, services, layers, sources: catalog.sources(node)? })
+        Ok(Declared { document, services, layers: [layers].into(), sources: catalog.sources(node)? })
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Service> {
         self.services.iter().find(|service| service.name == name)
+    }
+
+    /// Replaces one service, or what belongs to the working copy, by that of another tree.
+    pub(super) fn take_from(&mut self, other: &Self, name: &str) {
+        if name == WORKING_COPY {
+            self.document.metrics = other.document.metrics;
+            return;
+        }
+        self.document.entries.remove(name);
+        self.services.retain(|service| service.name != name);
+        if let Some((entry, service)) = other.document.entries.get(name).zip(other.get(name)) {
+            self.document.entries.insert(name.to_owned(), entry.clone());
+            self.services.insert(self.services.partition_point(|one| one.name.as_str() < name), service.clone());
+            self.layers.extend(other.layers.iter().cloned());
+        }
     }
 
     /// The services that have other places, commands or packages in another tree, or get their first or lose their last

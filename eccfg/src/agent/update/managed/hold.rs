@@ -12,8 +12,8 @@ use cluster_daemon::client::{ApiClient, escape};
 use cluster_daemon::control;
 use cluster_daemon::os::node_orders::Order;
 
+use super::Managed;
 use super::state::{Hold, StateFile};
-use crate::agent::update::updater::Updater;
 
 const NOT_READY: &str = "its services have not been installed and checked yet";
 /// The way back must end even if no leader takes the addresses. Without a leader their lease ends anyway.
@@ -42,11 +42,11 @@ pub(crate) async fn hold_new_machine(
     Ok(())
 }
 
-impl Updater {
-    /// Ends the hold once it has no reason.
-    pub(super) fn review_hold(&self) {
+impl Managed {
+    /// Ends the hold once it has no reason. `is_complete`: all services have accepted their files.
+    pub(super) fn review_hold(&self, is_complete: bool) {
         if let Some(order) = self.hold_order().filter(|order| order.get().is_some()) {
-            write(&order, self.reason_to_hold().as_deref());
+            write(&order, self.reason_to_hold(is_complete).as_deref());
         }
     }
 
@@ -54,7 +54,7 @@ impl Updater {
     pub(super) async fn give_up_addresses(&self, service: &str) {
         let Some(order) = self.hold_order() else { return };
         if order.get().is_none() {
-            self.managed.state.change(|state| state.hold = Hold::Withdrawn(service.to_owned()));
+            self.state.change(|state| state.hold = Hold::Withdrawn(service.to_owned()));
             write(&order, Some(&format!("a revert stops {service}")));
         }
         let handed_over = async {
@@ -67,8 +67,8 @@ impl Updater {
         }
     }
 
-    fn reason_to_hold(&self) -> Option<String> {
-        let (state, services) = (self.managed.state.get(), &self.services.0);
+    fn reason_to_hold(&self, is_complete: bool) -> Option<String> {
+        let (state, services) = (self.state.get(), &self.services.0);
         let mut missing = match state.hold {
             // The revert of one further service must not drain a whole fleet for good.
             Hold::Withdrawn(name) => {
@@ -78,19 +78,19 @@ impl Updater {
             Hold::Replaced(former) => former,
             Hold::New => Vec::new(),
         };
-        if self.is_install_due || self.record.get().applied.is_empty() || (self.managed.is_on && !state.is_active) {
+        if !is_complete || (self.is_on() && !state.is_active) {
             return Some(NOT_READY.to_owned());
         }
         missing.retain(|name| services.iter().all(|service| service.name != *name));
         if !missing.is_empty() {
-            return Some(format!("it lacks services that {} had before: {}", self.node, missing.join(", ")));
+            return Some(format!("it lacks services that {} had before: {}", self.tree.node, missing.join(", ")));
         }
         let idle = services.iter().find(|service| service.is_idle)?;
         Some(format!("the layers have no file for its service {}", idle.name))
     }
 
     fn hold_order(&self) -> Option<Order> {
-        self.managed.machine.as_ref().map(|machine| Order::hold(&machine.config, &self.node))
+        self.machine.as_ref().map(|machine| Order::hold(&machine.config, &self.tree.node))
     }
 }
 

@@ -1,8 +1,8 @@
 //! What an update does for the services of `services.toml`.
 //!
 //! Invariants:
-//! * Between updates, a node has the services of its accepted tree. An update has those of the tree that it leads to,
-//!   also on the way back. Both trees are in the working copy's stores, so going back needs no server.
+//! * Between updates, a node has the services of its accepted plan. A transition has those of the plan that it leads
+//!   to, also on the way back. The trees of both are in the working copy's stores, so going back needs no server.
 //! * No command of a tree runs before the servers have cleared its declarations ([`prepare`]).
 //! * No unit is started before its files are in place, nor enabled before they are accepted ([`units`]).
 //!
@@ -16,48 +16,61 @@ mod prepare;
 mod state;
 mod units;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_api::spec::Declarations;
-use cluster_api::sync::locked;
 use cluster_daemon::client::ApiClient;
 use cluster_documents::recipes::system;
 use cluster_documents::{ConfError, FilesError, services};
+use eccfg_agent_core::{Heads, NodePlan, ServiceRevert, ServiceTies};
 
 use self::declared::Declared;
 pub(crate) use self::hold::hold_new_machine;
+pub(super) use self::prepare::Tried;
 use self::state::StateFile;
-use super::files::commits_of;
-use super::record::Heads;
-use super::updater::Updater;
-use crate::agent::config::Config;
+use super::tree::Tree;
 use crate::agent::facts::Gatherer;
 use crate::agent::install::Target;
+use crate::agent::report::Reporter;
 use crate::agent::services::{Service, Services};
 use crate::trees::CommittedFiles;
 
-/// The part of the updater's state that is about `services.toml`.
+/// Trees whose declarations are kept in memory: the accepted one, a target, and those of a few held services.
+const REMEMBERED: usize = 8;
+
+/// The services of this node: those of `agent.toml`, and on a managed machine those of `services.toml`.
 pub(crate) struct Managed {
-    /// `managed` in `boot.toml`.
-    pub(crate) is_on: bool,
+    settings: Settings,
     pub(crate) machine: Option<Machine>,
-    /// The services whose declarations the running update changes in a way that they have to load.
-    pub(crate) changed: BTreeSet<String>,
+    /// Those of the running transition, or else the accepted ones.
+    pub(crate) services: Services,
+    /// The services whose declarations the running transition changes in a way that they have to load.
+    pub(super) changed: BTreeSet<String>,
     /// Whether it changes any declaration.
     pub(super) is_redeclared: bool,
-    /// The running update has the services of its target. One that only restores installed files has not.
+    /// The directories whose declarations it reverts. Their files leave, where those of other former entries stay.
+    pub(super) withdrawn: Vec<Target>,
+    /// The running transition has the services of a target. A repair has not.
     is_prepared: bool,
-    package_time: Duration,
-    /// The services of `agent.toml`.
-    local: Services,
+    tree: Tree,
+    reporter: Reporter,
     state: StateFile,
-    /// The last two trees that were read.
+    /// The last trees that were read.
     known: Vec<(Heads, Arc<Declared>)>,
     /// The revisions whose daemons were started.
     daemons_at: Heads,
+}
+
+/// What `boot.toml` and `agent.toml` say.
+#[derive(Default)]
+pub(crate) struct Settings {
+    pub(crate) is_managed: bool,
+    pub(crate) package_time: Duration,
+    /// The services of `agent.toml`.
+    pub(crate) local: Services,
 }
 
 /// What only an agent on a real machine has.
@@ -68,24 +81,21 @@ pub(crate) struct Machine {
     pub(crate) facts: Arc<Gatherer>,
 }
 
-impl Managed {
-    pub(super) fn open(data: &Path) -> Managed {
-        Managed {
-            is_on: false,
-            machine: None,
-            changed: BTreeSet::new(),
-            is_redeclared: false,
-            is_prepared: false,
-            package_time: Duration::ZERO,
-            local: Services::default(),
-            state: StateFile::open(data),
-            known: Vec::new(),
-            daemons_at: Heads::new(),
-        }
-    }
+/// The services whose former directories a transition takes back.
+#[derive(Clone, Copy)]
+enum Withdrawal<'a> {
+    None,
+    Of(&'a [String]),
+    All,
+}
 
-    fn is_replaced(&self, name: &str) -> bool {
-        self.local.0.iter().any(|service| service.name == name)
+impl Withdrawal<'_> {
+    fn includes(self, service: &str) -> bool {
+        match self {
+            Self::None => false,
+            Self::Of(names) => names.iter().any(|name| name == service),
+            Self::All => true,
+        }
     }
 }
 
@@ -94,123 +104,175 @@ pub(crate) fn declarations(services: &Services, is_managed: bool) -> Declaration
     Declarations { services: services.declarations(), systems: is_managed.then(system::names) }
 }
 
-impl Updater {
-    /// Takes over `boot.toml` and `agent.toml`.
-    pub(crate) fn configure_services(&mut self, config: &Config) {
-        let managed = &mut self.managed;
-        (managed.is_on, managed.package_time) = (config.boot.managed, config.boot.package_time.get());
-        managed.local = config.services.clone();
-        managed.state.configure(managed.is_on, managed.local.0.iter().map(|service| service.name.clone()).collect());
-        let accepted = self.accepted_services();
-        let services = self.combine(&accepted, &accepted, &|_| false);
-        self.set_services(services);
-    }
-
-    /// Ends whatever an update or a trial run has done to the list of services.
-    pub(crate) fn use_accepted_services(&mut self) {
-        let accepted = self.accepted_services();
-        self.switch(&accepted, &accepted, &|_| false);
-        self.managed.is_prepared = false;
-    }
-
-    /// For the rest of an interrupted update to these revisions.
-    pub(super) fn resume_services(&mut self, to: &Heads) {
-        let (accepted, desired) = (self.accepted_services(), self.cleared_services(to));
-        let withdraws = self.managed.state.get().withdraws;
-        self.switch(&accepted, &desired, &|_| withdraws);
-        self.managed.is_prepared = true;
-    }
-
-    /// For the rollback of an update to these revisions.
-    pub(super) fn roll_services_back(&mut self, failed: &Heads) {
-        let (failed, accepted) = (self.cleared_services(failed), self.accepted_services());
-        self.switch(&failed, &accepted, &|_| true);
-    }
-
-    /// For the return from an accepted update that has affected these services.
-    pub(super) fn return_services(&mut self, earlier: &Heads, affected: &[String]) {
-        let (accepted, earlier) = (self.accepted_services(), self.cleared_services(earlier));
-        self.switch(&accepted, &earlier, &|name| affected.iter().any(|service| service == name));
-    }
-
-    /// The services have accepted an update, which is recorded.
-    pub(super) async fn accept_services(&mut self) {
-        if self.managed.is_prepared {
-            self.managed.state.accept(&self.record.get().applied);
+impl Managed {
+    pub(super) fn open(data: &Path, tree: Tree, reporter: Reporter) -> Self {
+        Self {
+            settings: Settings::default(),
+            machine: None,
+            services: Services::default(),
+            changed: BTreeSet::new(),
+            is_redeclared: false,
+            withdrawn: Vec::new(),
+            is_prepared: false,
+            tree,
+            reporter,
+            state: StateFile::open(data),
+            known: Vec::new(),
+            daemons_at: Heads::new(),
         }
-        self.settle_services().await;
     }
 
-    /// Makes the machine follow the accepted services. Idempotent.
-    pub(crate) async fn settle_services(&mut self) {
-        self.use_accepted_services();
-        if self.record.get().pending.is_some() || self.way_back.returning().is_some() {
-            return;
+    /// `managed` in `boot.toml`.
+    pub(crate) fn is_on(&self) -> bool {
+        self.settings.is_managed
+    }
+
+    pub(super) fn configure(&mut self, settings: Settings, accepted: &NodePlan) {
+        let local = settings.local.0.iter().map(|service| service.name.clone()).collect();
+        self.state.configure(settings.is_managed, local);
+        self.settings = settings;
+        let accepted = self.accepted_services(accepted);
+        self.combine(&accepted, &accepted, Withdrawal::None);
+        self.declare();
+    }
+
+    /// Ends whatever a transition or a trial run has done to the list of services.
+    pub(super) fn use_accepted(&mut self, accepted: &NodePlan) {
+        let accepted = self.accepted_services(accepted);
+        self.switch(&accepted, &accepted, Withdrawal::None);
+        self.is_prepared = false;
+    }
+
+    /// The services have accepted this plan, which is recorded.
+    pub(super) fn accept(&self, accepted: &NodePlan) {
+        if self.is_prepared {
+            self.state.accept(&accepted.revisions);
         }
-        if self.managed.is_on {
+    }
+
+    /// Makes the machine follow the accepted services. Idempotent. `is_complete`: all of them have their files.
+    pub(super) async fn settle(&mut self, accepted: &NodePlan, is_complete: bool) {
+        if self.is_on() {
             self.enable_units().await;
             self.start_daemons().await;
         }
-        self.order_metrics();
-        self.review_hold();
+        self.order_metrics(accepted);
+        self.review_hold(is_complete);
     }
 
-    fn accepted_services(&mut self) -> Arc<Declared> {
-        let applied = self.record.get().applied.clone();
-        if self.managed.state.get().is_active { self.cleared_services(&applied) } else { Arc::default() }
+    /// Returns the node's declarations without those of the repository, which a plan reads from its own tree.
+    pub(super) fn own_declarations(&self) -> Declarations {
+        declarations(&self.settings.local, self.is_on())
     }
 
-    /// Of revisions that an update has begun with. A tree with mistakes has begun none.
-    fn cleared_services(&mut self, heads: &Heads) -> Arc<Declared> {
-        let state = self.managed.state.get();
-        let is_cleared = self.managed.is_on && (state.is_active || state.cleared == *heads);
-        if is_cleared { self.declared_at(heads).unwrap_or_default() } else { Arc::default() }
+    /// Returns what ties the services of the accepted plan and of a target.
+    pub(super) fn ties(&mut self, accepted: &NodePlan, target: &Heads) -> BTreeMap<String, ServiceTies> {
+        let accepted = self.accepted_services(accepted);
+        let desired = if self.is_on() { self.declared_at(target).unwrap_or_default() } else { Arc::default() };
+        let is_active = self.state.get().is_active;
+        let declared = accepted.services.iter().chain(&desired.services).filter(|one| !self.is_replaced(&one.name));
+        let mut all: BTreeMap<String, ServiceTies> = BTreeMap::new();
+        for service in declared.chain(&self.settings.local.0) {
+            let ties = all.entry(service.name.clone()).or_default();
+            ties.after.extend(service.after.iter().cloned());
+            ties.reads_working_copy |= !service.declaration.paths.is_empty();
+            ties.is_planned = is_active || self.is_replaced(&service.name);
+        }
+        all
+    }
+
+    /// Notes what the revert between two trees does to the declaration of a service.
+    pub(super) fn judge_revert(&mut self, name: &str, before: &Heads, after: &Heads, revert: &mut ServiceRevert) {
+        if !self.is_on() {
+            return;
+        }
+        let before = self.declared_at(before).unwrap_or_default();
+        let (Some(was), Ok(after)) = (before.get(name), self.declared_at(after)) else { return };
+        let Some(is) = after.get(name) else {
+            revert.withdraws = true;
+            return;
+        };
+        revert.withdraws |= was.install.iter().any(|old| !has_directory(is, old));
+        revert.empties |= is.is_idle && !was.is_idle;
+    }
+
+    fn is_replaced(&self, name: &str) -> bool {
+        self.settings.local.0.iter().any(|service| service.name == name)
+    }
+
+    fn accepted_services(&mut self, accepted: &NodePlan) -> Arc<Declared> {
+        if self.state.get().is_active { self.cleared_services(accepted) } else { Arc::default() }
+    }
+
+    /// Returns the services of a plan that a transition has begun with. A tree with mistakes has begun none.
+    fn cleared_services(&mut self, plan: &NodePlan) -> Arc<Declared> {
+        let state = self.state.get();
+        let is_cleared = self.is_on() && (state.is_active || state.cleared == plan.revisions);
+        if is_cleared { self.declared_in(plan).unwrap_or_default() } else { Arc::default() }
+    }
+
+    /// Returns the services of a plan, each as its own revisions declare it.
+    fn declared_in(&mut self, plan: &NodePlan) -> Result<Arc<Declared>, ConfError> {
+        let mut declared = self.declared_at(&plan.revisions)?;
+        for (name, held) in &plan.held {
+            let former = self.declared_at(&held.runs).unwrap_or_default();
+            Arc::make_mut(&mut declared).take_from(&former, name);
+        }
+        Ok(declared)
     }
 
     fn declared_at(&mut self, heads: &Heads) -> Result<Arc<Declared>, ConfError> {
-        if let Some((_, known)) = self.managed.known.iter().find(|(at, _)| at == heads) {
+        if heads.is_empty() {
+            return Ok(Arc::default());
+        }
+        if let Some((_, known)) = self.known.iter().find(|(at, _)| at == heads) {
             return Ok(Arc::clone(known));
         }
-        let declared = Arc::new(Declared::read(&self.files_at(heads)?, &self.node)?);
-        self.managed.known.insert(0, (heads.clone(), Arc::clone(&declared)));
-        self.managed.known.truncate(2);
+        let declared = Arc::new(Declared::read(&self.files_at(heads)?, &self.tree.node)?);
+        self.known.insert(0, (heads.clone(), Arc::clone(&declared)));
+        self.known.truncate(REMEMBERED);
         Ok(declared)
     }
 
     fn files_at(&self, heads: &Heads) -> Result<CommittedFiles, FilesError> {
-        let commits = commits_of(heads).map_err(|error| FilesError::new(services::FILE, error))?;
-        CommittedFiles::at(&self.wc, &commits).map_err(|error| FilesError::new(services::FILE, error))
+        self.tree.files_at(heads).map_err(|error| FilesError::new(services::FILE, error))
     }
 
-    fn switch(&mut self, from: &Declared, to: &Declared, withdraws: &dyn Fn(&str) -> bool) {
-        if self.managed.is_on {
-            self.services = self.combine(from, to, withdraws);
-            self.reporter.declare(&declarations(&self.services, true));
+    fn switch(&mut self, from: &Declared, to: &Declared, withdrawal: Withdrawal<'_>) {
+        if self.is_on() {
+            self.combine(from, to, withdrawal);
+            self.declare();
         }
     }
 
-    /// The services for the way between two trees. What only the first one has is forgotten, unless `withdraws` names
-    /// it: then it stays for this update, and the installer takes its files back.
-    fn combine(&mut self, from: &Declared, to: &Declared, withdraws: &dyn Fn(&str) -> bool) -> Services {
-        let counts = |service: &&Service| !self.managed.is_replaced(&service.name);
-        let mut services = self.managed.local.0.clone();
-        services.extend(to.services.iter().filter(counts).cloned());
+    fn declare(&self) {
+        self.reporter.declare(&declarations(&self.services, self.is_on()));
+    }
+
+    /// Chooses the services for the way between two trees. What only the first one has is forgotten, unless it is
+    /// withdrawn: then it stays for this transition, and the installer takes its files back.
+    fn combine(&mut self, from: &Declared, to: &Declared, withdrawal: Withdrawal<'_>) {
+        let mut services = self.settings.local.0.clone();
+        services.extend(to.services.iter().filter(|service| !self.is_replaced(&service.name)).cloned());
         let mut withdrawn: Vec<Target> = Vec::new();
-        for old in from.services.iter().filter(counts).filter(|old| withdraws(&old.name)) {
+        for old in from.services.iter().filter(|old| !self.is_replaced(&old.name) && withdrawal.includes(&old.name)) {
             let mut targets = old.install.clone();
-            for Target { install: new, .. } in services.iter().flat_map(|service| &service.install) {
-                targets.retain(|Target { install: old, .. }| (&old.from, &old.to) != (&new.from, &new.to));
-            }
+            targets.retain(|target| !services.iter().any(|service| has_directory(service, target)));
             withdrawn.extend(targets);
             if to.get(&old.name).is_none() {
                 services.push(Service { is_idle: true, install: Vec::new(), ..old.clone() });
             }
         }
-        locked(&self.installer).withdrawn = withdrawn;
         let mut changed = from.changed_plans(to);
-        changed.retain(|name| !self.managed.is_replaced(name));
-        self.managed.is_redeclared = !changed.is_empty() || !from.document.differing(&to.document).is_empty();
-        self.managed.changed = changed;
-        Services(services).ordered()
+        changed.retain(|name| !self.is_replaced(name));
+        self.is_redeclared = !changed.is_empty() || !from.document.differing(&to.document).is_empty();
+        self.changed = changed;
+        self.withdrawn = withdrawn;
+        self.services = Services(services).ordered();
     }
+}
+
+/// Whether a service installs the same directory of the layers at the same place.
+fn has_directory(service: &Service, other: &Target) -> bool {
+    service.install.iter().any(|own| own.install.from == other.install.from && own.install.to == other.install.to)
 }

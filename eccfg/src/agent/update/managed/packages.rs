@@ -4,14 +4,16 @@
 //! `policy-rc.d`, the variable concerns no other installation, and a crash leaves nothing behind.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cluster_api::{NOT_FOUND_STATUS, ReportState, StepReport, Target};
 
+use super::Managed;
 use super::units;
 use crate::agent::services::Service;
 use crate::agent::services::step::{StepKind, why_failed};
 use crate::agent::stop::Stop;
-use crate::agent::update::updater::Updater;
+use crate::agent::update::activation::{Commands, Progress};
 
 /// The name of the step in reports.
 const STEP: &str = "packages";
@@ -58,23 +60,25 @@ async fn output(program: &str, arguments: &[&str]) -> String {
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
-impl Updater {
+impl Managed {
     /// `declared` are the packages of all services, none of which may be upgraded.
     pub(super) async fn install_packages(
         &self,
         service: &Service,
         declared: &[&String],
         target: &Target,
+        commands: &Commands,
+        progress: &Progress<'_>,
     ) -> Installation {
         let names = missing(&service.packages).await.join(" ");
         if names.is_empty() {
             return Installation::Done;
         }
         tracing::info!(service = service.name, packages = names, "installing packages");
-        self.report(target, ReportState::Fetched, format!("installs the packages {names}"), Vec::new());
+        commands.say(progress, ReportState::Fetched, format!("installs the packages {names}"));
         let mut new_units = units::not_found(&service.units).await;
-        new_units.retain(|unit| !self.managed.state.get().units.contains_key(unit));
-        let apt = Apt { updater: self, service, target, names: &names, declared };
+        new_units.retain(|unit| !self.state.get().units.contains_key(unit));
+        let apt = Apt { commands, timeout: self.settings.package_time, service, target, names: &names, declared };
         let installation = apt.install().await;
         if !matches!(installation, Installation::Busy) {
             units::keep_from_boot(&new_units).await;
@@ -84,7 +88,8 @@ impl Updater {
 }
 
 struct Apt<'a> {
-    updater: &'a Updater,
+    commands: &'a Commands,
+    timeout: Duration,
     service: &'a Service,
     target: &'a Target,
     /// Separated by spaces.
@@ -126,9 +131,9 @@ impl Apt<'_> {
     /// Neither a stop of the agent nor its successor ends the command: that would leave packages half installed.
     async fn run(&self, line: &str) -> StepReport {
         let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let mut step = self.updater.step(self.service, StepKind::Check, &argv, self.target);
+        let mut step = self.commands.step(self.service, StepKind::Check, &argv, self.target);
         step.env = ENVIRONMENT.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())).collect();
-        (step.cwd, step.timeout, step.data) = ("/".into(), self.updater.managed.package_time, None);
+        (step.cwd, step.timeout, step.data) = ("/".into(), self.timeout, None);
         StepReport { step: STEP.to_owned(), ..step.run(&Stop::never()).await }
     }
 }

@@ -8,219 +8,273 @@ use std::time::Duration;
 use cluster_api::error::Chain;
 use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
 use cluster_api::sync::blocking;
-use cluster_api::{ClientError, Fact, FailureCause, NodeFailure, ReportState, Target};
+use cluster_api::{ClientError, FailureCause, NodeFailure, ReportState};
 use cluster_daemon::client::escape;
 use cluster_documents::ConfError;
 use cluster_documents::recipes::system;
-use cluster_plan::CLUSTER_FILE;
+use eccfg_agent_core::{Agent, Course, Event, Heads, Refusal, Reverted, Transition};
+use repos::worktree::OnOverlap;
 
 use super::declared::Declared;
 use super::packages::{self, Installation};
+use super::{Managed, Withdrawal};
+use crate::agent::install::InstallError;
 use crate::agent::services::Service;
+use crate::agent::update::activation::{Commands, Progress};
 use crate::agent::update::error::UpdaterError;
-use crate::agent::update::forward::{Update, Verdict};
-use crate::agent::update::record::{Failure, Heads};
-use crate::agent::update::updater::{Outcome, Updater, log_settled};
 use crate::client::random_key;
-use crate::update::{self, UpdateError};
+use crate::update::UpdateError;
 
 /// Between attempts while the node waits for another program or for an operator.
 const PAUSE: Duration = Duration::from_secs(3);
 /// Files that a message names.
 const NAMED: usize = 5;
 
-impl Updater {
-    /// Makes the target's services the node's. Returns how the update ends if it cannot go on. `in_rings`: a refusal
-    /// would revert the commit.
-    pub(in crate::agent::update) async fn prepare_services(
+/// Whether a trial run can go on.
+pub(in crate::agent::update) enum Tried {
+    /// With the services that cannot be checked, and the packages that each of them lacks.
+    Ready(Vec<(String, String)>),
+    Refused(String),
+}
+
+/// What the servers say about the declarations of a tree.
+enum Cleared {
+    /// They have judged each commit for these services already.
+    Before,
+    /// `is_final`: they judge all later commits with this node's services.
+    Now { is_final: bool },
+    /// With what the node waits for.
+    Not(String),
+}
+
+/// What the steps of one update share.
+#[derive(Clone, Copy)]
+struct Update<'a> {
+    transition: &'a Transition,
+    /// The packages of unchanged services may be missing, too.
+    is_install_due: bool,
+    commands: &'a Commands,
+    progress: &'a Progress<'a>,
+}
+
+impl Update<'_> {
+    /// The agent stays free for newer targets, and to go back.
+    fn wait(self, why: String) -> Event {
+        self.commands.say(self.progress, ReportState::Fetched, why);
+        Event::Postponed(PAUSE)
+    }
+}
+
+impl Managed {
+    /// Makes the services of a transition the node's.
+    pub(in crate::agent::update) async fn prepare(
         &mut self,
-        update: &Update<'_>,
-        in_rings: bool,
-    ) -> Result<Option<Outcome>, UpdaterError> {
-        if !self.managed.is_on {
-            return Ok(None);
+        transition: &Transition,
+        agent: &Agent,
+        commands: &Commands,
+        progress: &Progress<'_>,
+    ) -> Result<Event, UpdaterError> {
+        self.is_prepared = false;
+        if !self.is_on() {
+            return Ok(Event::Done);
         }
-        self.check_out_early(&update.target.repos).await?;
-        let Some(verdict) = self.prepare(update, in_rings).await? else { return Ok(None) };
-        let base = self.base()?;
-        self.end_unapplied(update.target, verdict, base).await.map(Some)
+        let accepted = self.accepted_services(&agent.ledger.accepted());
+        match transition.course {
+            Course::Trial => unreachable!("a trial run installs no packages, and has its own steps"),
+            Course::Update => {
+                let update = Update { transition, is_install_due: agent.is_install_due(), commands, progress };
+                return self.prepare_update(update, &accepted).await;
+            }
+            Course::Repair | Course::Restore => self.switch(&accepted, &accepted, Withdrawal::None),
+            Course::Resume => {
+                let desired = self.cleared_services(&transition.to);
+                let state = self.state.get();
+                let withdrawal = if state.withdraws { Withdrawal::All } else { Withdrawal::Of(&state.withdrawn) };
+                self.switch(&accepted, &desired, withdrawal);
+                self.is_prepared = true;
+            }
+            Course::Rollback => {
+                let failed = self.cleared_services(&transition.from);
+                self.switch(&failed, &accepted, Withdrawal::All);
+            }
+            Course::Return => {
+                let earlier = self.cleared_services(&transition.to);
+                self.switch(&accepted, &earlier, Withdrawal::Of(&transition.services));
+            }
+        }
+        Ok(Event::Done)
     }
 
-    /// Makes the services of a trial run the node's, or says why it is refused. Those that lack packages cannot be
-    /// checked: they are left out, and returned with these packages.
-    pub(crate) async fn try_services(
-        &mut self,
-        heads: &Heads,
-    ) -> Result<Result<Vec<(String, String)>, String>, UpdaterError> {
-        if !self.managed.is_on {
-            return Ok(Ok(Vec::new()));
+    /// Makes the services of a trial run the node's. Those that lack packages cannot be checked, and are left out.
+    pub(in crate::agent::update) async fn try_services(&mut self, trial: &Transition) -> Result<Tried, UpdaterError> {
+        if !self.is_on() {
+            return Ok(Tried::Ready(Vec::new()));
         }
-        let accepted = self.accepted_services();
-        let desired = match self.declared_at(heads) {
+        let accepted = self.accepted_services(&trial.from);
+        let desired = match self.declared_in(&trial.to) {
             Ok(desired) => desired,
-            Err(error) => return Ok(Err(Chain(&error).to_string())),
+            Err(error) => return Ok(Tried::Refused(Chain(&error).to_string())),
         };
-        if let Some(name) = self.emptied(&accepted, &desired) {
-            return Ok(Err(format!("{name} would be left without any file")));
+        if let Some(name) = self.emptied(&accepted, &desired, &trial.reverted) {
+            return Ok(Tried::Refused(format!("{name} would be left without any file")));
         }
-        if let Some(Err(why)) = self.clear(heads, &accepted, &desired).await? {
-            return Ok(Err(why));
+        if let Cleared::Not(why) = self.clear(&trial.to.revisions, &accepted, &desired).await? {
+            return Ok(Tried::Refused(why));
         }
-        self.services = self.combine(&accepted, &desired, &|_| false);
+        self.combine(&accepted, &desired, Withdrawal::None);
         let mut unchecked: Vec<(String, String)> = Vec::new();
-        for service in self.services.0.iter().filter(|service| self.managed.changed.contains(&service.name)) {
+        for service in self.services.0.iter().filter(|service| self.changed.contains(&service.name)) {
             let missing = packages::missing(&service.packages).await;
             unchecked.extend((!missing.is_empty()).then(|| (service.name.clone(), missing.join(", "))));
         }
         self.services.0.retain(|service| unchecked.iter().all(|(name, _)| *name != service.name));
-        Ok(Ok(unchecked))
+        Ok(Tried::Ready(unchecked))
     }
 
-    async fn prepare(&mut self, update: &Update<'_>, in_rings: bool) -> Result<Option<Verdict>, UpdaterError> {
-        let (target, accepted) = (update.target, self.accepted_services());
-        let desired = match self.declared_at(&target.repos) {
+    async fn prepare_update(&mut self, update: Update<'_>, accepted: &Declared) -> Result<Event, UpdaterError> {
+        let Transition { from, to, reverted, in_rings, .. } = update.transition;
+        if from.is_empty() {
+            self.check_out_early(&to.revisions).await?;
+        }
+        let desired = match self.declared_in(to) {
             Ok(desired) => desired,
-            Err(error @ ConfError::Files(_)) => {
-                return Err(crate::agent::install::InstallError::Template(error.into()).into());
-            }
-            Err(error) => return Ok(Some(Verdict::Refused(failure(error.to_string(), FailureCause::Change.into())))),
+            Err(error @ ConfError::Files(_)) => return Err(InstallError::Template(error.into()).into()),
+            Err(error) => return Ok(Event::Refused(Refusal::new(error.to_string(), FailureCause::Change.into()))),
         };
-        if let Some(name) = self.emptied(&accepted, &desired).filter(|_| update.reverted.paths.is_empty()) {
+        if !self.state.get().is_active {
+            // From this report the servers learn that the node is managed.
+            update.commands.say(update.progress, ReportState::Fetched, String::new());
+        }
+        let cleared = match self.clear(&to.revisions, accepted, &desired).await? {
+            // A refusal would revert the commit.
+            Cleared::Not(why) if *in_rings => return Ok(update.wait(why)),
+            Cleared::Not(why) => {
+                return Ok(Event::Refused(Refusal::new(why, FailureCause::Unreviewed.into()).transient()));
+            }
+            cleared => cleared,
+        };
+        // Only after the clearance: a part of this target may be accepted after the refusal.
+        if let Some(name) = self.emptied(accepted, &desired, reverted) {
             let why = format!(
                 "{name} would be left without any file; remove it from services.toml to keep its files, except those with secrets"
             );
-            let cause = NodeFailure { service: Some(name), ..FailureCause::Change.into() };
-            return Ok(Some(Verdict::Refused(failure(why, cause))));
+            return Ok(Event::Refused(Refusal::new(why, change_of(&name))));
         }
-        if !self.managed.state.get().is_active {
-            // From this report the servers learn that the node is managed.
-            self.report(target, ReportState::Fetched, String::new(), Vec::new());
-        }
-        let cleared = match self.clear(&target.repos, &accepted, &desired).await? {
-            Some(Err(why)) if in_rings => return Ok(Some(self.wait(target, why))),
-            Some(Err(why)) => return Ok(Some(Verdict::Blocked(failure(why, FailureCause::Unreviewed.into())))),
-            cleared => cleared.and_then(Result::ok),
-        };
-        if let Some(verdict) = self.provide_packages(target, &accepted, &desired).await {
-            return Ok(Some(verdict));
+        if let Some(obstacle) = self.provide_packages(update, accepted, &desired).await {
+            return Ok(obstacle);
         }
         if self.send_facts().await? {
             // The target that has them is about to arrive, and templates may need it.
-            return Ok(Some(Verdict::Postponed(Outcome::Early(PAUSE))));
+            return Ok(Event::Postponed(PAUSE));
         }
-        let mut sources = accepted.sources.iter().chain(&desired.sources).map(String::as_str).chain([CLUSTER_FILE]);
-        let withdraws = sources.any(|path| update.reverted.paths.contains(path));
-        self.managed.state.change(|state| {
-            state.withdraws = withdraws;
-            if let Some(is_final) = cleared {
-                (state.cleared, state.is_final) = (target.repos.clone(), is_final);
+
+        let reverts = reverted.services.iter().filter(|(_, revert)| revert.withdraws);
+        let withdrawn: Vec<String> = reverts.map(|(name, _)| name.clone()).collect();
+        self.state.change(|state| {
+            state.withdraws = false;
+            state.withdrawn.clone_from(&withdrawn);
+            if let Cleared::Now { is_final } = cleared {
+                state.cleared = to.revisions.clone();
+                state.is_final = is_final;
             }
         });
-        self.switch(&accepted, &desired, &|_| withdraws);
-        self.managed.is_prepared = true;
-        Ok(None)
+        self.switch(accepted, &desired, Withdrawal::Of(&withdrawn));
+        self.is_prepared = true;
+        Ok(Event::Done)
     }
 
-    /// A running service that would have no file, as after a misspelt `from`. Only a revert may stop it.
-    fn emptied(&self, accepted: &Declared, desired: &Declared) -> Option<String> {
-        let mut running = accepted.services.iter().filter(|old| !old.is_idle && !self.managed.is_replaced(&old.name));
-        running.find(|old| desired.get(&old.name).is_some_and(|new| new.is_idle)).map(|old| old.name.clone())
+    /// Returns a running service that would have no file, as after a misspelt `from`. Only the revert of its own files may
+    /// stop it.
+    fn emptied(&self, accepted: &Declared, desired: &Declared, reverted: &Reverted) -> Option<String> {
+        for old in accepted.services.iter().filter(|old| !old.is_idle && !self.is_replaced(&old.name)) {
+            let is_allowed = reverted.services.get(&old.name).is_some_and(|revert| revert.empties);
+            if desired.get(&old.name).is_some_and(|new| new.is_idle) && !is_allowed {
+                return Some(old.name.clone());
+            }
+        }
+        None
     }
 
     /// Gives a new node its tree before its services have accepted it, so that DuraVIP votes and logs are kept
     /// whatever becomes of them.
     async fn check_out_early(&mut self, heads: &Heads) -> Result<(), UpdaterError> {
-        let is_read = self.managed.local.0.iter().any(|service| !service.declaration.paths.is_empty());
-        if is_read || !self.record.get().applied.is_empty() || self.base()? == *heads || !self.is_clean().await? {
+        let is_read = self.settings.local.0.iter().any(|service| !service.declaration.paths.is_empty());
+        if is_read || self.tree.base()? == *heads || !self.tree.status().await?.is_clean() {
             return Ok(());
         }
-        let staged = self.stage(heads, "update").await?;
-        let exchanged = update::exchange(staged).await.map_err(|error| self.failed(error))?;
-        log_settled(&update::settle(exchanged).await.map_err(|error| self.failed(error))?);
+        let staged = self.tree.stage(heads, "update", OnOverlap::Refuse).await?;
+        self.tree.exchange_and_settle(staged).await?;
         self.start_daemons().await;
         Ok(())
     }
 
-    /// Asks the servers, unless they have judged each commit for these services. Returns whether their answer is final,
-    /// or what the node waits for.
-    async fn clear(
-        &self,
-        heads: &Heads,
-        accepted: &Declared,
-        desired: &Declared,
-    ) -> Result<Option<Result<bool, String>>, UpdaterError> {
-        let state = self.managed.state.get();
+    /// Asks the servers, unless they have judged each commit for these services.
+    async fn clear(&self, heads: &Heads, accepted: &Declared, desired: &Declared) -> Result<Cleared, UpdaterError> {
+        let state = self.state.get();
         let is_all_new =
             !state.is_active || accepted.layers != desired.layers || (!state.is_final && state.cleared != *heads);
         if !is_all_new && accepted.document.differing(&desired.document).is_empty() {
-            return Ok(None);
+            return Ok(Cleared::Before);
         }
-        let Some(machine) = self.managed.machine.as_ref().filter(|_| !desired.sources.is_empty()) else {
-            return Ok(Some(Ok(true)));
+        let Some(machine) = self.machine.as_ref().filter(|_| !desired.sources.is_empty()) else {
+            return Ok(Cleared::Now { is_final: true });
         };
-        let path = format!("/api/v1/nodes/{}/clearance", escape(&self.node));
+        let path = format!("/api/v1/nodes/{}/clearance", escape(&self.tree.node));
         let request = ClearanceRequest { repos: heads.clone(), systems: system::names() };
         let clearance: Clearance =
             machine.client.post_json_idempotent(&path, &request, &random_key()).await.map_err(UpdateError::Server)?;
         let is_new = |name: &String| {
             let [was, is] = [accepted, desired].map(|declared| declared.get(name).map(|service| &service.declaration));
-            (is_all_new || was != is) && !self.managed.is_replaced(name)
+            (is_all_new || was != is) && !self.is_replaced(name)
         };
         let files = clearance.unreviewed.iter().filter(|file| file.service.as_ref().is_none_or(is_new));
         let paths: BTreeSet<&str> = files.map(|file| file.path.as_str()).collect();
         if paths.is_empty() {
-            return Ok(Some(Ok(clearance.is_final || !is_all_new)));
+            return Ok(Cleared::Now { is_final: clearance.is_final || !is_all_new });
         }
         let named = paths.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
         let more = if paths.len() > NAMED { format!(" and {} more", paths.len() - NAMED) } else { String::new() };
-        Ok(Some(Err(format!(
+        Ok(Cleared::Not(format!(
             "waits for `eccfg service accept {}`: its services would use files that were last changed without \
              control: {named}{more}",
-            self.node
-        ))))
+            self.tree.node
+        )))
     }
 
-    async fn provide_packages(&self, target: &Target, accepted: &Declared, desired: &Declared) -> Option<Verdict> {
-        let is_due = |service: &&Service| {
-            let is_new = accepted.get(&service.name).is_none_or(|known| known.packages != service.packages);
-            (is_new || self.is_install_due) && !self.managed.is_replaced(&service.name)
-        };
+    /// Returns what keeps the update from going on, if anything does.
+    async fn provide_packages(&self, update: Update<'_>, accepted: &Declared, desired: &Declared) -> Option<Event> {
+        let Update { transition, commands, progress, .. } = update;
         let all: Vec<&String> = desired.services.iter().flat_map(|service| &service.packages).collect();
-        let due: Vec<&Service> = desired.services.iter().filter(is_due).collect();
-        for service in due {
-            match self.install_packages(service, &all, target).await {
+        let target = transition.target();
+        for service in desired.services.iter().filter(|service| !self.is_replaced(&service.name)) {
+            let is_due = update.is_install_due || has_other_packages(service, accepted);
+            if !is_due || transition.to.held.contains_key(&service.name) {
+                continue;
+            }
+            match self.install_packages(service, &all, &target, commands, progress).await {
                 Installation::Done => {}
-                Installation::Busy => return Some(self.wait(target, "waits for the package manager".to_owned())),
-                Installation::Failed(..) if self.stop.is_requested() => {
-                    return Some(Verdict::Postponed(Outcome::Interrupted));
-                }
+                Installation::Busy => return Some(update.wait("waits for the package manager".to_owned())),
+                Installation::Failed(..) if commands.stop.is_requested() => return Some(Event::Interrupted),
                 Installation::Failed(why, step) => {
-                    let cause = NodeFailure { service: Some(service.name.clone()), ..FailureCause::Change.into() };
-                    let mut failure =
-                        failure(format!("the packages of {} are not installed: {why}", service.name), cause);
-                    failure.steps.extend(step);
-                    return Some(Verdict::Refused(failure));
+                    let why = format!("the packages of {} are not installed: {why}", service.name);
+                    let mut refusal = Refusal::new(why, change_of(&service.name));
+                    refusal.failure.steps.extend(step);
+                    return Some(Event::Refused(refusal));
                 }
             }
         }
         None
     }
 
-    /// The agent stays free for newer targets, and to go back.
-    fn wait(&self, target: &Target, why: String) -> Verdict {
-        self.report(target, ReportState::Fetched, why, Vec::new());
-        Verdict::Postponed(Outcome::Early(PAUSE))
-    }
-
     /// Returns true if the servers have made a revision of them.
     async fn send_facts(&self) -> Result<bool, UpdaterError> {
-        let Some(machine) = self.managed.machine.as_ref().filter(|_| !self.managed.state.get().has_sent_facts) else {
+        let Some(machine) = self.machine.as_ref().filter(|_| !self.state.get().has_sent_facts) else {
             return Ok(false);
         };
         let gatherer = Arc::clone(&machine.facts);
         let facts = blocking(move || gatherer.gather()).await.map_err(UpdateError::Died)?;
         let facts = FirstFacts { text: toml::to_string(&facts).unwrap_or_default() };
-        let path = format!("/api/v1/nodes/{}/facts", escape(&self.node));
+        let path = format!("/api/v1/nodes/{}/facts", escape(&self.tree.node));
         let answer: Result<bool, ClientError> = machine.client.post_json_idempotent(&path, &facts, &random_key()).await;
         let is_committed = match answer {
             Ok(is_committed) => is_committed,
@@ -230,11 +284,15 @@ impl Updater {
                 false
             }
         };
-        self.managed.state.change(|state| state.has_sent_facts = true);
+        self.state.change(|state| state.has_sent_facts = true);
         Ok(is_committed)
     }
 }
 
-fn failure(message: String, cause: NodeFailure) -> Failure {
-    Failure { message, steps: vec![Fact::Failure(cause).into()] }
+fn has_other_packages(service: &Service, accepted: &Declared) -> bool {
+    accepted.get(&service.name).is_none_or(|known| known.packages != service.packages)
+}
+
+fn change_of(service: &str) -> NodeFailure {
+    NodeFailure { service: Some(service.to_owned()), ..FailureCause::Change.into() }
 }

@@ -7,9 +7,8 @@ use std::sync::Mutex;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::locked;
+use eccfg_agent_core::Heads;
 use serde::{Deserialize, Serialize};
-
-use crate::agent::update::record::Heads;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,7 +21,10 @@ pub(super) struct State {
     pub(super) is_final: bool,
     /// The services of `agent.toml`.
     local: BTreeSet<String>,
-    /// The last update that has begun reverts declarations.
+    /// The last update that has begun reverts the declarations of these services.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) withdrawn: Vec<String>,
+    /// A released agent has begun it, and it reverts any declaration.
     pub(super) withdraws: bool,
     pub(super) has_sent_facts: bool,
     pub(super) units: BTreeMap<String, Unit>,

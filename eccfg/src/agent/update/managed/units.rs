@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use cluster_daemon::os::program_error::{ProgramError, succeeded};
 
+use super::Managed;
 use super::state;
 use crate::agent::services::Service;
 use crate::agent::services::systemd::{Unit, UnitCommand};
-use crate::agent::update::updater::Updater;
 
 /// systemd kills a unit that has not stopped after 90 s.
 const TIMEOUT: Duration = Duration::from_secs(100);
 
-impl Updater {
+impl Managed {
     /// Records a service's units before their first start. Returns those that are to be started.
     pub(in crate::agent::update) async fn claim_units(&self, service: &Service) -> Vec<String> {
-        let known = self.managed.state.get().units;
+        let known = self.state.get().units;
         let mut names = service.units.clone();
         names.retain(|name| !service.is_idle && known.get(name).is_none_or(|unit| !unit.is_settled));
         let mut stopped = Vec::new();
@@ -31,7 +31,7 @@ impl Updater {
             stopped.extend((!was_running).then(|| name.clone()));
             let claim = state::Unit { service: service.name.clone(), was_running, ..state::Unit::default() };
             if !known.contains_key(&name) {
-                self.managed.state.change(|state| drop(state.units.insert(name, claim)));
+                self.state.change(|state| drop(state.units.insert(name, claim)));
             }
         }
         stopped
@@ -46,10 +46,10 @@ impl Updater {
 
     /// Stops and disables what the running update takes away from the node.
     pub(in crate::agent::update) async fn withdraw_units(&self) {
-        let mut leaving = self.managed.state.get().units;
+        let mut leaving = self.state.get().units;
         leaving.retain(|name, unit| {
             let is_taken = |service: &Service| service.name == unit.service && (service.is_idle || !unit.is_settled);
-            self.managed.is_on && self.services.0.iter().any(is_taken) && !self.needs_unit(name)
+            self.is_on() && self.services.0.iter().any(is_taken) && !self.needs_unit(name)
         });
         if let Some(serving) = leaving.values().find(|unit| unit.is_settled && !unit.was_running) {
             self.give_up_addresses(&serving.service).await;
@@ -62,13 +62,13 @@ impl Updater {
             if unit.enables {
                 systemctl(&["disable", &name]).await;
             }
-            self.managed.state.change(|state| drop(state.units.remove(&name)));
+            self.state.change(|state| drop(state.units.remove(&name)));
         }
     }
 
     /// Enables the new units of the accepted services, and forgets those of others.
     pub(super) async fn enable_units(&self) {
-        let file = &self.managed.state;
+        let file = &self.state;
         if file.get().is_active {
             file.change(|state| state.units.retain(|name, _| self.needs_unit(name)));
         }

@@ -1,0 +1,103 @@
+//! One accepted update that may still be taken back, and its deadlines.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use cluster_api::{StepReport, Target, Timers, Unconfirmed};
+use serde::{Deserialize, Serialize};
+
+use crate::{Heads, NodePlan, Now};
+
+/// An update that may be taken back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Also that of its journal.
+    pub number: u64,
+    pub from: Heads,
+    pub to: Heads,
+    /// Both plans, unless they are whole.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partial: Option<Plans>,
+    /// Those that it affects or removes.
+    pub(crate) services: Vec<String>,
+    /// Those of them that were not failing before.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) worked: Vec<String>,
+    /// Those of them that have passed `verify`. Absent in the entries of released agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) verified: Option<Vec<String>>,
+    /// It changes what services or daemons read in the working copy, so that has to go back, too.
+    pub(crate) needs_tree: bool,
+    pub(crate) unconfirmed: Vec<Deadline>,
+    pub(crate) in_rings: bool,
+    /// False until the services have accepted it.
+    pub(crate) is_accepted: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Plans {
+    pub(crate) before: NodePlan,
+    pub(crate) after: NodePlan,
+}
+
+/// When the cluster reverts a revision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Deadline {
+    pub(crate) repo: String,
+    pub(crate) revision: u64,
+    /// `None` while the timer is paused.
+    #[serde(skip)]
+    pub(crate) at: Option<Instant>,
+    /// The same for the next agent: what was left, and the wall clock then.
+    pub(crate) left: Option<(Duration, SystemTime)>,
+}
+
+impl Deadline {
+    pub(crate) fn set(&mut self, remaining_ms: Option<u64>, received: Instant, now: Now) {
+        let at = remaining_ms.and_then(|ms| received.checked_add(Duration::from_millis(ms)));
+        // Further targets must not delay a deadline that has passed.
+        let has_passed = remaining_ms == Some(0) && self.at.is_some_and(|at| at <= received);
+        if self.at != at && !has_passed {
+            self.at = at;
+            self.left = at.map(|at| (at.saturating_duration_since(now.instant), now.wall));
+        }
+    }
+}
+
+impl Entry {
+    /// Returns the plan before the update.
+    pub fn before(&self) -> NodePlan {
+        self.partial.as_ref().map_or_else(|| NodePlan::whole(self.from.clone()), |plans| plans.before.clone())
+    }
+
+    pub(crate) fn after(&self) -> NodePlan {
+        self.partial.as_ref().map_or_else(|| NodePlan::whole(self.to.clone()), |plans| plans.after.clone())
+    }
+
+    /// Whether the cluster may still take it back.
+    pub(crate) fn is_provisional(&self, target: &Target, timers: &Timers) -> bool {
+        let is_listed = self.unconfirmed.iter().any(|one| timer(timers, &one.repo, one.revision).is_some());
+        is_listed || (self.in_rings && timers.in_rings && self.to == target.repos)
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.unconfirmed.iter().filter_map(|deadline| deadline.at).min()
+    }
+
+    pub(crate) fn shares_service(&self, other: &Self) -> bool {
+        self.services.iter().any(|service| other.services.contains(service))
+    }
+}
+
+/// Whether the cluster has yet to commit the revert of a revision whose time is over.
+pub fn is_owed(revision: &Unconfirmed) -> bool {
+    revision.remaining_ms == Some(0)
+}
+
+pub(crate) fn timer<'a>(timers: &'a Timers, repo: &str, revision: u64) -> Option<&'a Unconfirmed> {
+    timers.unconfirmed.iter().find(|one| one.repo == repo && one.revision == revision)
+}
+
+/// Returns the services that have passed `verify` in these steps.
+pub(crate) fn verified_by(steps: &[StepReport]) -> Vec<String> {
+    steps.iter().filter(|step| step.step == "verify" && step.ok).map(|step| step.service.clone()).collect()
+}

@@ -1,0 +1,250 @@
+//! The work on one target: first the whole of it, and after each refusal the part that is left.
+//!
+//! Each further try leaves out at least one more service, so the tries end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use cluster_api::changes::{ChangesRequest, CommitEffect, WORKING_COPY};
+use cluster_api::{Fact, ReportState, StepReport, Target, Timers};
+
+use crate::holds::{self, Holds, Split};
+use crate::{Entry, Failure, Followed, Ledger, NodePlan, Observed, Refusal, Reverted, Survey, is_owed};
+
+/// The pause before the servers are asked again what ties the services. It doubles with each question without an answer.
+const FIRST_PAUSE: Duration = Duration::from_secs(5);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(crate) struct Pursuit {
+    pub(crate) target: Target,
+    /// `None` until the target is fetched.
+    pub(crate) reverted: Option<Reverted>,
+    /// Oldest first.
+    refusals: Vec<Refusal>,
+    /// The services whose files the refused tries would have changed.
+    affected: BTreeSet<String>,
+    survey: Option<Survey>,
+    /// Before this time the servers are not asked.
+    paused_until: Option<Instant>,
+    pause: Duration,
+    /// The services whose edits were dropped for their own reverts.
+    without_edits: BTreeSet<String>,
+    /// The report says that the whole target has failed.
+    is_rejected: bool,
+    /// A try has been made, so further ones follow at once.
+    pub(crate) has_tried: bool,
+}
+
+/// What a pursuit needs next.
+pub(crate) enum Next {
+    Fetch,
+    DropEdits(String),
+    Survey(ChangesRequest),
+    /// With the commits that stay out.
+    Try(NodePlan, Vec<CommitEffect>),
+    /// The machine has this part already.
+    Accept(NodePlan),
+    /// The revert of this update cannot arrive, so the node takes it back by itself.
+    GoBack(Box<Entry>, Failure),
+    Reject(Refusal),
+    /// It goes on when the pause is over.
+    Wait,
+    End,
+}
+
+impl Pursuit {
+    pub(crate) fn new(target: Target) -> Self {
+        Self {
+            target,
+            reverted: None,
+            refusals: Vec::new(),
+            affected: BTreeSet::new(),
+            survey: None,
+            paused_until: None,
+            pause: FIRST_PAUSE,
+            without_edits: BTreeSet::new(),
+            is_rejected: false,
+            has_tried: false,
+        }
+    }
+
+    /// Returns the pursuit of a target whose failure has been reported already.
+    pub(crate) fn after_rejection(target: Target, refusal: Refusal, now: Instant) -> Self {
+        let mut pursuit = Self::new(target);
+        pursuit.add_refusal(refusal, []);
+        pursuit.note_rejection();
+        pursuit.set_survey(None, now);
+        pursuit
+    }
+
+    /// `newest` is absent on a node that follows no server now.
+    pub(crate) fn next(&self, ledger: &Ledger, newest: Option<&Followed>, seen: &Observed) -> Next {
+        let is_paused = self.paused_until.is_some_and(|until| seen.now.instant < until);
+        let Some(reverted) = &self.reverted else { return if is_paused { Next::Wait } else { Next::Fetch } };
+        let Some(first) = self.refusals.first() else {
+            return Next::Try(NodePlan::whole(self.target.repos.clone()), Vec::new());
+        };
+        // An edit may be what the commands of a service refuse, and no edit may keep out its own revert.
+        if let Some(service) = self.refusals.last().and_then(Refusal::service)
+            && reverted.services.contains_key(&service)
+            && !self.without_edits.contains(&service)
+        {
+            return Next::DropEdits(service);
+        }
+
+        let running = ledger.way_back.running(ledger.accepted());
+        let can_split = newest.is_some() && self.can_split(&running, seen);
+        if can_split && self.survey.is_none() && !is_paused {
+            return Next::Survey(holds::request(&running, &self.target.repos));
+        }
+        let split = if can_split { self.split(&running) } else { None };
+        let mut overtaken = newest.map(|newest| self.overtaken(ledger, reverted, &newest.timers)).unwrap_or_default();
+        let has_gain = split.as_ref().is_some_and(|split| split.has_gain);
+        if let Some(Split { plan, held_commits, .. }) = split.filter(|_| self.allows_partial()) {
+            overtaken.retain(|entry| keeps_revert_out(&plan, entry, reverted));
+            return match overtaken.pop() {
+                Some(entry) => go_back(entry, first),
+                None if has_gain => Next::Try(plan, held_commits),
+                None => Next::Accept(plan),
+            };
+        }
+
+        if !self.is_rejected {
+            return Next::Reject(self.whole_refusal(first, has_gain));
+        }
+        match overtaken.pop() {
+            Some(entry) => go_back(entry, first),
+            None if can_split && self.survey.is_none() => Next::Wait,
+            None => Next::End,
+        }
+    }
+
+    pub(crate) fn allows_partial(&self) -> bool {
+        self.survey.as_ref().is_some_and(|survey| survey.changes.partial)
+    }
+
+    pub(crate) fn has_refusal(&self) -> bool {
+        !self.refusals.is_empty()
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        self.refusals.iter().any(|refusal| refusal.is_transient)
+    }
+
+    pub(crate) fn paused_until(&self) -> Option<Instant> {
+        self.paused_until
+    }
+
+    pub(crate) fn add_refusal(&mut self, refusal: Refusal, affected: impl IntoIterator<Item = String>) {
+        self.refusals.push(refusal);
+        self.affected.extend(affected);
+        self.has_tried = true;
+        self.is_rejected = false;
+    }
+
+    /// With `has_dropped`, the last refusal no longer holds.
+    pub(crate) fn note_dropped_edits(&mut self, service: String, has_dropped: bool) {
+        self.without_edits.insert(service);
+        if has_dropped {
+            self.refusals.pop();
+            self.is_rejected = false;
+        }
+    }
+
+    /// Takes the servers' answer. Without one, it pauses.
+    pub(crate) fn set_survey(&mut self, survey: Option<Survey>, now: Instant) {
+        self.paused_until = survey.is_none().then(|| now + self.pause);
+        self.pause = LONGEST_PAUSE.min(self.pause * 2);
+        self.survey = survey;
+    }
+
+    pub(crate) fn note_rejection(&mut self) {
+        self.is_rejected = true;
+    }
+
+    /// After a return, services run earlier revisions than those that the servers were asked about.
+    pub(crate) fn note_return(&mut self) {
+        self.is_rejected = true;
+        if self.allows_partial() {
+            self.survey = None;
+        }
+    }
+
+    /// Returns the state and the steps of the report about a part, whose own transition has had these steps.
+    pub(crate) fn account(&self, plan: &NodePlan, own: Vec<StepReport>) -> (ReportState, Vec<StepReport>) {
+        let mut steps = Vec::new();
+        for refusal in &self.refusals {
+            let held = refusal.failure.steps.iter().filter(|step| plan.held.contains_key(&step.service));
+            steps.extend(held.cloned());
+        }
+        steps.extend(own);
+        steps.extend(self.refusals.first().map(|first| Fact::Failure(first.failure.cause()).into()));
+        let has_loaded = self.refusals.iter().any(|refusal| refusal.state == ReportState::Failed);
+        (if has_loaded { ReportState::Failed } else { ReportState::Refused }, steps)
+    }
+
+    /// Whether the refusals are those of single services.
+    fn can_split(&self, running: &NodePlan, seen: &Observed) -> bool {
+        // Local edits have kept a rollback from moving the working copy.
+        let is_tree_stuck = seen.tree == self.target.repos && !running.is_empty() && seen.tree != *running.tree();
+        self.by_service().len() == self.refusals.len() && !is_tree_stuck
+    }
+
+    fn by_service(&self) -> BTreeMap<String, &Refusal> {
+        self.refusals.iter().filter_map(|refusal| Some((refusal.service()?, refusal))).collect()
+    }
+
+    fn split(&self, running: &NodePlan) -> Option<Split> {
+        let refusals = &self.by_service();
+        Holds { running, target: &self.target.repos, refusals, affected: &self.affected, survey: self.survey.as_ref()? }
+            .split()
+    }
+
+    /// Returns the accepted updates that the target reverts, oldest first.
+    fn overtaken<'l>(&self, ledger: &'l Ledger, reverted: &Reverted, timers: &Timers) -> Vec<&'l Entry> {
+        // The target with a revert may arrive while the cluster still lists that revert as owed.
+        let mut timers = timers.clone();
+        timers.unconfirmed.retain(|one| !is_owed(one));
+        let mut entries: Vec<&Entry> = ledger.way_back.entries().iter().collect();
+        entries
+            .retain(|entry| reverted.entries.contains(&entry.number) && !entry.is_provisional(&self.target, &timers));
+        entries
+    }
+
+    /// `blocks_others`: a partial update would have brought other changes.
+    fn whole_refusal(&self, first: &Refusal, blocks_others: bool) -> Refusal {
+        let mut refusal = Refusal { is_transient: self.is_transient(), ..first.clone() };
+        if blocks_others {
+            refusal.failure.message.push_str("; other changes wait too, unless .rollout.toml has `partial = true`");
+        }
+        refusal
+    }
+}
+
+/// Whether a plan holds something back that an update has changed, and that a revert changes again.
+fn keeps_revert_out(plan: &NodePlan, entry: &Entry, reverted: &Reverted) -> bool {
+    if entry.needs_tree && plan.held.contains_key(WORKING_COPY) && !reverted.paths.is_empty() {
+        return true;
+    }
+    entry.services.iter().any(|service| plan.held.contains_key(service) && reverted.services.contains_key(service))
+}
+
+fn go_back(entry: &Entry, cause: &Refusal) -> Next {
+    Next::GoBack(Box::new(entry.clone()), cause.failure.clone())
+}
+
+/// Says which services of a partial plan have failed, and what waits behind them.
+pub(crate) fn describe(plan: &NodePlan) -> String {
+    let mut parts = Vec::new();
+    let mut waiting = Vec::new();
+    for (name, held) in &plan.held {
+        match &held.behind {
+            None => parts.push(held.reason.clone()),
+            Some(_) if name == WORKING_COPY => {}
+            Some(cause) => waiting.push(format!("{name} waits for {cause}")),
+        }
+    }
+    parts.extend(waiting);
+    parts.join("; ")
+}

@@ -1,0 +1,159 @@
+//! What the agent has to know after a crash. The driver keeps it in `state.json`.
+//!
+//! Losing it costs a repeated reload, never a wrong tree. Released agents refuse unknown fields, so the fields of partial
+//! updates are absent unless the node has one.
+
+use cluster_api::report::Report;
+use cluster_api::{FailureCause, NodeFailure, NodeReport, ReportState, StepReport};
+use serde::{Deserialize, Serialize};
+
+use crate::{Heads, NodePlan};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Record {
+    /// The last revisions that every service has accepted. Empty before the first update.
+    #[serde(default)]
+    pub applied: Heads,
+    /// The serial of the target that `applied` belongs to.
+    #[serde(default)]
+    pub applied_serial: u64,
+    /// Present while the node has a part of a later target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial: Option<NodePlan>,
+    #[serde(rename = "underway", default, skip_serializing_if = "Option::is_none")]
+    pub pending: Option<PendingUpdate>,
+    #[serde(rename = "given_up", default, skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<RejectedTarget>,
+    /// The newest final report. It may not have reached a server, so the next start sends it again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<NodeReport>,
+}
+
+/// An update between its first change of a file and the end of its services. The next start finishes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PendingUpdate {
+    /// The target's serial.
+    pub serial: u64,
+    pub to: Heads,
+    /// Present if only some services get `to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial: Option<NodePlan>,
+    /// What the working copy is rolled back to when a service fails.
+    pub from: Heads,
+    /// The services that have to reload and verify, in order.
+    pub services: Vec<String>,
+    /// Set once the update has failed. From then on it is only rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+}
+
+/// What made an update fail.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Failure {
+    #[serde(rename = "why")]
+    pub message: String,
+    /// The steps that ran before the failure, and the failed one.
+    pub steps: Vec<StepReport>,
+}
+
+/// A target that has failed on this node, as a whole or in a part. It is not tried again until it changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RejectedTarget {
+    pub repos: Heads,
+    /// True if the cause may end without a commit, as local edits do. The target is retried from time to time.
+    #[serde(rename = "local_edits")]
+    pub is_transient: bool,
+    /// The revisions that the working copy was left at. An operator who moves it to the target by hand asks
+    /// for another try.
+    pub left_at: Heads,
+}
+
+impl Record {
+    /// Returns what the services have accepted.
+    pub fn accepted(&self) -> NodePlan {
+        self.partial.clone().unwrap_or_else(|| NodePlan::whole(self.applied.clone()))
+    }
+
+    pub(crate) fn accept(&mut self, plan: NodePlan) {
+        if plan.is_whole() {
+            self.applied = plan.revisions;
+            self.partial = None;
+        } else {
+            self.partial = Some(plan);
+        }
+    }
+
+    /// Whether it has a field that released agents do not know.
+    pub fn has_partial_update(&self) -> bool {
+        self.partial.is_some() || self.pending.as_ref().is_some_and(|pending| pending.partial.is_some())
+    }
+}
+
+impl PendingUpdate {
+    pub(crate) fn plan(&self) -> NodePlan {
+        self.partial.clone().unwrap_or_else(|| NodePlan::whole(self.to.clone()))
+    }
+}
+
+impl Failure {
+    /// Returns the cause that the steps state, or else that of the first command which has failed.
+    pub fn cause(&self) -> NodeFailure {
+        let report = NodeReport {
+            program: String::new(),
+            serial: 0,
+            repos: Heads::new(),
+            state: ReportState::Failed,
+            detail: String::new(),
+            steps: self.steps.clone(),
+            search_path: None,
+            version: String::new(),
+            time: None,
+        };
+        if let Some(stated) = Report::from_old_form(report).failure {
+            return stated;
+        }
+        let Some(step) = self.failed_command() else { return FailureCause::Other.into() };
+        let is_missing = step.exit == Some(cluster_api::NOT_FOUND_STATUS);
+        let cause = if is_missing { FailureCause::MissingProgram } else { FailureCause::Change };
+        NodeFailure { service: Some(step.service.clone()), ..cause.into() }
+    }
+
+    pub(crate) fn failed_command(&self) -> Option<&StepReport> {
+        self.steps.iter().find(|step| !step.ok && step.is_command())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// The names in the file, which differ from those here.
+    #[test]
+    fn serialized_names_are_stable() {
+        let record = Record {
+            pending: Some(PendingUpdate {
+                serial: 7,
+                to: Heads::new(),
+                partial: None,
+                from: Heads::new(),
+                services: Vec::new(),
+                failure: Some(Failure { message: "bad".into(), steps: Vec::new() }),
+            }),
+            rejected: Some(RejectedTarget { repos: Heads::new(), is_transient: true, left_at: Heads::new() }),
+            ..Record::default()
+        };
+        let stored = serde_json::json!({
+            "applied": {},
+            "applied_serial": 0,
+            "underway": {"serial": 7, "to": {}, "from": {}, "services": [], "failure": {"why": "bad", "steps": []}},
+            "given_up": {"repos": {}, "local_edits": true, "left_at": {}},
+        });
+        assert_eq!(serde_json::to_value(&record).unwrap(), stored);
+        assert_eq!(serde_json::from_value::<Record>(stored).unwrap(), record);
+    }
+}

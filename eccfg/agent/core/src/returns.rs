@@ -1,0 +1,89 @@
+//! Takes an accepted update back without the servers' help: from its kept journal, and from objects that are here.
+//!
+//! There are three causes. After the deadline of an unconfirmed commit, no leader is heard or can revert it. A service
+//! fails during the hold of its ring. Or the target with the cluster's revert is rejected, as for another commit in it.
+//!
+//! Only the services that the update has changed go back. The working copy goes back as a whole, if the update is its
+//! newest or has changed what services or daemons read there.
+
+use cluster_api::report::HeldService;
+use cluster_api::{FailureCause, NodeFailure, Target};
+use serde::{Deserialize, Serialize};
+
+use crate::plan::revision_in;
+use crate::{Entry, Failure, Heads, NodePlan};
+
+/// An entry that is being taken back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Return {
+    pub(crate) entry: Entry,
+    pub(crate) failure: Failure,
+    /// The accepted revisions when it began.
+    pub(crate) left: Heads,
+    pub(crate) moves_tree: bool,
+    /// The target that is not tried again. Without one, the node waits for the cluster's decision.
+    pub(crate) rejects: Option<Target>,
+    /// The plan afterwards, on a node that takes partial updates. The record of other nodes can only say that all
+    /// services have gone back, or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partial: Option<NodePlan>,
+}
+
+impl Return {
+    /// `allows_partial`: the servers have said that this node takes partial updates.
+    pub(crate) fn new(
+        entry: Entry,
+        accepted: &NodePlan,
+        failure: Failure,
+        rejects: Option<Target>,
+        allows_partial: bool,
+    ) -> Self {
+        let before = entry.before();
+        let is_newest = entry.after().runs_like(accepted);
+        let moves_tree = (entry.needs_tree || is_newest) && is_earlier(before.tree(), accepted.tree());
+        let is_partial = allows_partial || entry.partial.is_some() || !accepted.is_whole();
+        let partial = if !is_partial {
+            None
+        } else if moves_tree {
+            // Later updates may have changed readers of the working copy, so no service may claim later revisions.
+            Some(before)
+        } else {
+            Some(without_update(accepted, &entry))
+        };
+        Self { entry, failure, left: accepted.revisions.clone(), moves_tree, rejects, partial }
+    }
+
+    /// Returns the plan that the record has afterwards.
+    pub(crate) fn plan(&self) -> NodePlan {
+        match &self.partial {
+            Some(plan) => plan.clone(),
+            None if self.moves_tree => self.entry.before(),
+            None => NodePlan::whole(self.left.clone()),
+        }
+    }
+
+    /// Whether the record still names the revisions that the services have left.
+    pub(crate) fn is_unrecorded(&self) -> bool {
+        self.partial.is_none() && !self.moves_tree
+    }
+}
+
+fn is_earlier(heads: &Heads, other: &Heads) -> bool {
+    !heads.is_empty() && heads.iter().all(|(repo, head)| head.revision <= revision_in(other, repo))
+}
+
+/// Returns the accepted plan, with the services of an entry at their former revisions.
+fn without_update(accepted: &NodePlan, entry: &Entry) -> NodePlan {
+    let before = entry.before();
+    let mut plan = accepted.clone();
+    for name in &entry.services {
+        let held = HeldService {
+            runs: before.of(name).clone(),
+            behind: None,
+            failure: Some(NodeFailure { service: Some(name.clone()), ..FailureCause::WentBack.into() }),
+            reason: "this node went back by itself".to_owned(),
+        };
+        plan.held.insert(name.clone(), held);
+    }
+    plan
+}

@@ -1,0 +1,248 @@
+//! The accepted updates that may still be taken back. The driver keeps them in `way-back.json`.
+//!
+//! An update has an entry while one of its revisions waits for a confirmation, or while its rollout runs. The entry is
+//! durable before the update changes anything, so it survives the reboot that an operator may try on a machine which the
+//! update has cut off.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use cluster_api::{StepReport, Target, Timers};
+use serde::{Deserialize, Serialize};
+
+use crate::entry::{Deadline, Entry, Plans, timer, verified_by};
+use crate::plan::revision_in;
+use crate::returns::Return;
+use crate::{Followed, Heads, NodePlan, Now};
+
+/// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its revert
+/// by then.
+pub const GRACE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WayBack {
+    /// Oldest first.
+    entries: Vec<Entry>,
+    returning: Option<Return>,
+    /// The unconfirmed revisions that the node has taken back, until it accepts another update.
+    went_back: Vec<(String, u64)>,
+    /// The services that have gone back meanwhile, although the record does not say so, with the revisions of their files.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    returned: BTreeMap<String, Heads>,
+}
+
+impl WayBack {
+    /// Lets the stored deadlines run on after a start of the agent.
+    pub fn resume_timers(&mut self, now: Now) {
+        for deadline in self.entries.iter_mut().flat_map(|entry| &mut entry.unconfirmed) {
+            let Some((left, then)) = deadline.left else { continue };
+            // A wall clock that was set back delays the deadline by no more than what was left of it.
+            let passed = now.wall.duration_since(then).unwrap_or_default();
+            deadline.at = now.instant.checked_add(left.saturating_sub(passed));
+        }
+    }
+
+    pub fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    pub fn numbers(&self) -> BTreeSet<u64> {
+        self.entries.iter().map(|entry| entry.number).collect()
+    }
+
+    /// The earliest time at which the cluster reverts something.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.entries.iter().filter_map(Entry::deadline).min()
+    }
+
+    pub fn went_back(&self) -> &[(String, u64)] {
+        &self.went_back
+    }
+
+    pub fn is_returning(&self) -> bool {
+        self.returning.is_some()
+    }
+
+    /// Returns the entry of an update, if its revisions may be taken back. Its services are not known yet.
+    pub(crate) fn offer(&self, from: &NodePlan, to: &NodePlan, newest: &Followed, now: Now) -> Option<Entry> {
+        let moves = from.moves_to(to);
+        let mut unconfirmed = Vec::new();
+        for one in &newest.timers.unconfirmed {
+            let has_it = |heads: &Heads| revision_in(heads, &one.repo) >= one.revision;
+            if moves.iter().any(|(before, after)| !has_it(before) && has_it(after)) {
+                let mut deadline = Deadline { repo: one.repo.clone(), revision: one.revision, at: None, left: None };
+                deadline.set(one.remaining_ms, newest.received, now);
+                unconfirmed.push(deadline);
+            }
+        }
+        let in_rings = newest.timers.in_rings && !from.runs_like(to);
+        if !in_rings && unconfirmed.is_empty() {
+            return None;
+        }
+        let is_whole = from.is_whole() && to.is_whole();
+        Some(Entry {
+            number: self.entries.iter().map(|entry| entry.number + 1).max().unwrap_or(1),
+            from: from.revisions.clone(),
+            to: to.revisions.clone(),
+            partial: (!is_whole).then(|| Plans { before: from.clone(), after: to.clone() }),
+            services: Vec::new(),
+            worked: Vec::new(),
+            verified: None,
+            needs_tree: false,
+            unconfirmed,
+            in_rings,
+            is_accepted: false,
+        })
+    }
+
+    pub(crate) fn add(&mut self, entry: Entry) {
+        self.entries.push(entry);
+    }
+
+    /// Takes the steps of the update that is about to be accepted.
+    pub(crate) fn note_verified(&mut self, steps: &[StepReport]) {
+        for entry in self.entries.iter_mut().filter(|entry| !entry.is_accepted) {
+            entry.verified = Some(verified_by(steps));
+        }
+    }
+
+    /// Keeps the entry of an update that has ended at this plan, and drops that of any other.
+    pub(crate) fn settle(&mut self, accepted: &NodePlan) {
+        self.entries.retain(|entry| entry.is_accepted || entry.after() == *accepted);
+        for entry in &mut self.entries {
+            entry.is_accepted = true;
+        }
+    }
+
+    /// Takes over restarts and pauses of the timers. One that is no longer listed runs on: its revision may have been
+    /// reverted by a commit that this node cannot fetch.
+    pub(crate) fn follow(&mut self, newest: &Followed, now: Now) {
+        for deadline in self.entries.iter_mut().flat_map(|entry| &mut entry.unconfirmed) {
+            if let Some(timer) = timer(&newest.timers, &deadline.repo, deadline.revision) {
+                deadline.set(timer.remaining_ms, newest.received, now);
+            }
+        }
+    }
+
+    /// Drops what has become final, or was reverted, now that the node has tried this target.
+    pub(crate) fn release(&mut self, target: &Target, timers: &Timers) {
+        self.entries.retain(|entry| entry.is_provisional(target, timers));
+        for entry in &mut self.entries {
+            entry.unconfirmed.retain(|deadline| timer(timers, &deadline.repo, deadline.revision).is_some());
+        }
+    }
+
+    /// The next entry to take back on a node that hears no leader: the newest that is overdue, or that has changed a
+    /// service of an older one which is. Its journal has the older one's files.
+    pub(crate) fn overdue(&self, now: Instant) -> Option<&Entry> {
+        let mut chosen: Vec<&Entry> = Vec::new();
+        for entry in &self.entries {
+            let is_overdue = entry.deadline().is_some_and(|at| now.saturating_duration_since(at) >= GRACE);
+            let covers_one = !entry.unconfirmed.is_empty() && chosen.iter().any(|older| older.shares_service(entry));
+            if is_overdue || covers_one {
+                chosen.push(entry);
+            }
+        }
+        chosen.pop()
+    }
+
+    /// From here on the return is brought to an end, also after a crash.
+    pub(crate) fn begin_return(&mut self, returning: Return) {
+        let entry = &returning.entry;
+        if returning.is_unrecorded() {
+            self.returned.extend(entry.services.iter().map(|name| (name.clone(), entry.from.clone())));
+        }
+        // What the record still has must not be installed from there.
+        if returning.rejects.is_none() || returning.is_unrecorded() {
+            self.went_back.extend(entry.unconfirmed.iter().map(|deadline| (deadline.repo.clone(), deadline.revision)));
+        }
+        self.returning = Some(returning);
+    }
+
+    pub(crate) fn returning(&self) -> Option<&Return> {
+        self.returning.as_ref()
+    }
+
+    pub(crate) fn end_return(&mut self) {
+        let number = self.returning.take().map(|returning| returning.entry.number);
+        self.entries.retain(|entry| Some(entry.number) != number);
+    }
+
+    /// Corrects the accepted plan by the services that have gone back.
+    pub(crate) fn running(&self, mut accepted: NodePlan) -> NodePlan {
+        for (name, runs) in &self.returned {
+            accepted.held.entry(name.clone()).or_default().runs = runs.clone();
+        }
+        accepted
+    }
+
+    /// Whether the node stays where it went back to: until it is known that the cluster has decided.
+    pub(crate) fn stays_back(&self, timers: Option<&Timers>) -> bool {
+        let Some(timers) = timers else { return !self.went_back.is_empty() };
+        self.went_back.iter().any(|(repo, revision)| timer(timers, repo, *revision).is_some())
+    }
+
+    /// The node has accepted a target again, or a part of one.
+    pub(crate) fn end_going_back(&mut self) {
+        self.went_back.clear();
+        self.returned.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::time::SystemTime;
+
+    use cluster_api::Unconfirmed;
+    use cluster_api::report::HeldService;
+
+    use super::*;
+    use crate::plan::heads;
+
+    fn whole(revision: u64) -> NodePlan {
+        NodePlan::whole(heads(revision))
+    }
+
+    /// The target r5, which waits for a confirmation.
+    fn unconfirmed(remaining_ms: Option<u64>, received: Instant) -> Followed {
+        let unconfirmed = vec![Unconfirmed { repo: "default".into(), revision: 5, remaining_ms }];
+        let target = Target { serial: 1, repos: heads(5), frozen: Vec::new() };
+        Followed { target, timers: Timers { unconfirmed, ..Timers::default() }, received }
+    }
+
+    fn now() -> Now {
+        Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH }
+    }
+
+    #[test]
+    fn deadline_follows_the_cluster_and_survives_restarts() {
+        let now = now();
+        let at = |seconds| now.instant + Duration::from_secs(seconds);
+        let mut way_back = WayBack::default();
+        let first = unconfirmed(Some(600_000), at(0));
+        assert_eq!(way_back.offer(&whole(5), &whole(6), &first, now), None, "an earlier update brought it");
+        way_back.add(way_back.offer(&whole(4), &whole(5), &first, now).unwrap());
+        way_back.settle(&whole(5));
+        assert!(way_back.overdue(at(629)).is_none() && way_back.overdue(at(630)).is_some());
+        way_back.follow(&unconfirmed(None, at(10)), now);
+        assert!(way_back.overdue(at(9999)).is_none(), "the timer is paused");
+        way_back.follow(&unconfirmed(Some(900_000), at(0)), now);
+        way_back.follow(&Followed { timers: Timers::default(), ..first.clone() }, now);
+
+        let mut restarted: WayBack = serde_json::from_value(serde_json::to_value(&way_back).unwrap()).unwrap();
+        restarted.resume_timers(Now { wall: now.wall + Duration::from_secs(100), ..now });
+        assert!(restarted.overdue(at(829)).is_none() && restarted.overdue(at(830)).is_some());
+        restarted.release(&first.target, &Timers::default());
+        assert_eq!(restarted.deadline(), None);
+    }
+
+    #[test]
+    fn held_service_gets_its_deadline_when_it_follows() {
+        let now = now();
+        let mut partial = whole(5);
+        partial.held.insert("firewall".into(), HeldService { runs: heads(4), ..HeldService::default() });
+        let entry = WayBack::default().offer(&partial, &whole(5), &unconfirmed(Some(1), now.instant), now).unwrap();
+        assert_eq!((entry.unconfirmed.len(), entry.before()), (1, partial));
+    }
+}

@@ -1,0 +1,77 @@
+//! The part of an installation that takes earlier commits back. There no edit blocks, and former files return.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster_api::spec::NodeSpec;
+use cluster_documents::Files;
+use cluster_plan::{Change, PlanError, PlannedFile, ServiceDiff, Usage};
+use eccfg_agent_core::Revisions;
+
+use super::InstallError;
+use super::former::Former;
+use super::inventory::Inventory;
+use super::wanted::Target;
+
+/// The services whose plans differ, each with the paths of the machine whose files do.
+pub(crate) type ChangedFiles = BTreeMap<String, BTreeSet<String>>;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Undone {
+    /// The paths of the machine whose files the reverts change.
+    pub(crate) paths: BTreeSet<String>,
+    /// The services whose plans they change.
+    pub(crate) services: BTreeSet<String>,
+    /// The whole installation takes an earlier one back.
+    pub(crate) is_everything: bool,
+    /// They take back changes after these revisions.
+    pub(crate) after: Revisions,
+}
+
+impl Undone {
+    pub(super) fn covers(&self, path: &str) -> bool {
+        self.is_everything || self.paths.contains(path)
+    }
+
+    pub(super) fn concerns(&self, service: &str) -> bool {
+        self.is_everything || self.services.contains(service)
+    }
+
+    /// Whether a file comes back when the reverts remove its successor. After a deletion it does only if they reach back
+    /// to the commit that has displaced it.
+    pub(super) fn brings_back(&self, former: &Former) -> bool {
+        !former.is_deleted
+            || self.after.iter().any(|(repo, after)| former.since.get(repo).is_some_and(|since| after < since))
+    }
+
+    /// Adds all files of entries whose declarations are reverted.
+    pub(super) fn with_withdrawn(&self, withdrawn: &[Target], inventory: &Inventory) -> Self {
+        let mut undone = self.clone();
+        for target in withdrawn {
+            undone.paths.extend(inventory.paths_of(target).cloned());
+            undone.services.insert(target.service.clone());
+        }
+        undone
+    }
+}
+
+/// Compares the plans of a node in two trees, which differ at the `changed` paths.
+pub(crate) fn changed_files(
+    before: &dyn Files,
+    after: &dyn Files,
+    changed: &BTreeSet<String>,
+    spec: &NodeSpec,
+) -> Result<ChangedFiles, InstallError> {
+    // Without a `cluster.toml` that can be used, no service has a plan. The update says so.
+    let Ok(change) = Change::new(before, after, changed) else { return Ok(ChangedFiles::new()) };
+    let diff = change.diff_or_whole(spec).map_err(|error| InstallError::Template(PlanError::from(error)))?;
+    let mut found = ChangedFiles::new();
+    for service in diff.services().into_iter().filter(ServiceDiff::differs) {
+        let paths = found.entry(service.service().name().to_owned()).or_default();
+        for file in service.files().iter().filter(|file| file.file().key.usage == Usage::Installed) {
+            if file.differs().unwrap_or(true) {
+                paths.extend(file.sides().filter_map(PlannedFile::path));
+            }
+        }
+    }
+    Ok(found)
+}
