@@ -33,7 +33,7 @@ const INSTALLED: [&str; 6] = [
 ];
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn mail_relay_loses_no_mail_and_no_secret() {
     let (mut site, mut guide) = Site::with_relays();
     guide.play_through(&site.machines, "Send a mail");
