@@ -46,9 +46,13 @@ impl Electorate {
         self.voters.contains(&member) || self.next.as_ref().is_some_and(|next| next.contains(&member))
     }
 
-    /// Whether most members of a configuration are no voters yet.
-    pub(crate) fn is_outnumbered(&self, spec: &Spec) -> bool {
-        spec.members.keys().filter(|member| !self.contains(**member)).count() * 2 > spec.members.len()
+    /// Whether every majority of a configuration's members has a member of every majority of the voters. Otherwise those
+    /// members can elect a leader of their own, with the help of a voter that has restarted.
+    pub(crate) fn meets_every_majority_of(&self, spec: &Spec) -> bool {
+        let newcomers = spec.members.keys().filter(|member| !self.voters.contains(member)).count();
+        let fewest_voters = (spec.members.len() / 2 + 1).saturating_sub(newcomers);
+        let largest_minority = self.voters.len().saturating_sub(1) / 2;
+        fewest_voters > largest_minority
     }
 
     /// All voters, current and future.

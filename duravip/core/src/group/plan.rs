@@ -393,8 +393,8 @@ impl Planner<'_> {
 
     /// Whether no majority of the configured members runs yet. With them as voters, the leader would have no quorum.
     fn awaits_members(&self) -> bool {
-        // New members that are a majority can elect a leader of their own, so this one must not serve without them.
-        if self.table.header.electorate.is_outnumbered(&self.table.spec) {
+        // If the members can elect a leader of their own, this one must not serve without them.
+        if !self.table.header.electorate.meets_every_majority_of(&self.table.spec) {
             return false;
         }
         let configured = Electorate::new(self.table.spec.members.keys().copied());

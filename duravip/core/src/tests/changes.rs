@@ -346,6 +346,27 @@ fn new_members_may_start_late() {
     assert!(broken::with(Some(Rule::AwaitNewMajority), || run_growth(2, false).1.is_err()));
 }
 
+/// A voter that has restarted is a majority with the two new members.
+#[test]
+fn two_of_five_do_not_serve_alone() {
+    let mut site = Site::start(1, 3, false);
+    site.world.crash(2);
+    site.world.run_ms(3_000);
+    assert_eq!(site.world.owners(address(1)), [0]);
+    (3..5).for_each(|node| site.add_or_remove(node));
+    site.config.id.commit[0] += 1;
+    site.config.id.revision += 1;
+    (0..5).for_each(|node| site.world.configure(node, Arc::new(site.config.clone())));
+    site.world.run_ms(3_000);
+    for old in 0..2 {
+        site.world.net.cut.extend((2..5).flat_map(|new| [(old, new), (new, old)]));
+    }
+    (2..5).for_each(|node| site.world.start(node));
+    site.world.run_ms(5_000);
+    assert_eq!(site.world.verdict(), Ok(()));
+    assert!(site.world.owners(address(1)).iter().all(|owner| *owner >= 2));
+}
+
 /// Two new members that cannot reach the first one elect a leader of their own.
 #[test]
 fn an_outnumbered_member_does_not_serve_alone() {
