@@ -54,6 +54,8 @@ pub enum Event {
     AdminCommand(u64, AdminCommand),
     /// An operator's command to go on without the voters that the configuration lacks. `Recovered` answers it.
     Recover,
+    /// The operator no longer waits for a recovery.
+    AbandonRecovery,
     /// A member has shown that it runs, in another way than by a message. That ends a recovery without it.
     Answered(MemberId),
     /// The run of a hook has ended, with the reason if it has failed.
@@ -146,4 +148,5 @@ pub enum RecoveryRefusal {
     OutdatedConfig,
     /// This lost voter is alive.
     Answers(MemberId),
+    Abandoned,
 }

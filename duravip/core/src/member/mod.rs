@@ -289,6 +289,7 @@ impl Member {
                 hooks.ended(id, &result, &situation);
             }
             Event::Recover => self.start_recovery(now, &mut out),
+            Event::AbandonRecovery => self.abandon_recovery(&mut out),
             Event::Answered(member) => self.notice_life(member, &mut out),
             Event::Leave => self.leaving = true,
             Event::Persisted(state) => {

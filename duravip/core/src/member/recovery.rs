@@ -62,6 +62,12 @@ impl Member {
         }
     }
 
+    pub(super) fn abandon_recovery(&mut self, out: &mut Vec<Action>) {
+        if self.recovery.is_some() {
+            self.end_recovery(Err(RecoveryRefusal::Abandoned), out);
+        }
+    }
+
     /// Ends a recovery that takes this member for lost.
     pub(super) fn notice_life(&mut self, member: MemberId, out: &mut Vec<Action>) {
         if self.recovery.as_ref().is_some_and(|recovery| recovery.lost.contains(&member)) {

@@ -151,6 +151,20 @@ fn recovery_ends_when_a_lost_member_answers() {
 }
 
 #[test]
+fn abandoned_recovery_begins_no_generation() {
+    let mut world = settled(1, 3, false);
+    (0..2).for_each(|node| world.crash(node));
+    keep_only(&mut world, &[2]);
+    world.run_ms(1_000);
+    world.event(2, Event::Recover);
+    world.run_ms(1_000);
+    world.event(2, Event::AbandonRecovery);
+    world.run_ms(RECOVERY_MS);
+    assert_eq!(world.recoveries, [Err(RecoveryRefusal::Abandoned)]);
+    assert!(world.hosts[2].on.is_empty());
+}
+
+#[test]
 fn recovery_waits_out_the_longest_lease() {
     let mut world = World::steady(3, Arc::new(config(1, 3, 0, 4, timing(10_000, 1_000))));
     (0..3).for_each(|node| world.start(node));

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::control::{ControlService, stopping};
 use super::{StatusQuery, local};
-use crate::daemon::inbox::{Input, Snapshot};
+use crate::daemon::inbox::{Inbox, Input, Snapshot};
 use crate::sys;
 
 /// For a connection to the port at which a lost member derives keys.
@@ -35,6 +35,15 @@ pub(super) struct Survivor {
 pub struct Recovered {
     pub lost: Vec<String>,
     pub warning: String,
+}
+
+/// Ends a recovery whose client is gone, because nothing would notice a lost member that boots.
+struct AbandonOnDrop<'a>(&'a Inbox);
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.event(Event::AbandonRecovery);
+    }
 }
 
 impl ControlService {
@@ -57,6 +66,7 @@ impl ControlService {
 
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(Input::Recover(sender));
+        let _abandon = AbandonOnDrop(&self.inbox);
         self.history.record("recover", format!("an operator has declared {names} lost"));
         let result = tokio::select! {
             result = receiver => result.map_err(|_| stopping())?,
@@ -145,6 +155,7 @@ impl ControlService {
                 "this node's configuration is older than that of the last leader".into(),
                 "bring its configuration up to date",
             ),
+            RecoveryRefusal::Abandoned => refused("another client has interrupted it".into(), "repeat the command"),
             RecoveryRefusal::Answers(member) => refused(
                 format!("{} still answers", self.roster.name(*member)),
                 "switch it off, or put it back into global/cluster.toml",
