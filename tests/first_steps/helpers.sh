@@ -29,10 +29,10 @@ fails() {
 
 # eventually SCRIPT: waits until it succeeds.
 eventually() {
-  local said end=$((SECONDS + 180))
+  local said tries=0 end=$((SECONDS + 180))
   until said=$(eval "$1" 2>&1); do
     if [ $SECONDS -gt $end ]; then echo "not in time: $1: $said" >&2; return 1; fi
-    sleep 0.05
+    if ((++tries < 10)); then sleep 0.05; else sleep 0.3; fi
   done
 }
 
