@@ -131,6 +131,8 @@ fn a_commit_that_darkens_is_not_healthy() {
             let said = commit(&format!("sed -i \"s/{right}/{wrong}/\" default/duravip.toml"));
             assert!(said.contains("192.0.2.100  unowned") && said.contains("status 1"), "{said}");
             assert!(!said.contains("is healthy on"), "{said}");
+            let said = fleet.sh("eccfg wait 2>&1");
+            assert!(said.contains("warning: the virtual address 192.0.2.100 is not served now"), "{said}");
             let said = commit("echo >> default/duravip.toml");
             assert!(is_healthy(&said), "this commit has taken nothing: {said}");
             commit(&format!("sed -i \"s/{wrong}/{right}/\" default/duravip.toml"));
@@ -172,6 +174,11 @@ fn address_without_a_member_is_a_finding() {
         wait_for(&fleet, "192.0.2.100");
         assert!(!commit(&fleet, "echo \"labels = ['edge']\" >> global/cluster.toml").contains(warning));
         wait("the address has an owner", || unowned(&fleet).is_none().then_some(()));
+
+        // Two new members could do without the first.
+        let add = r#"printf '[node.m%s]\naddress = "192.0.2.%s"\n' 1 11 2 12 >> global/cluster.toml"#;
+        let noted = fleet.sh(&format!("cd me; {add}; eccfg validate 2>&1; eccfg revert global/cluster.toml"));
+        assert!(noted.contains("that stay in default are no majority"), "{noted}");
 
         // Recovering needs control.
         fleet.sh("echo 'correct horse battery' | eccfg user add dev --role committer --password-stdin");

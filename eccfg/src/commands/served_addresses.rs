@@ -1,15 +1,16 @@
-//! Whether a commit has cost virtual addresses their service, for `--wait`.
+//! Whether a commit has cost virtual addresses their service, for `--wait` and `eccfg wait`.
 //!
 //! A node is healthy once its agent has installed the files. DuraVIP reads them afterwards, and a mistyped check takes
-//! seconds to fail. So the members are asked before the commit, and after it until their answers are stable.
+//! seconds to fail. So the members are asked when the command begins, and after the commit has arrived until their answers
+//! are stable.
 //!
-//! Only what the commit has changed counts: an address that was not served before is left to the diagnosis.
+//! Only what has changed meanwhile is a failure. An address that was not served before gets a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_api::daemons::duravip::{AddressState, Overview, Vip};
-use cluster_api::{CommandEvent, CommandRequest, NodeHealth, Rollout};
+use cluster_api::{ClientError, CommandEvent, CommandRequest, NodeHealth, RevisionSpec, Rollout};
 use cluster_daemon::client::Incoming;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,8 +24,8 @@ use crate::output::Ui;
 const SHOW: &str = " duravip show";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// For how long all has to be well. A daemon reads new files within a fraction of this.
-const WELL_FOR: Duration = Duration::from_secs(1);
+/// For how long all has to be well. A daemon without inotify reads new files every two seconds.
+const WELL_FOR: Duration = Duration::from_millis(2_500);
 /// For how long an address has to be without service. A move or an election takes less.
 const LOST_FOR: Duration = Duration::from_secs(3);
 /// Thousands of addresses usually fail for one reason.
@@ -51,6 +52,8 @@ type Answers = BTreeMap<String, Answer>;
 #[derive(Debug, Default)]
 pub(super) struct ServedAddresses {
     before: Answers,
+    /// Why the members could not be asked.
+    obstacle: Option<String>,
 }
 
 /// What a commit has done to the members at one moment, with a line for each cause.
@@ -65,16 +68,32 @@ enum Verdict {
 impl ServedAddresses {
     /// Asks the nodes of the subclusters whose addresses or members a request may change.
     pub(super) async fn before(request: &Request, client: &ConfigClient) -> Self {
-        let is_read = |path: &str| matches!(path.rsplit('/').next(), Some("duravip.toml" | "cluster.toml"));
-        let mut before = Answers::new();
+        let mut served = Self::default();
         for (repo, part) in &request.repos {
-            if part.changes.iter().any(|change| is_read(&change.request.path)) {
-                let subcluster = (repo != "global").then(|| repo.clone());
-                before.extend(ask(client, subcluster, Vec::new()).await);
+            if part.changes.iter().any(|change| is_read_by_duravip(&change.request.path)) {
+                served.add_repo(repo, client).await;
             }
         }
-        before.retain(|_, answer| !answer.is_deleted);
-        Self { before }
+        served
+    }
+
+    /// The same for a revision that has been committed, and that the members may have already.
+    pub(super) async fn during(repo: &str, revision: &RevisionSpec, client: &ConfigClient) -> Self {
+        let mut served = Self::default();
+        // An account may wait for a revision that it cannot read.
+        let changes = client.commit(repo, revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
+        if changes.iter().any(|change| is_read_by_duravip(&change.path)) {
+            served.add_repo(repo, client).await;
+        }
+        served
+    }
+
+    async fn add_repo(&mut self, repo: &str, client: &ConfigClient) {
+        let subcluster = (repo != cluster_api::GLOBAL).then(|| repo.to_owned());
+        match ask(client, subcluster, Vec::new()).await {
+            Ok(answers) => self.before.extend(answers.into_iter().filter(|(_, answer)| !answer.is_deleted)),
+            Err(why) => self.obstacle = Some(why),
+        }
     }
 
     /// Fails if the commit has taken the service of an address, or if a member refuses it. The failure of a node takes
@@ -86,22 +105,28 @@ impl ServedAddresses {
         deadline: Instant,
         ui: &mut Ui,
     ) -> Result<(), CommandError> {
+        if let Some(why) = &self.obstacle {
+            ui.warning(format!("it is not known whether the virtual addresses are served: {why}"));
+        }
         let mut nodes = rollouts.iter().flat_map(|rollout| rollout.nodes.values());
         if self.before.is_empty() || !nodes.all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)) {
             return Ok(());
         }
-        let (mut last, mut since) = (None, Instant::now());
+        let mut last = None;
+        let mut since = Instant::now();
         loop {
-            let answers = ask(client, None, self.before.keys().cloned().collect()).await;
+            let answers = ask(client, None, self.before.keys().cloned().collect()).await.unwrap_or_default();
             let verdict = self.judge(&answers);
             let kind = Some(std::mem::discriminant(&verdict));
             if kind != last {
-                (last, since) = (kind, Instant::now());
+                last = kind;
+                since = Instant::now();
             }
             let is_late = Instant::now() >= deadline;
             match verdict {
                 Verdict::Well if is_late || since.elapsed() >= WELL_FOR => {
                     self.new_warnings(&answers).into_iter().for_each(|warning| ui.warning(warning));
+                    unserved(&answers).into_iter().for_each(|warning| ui.warning(warning));
                     return Ok(());
                 }
                 Verdict::Lost(lines) if is_late || since.elapsed() >= LOST_FOR => {
@@ -137,7 +162,9 @@ impl ServedAddresses {
         if answers.is_empty() {
             return Verdict::Lost(vec!["no member of DuraVIP answers".to_owned()]);
         }
-        let (mut refused, mut undecided, mut lost) = (Vec::new(), Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut undecided = Vec::new();
+        let mut lost = Vec::new();
         let members = || answers.iter().filter(|(_, answer)| !answer.is_deleted);
         for (node, answer) in members() {
             let former = self.before.get(node).and_then(|before| before.refusal.as_ref());
@@ -168,6 +195,23 @@ impl ServedAddresses {
     }
 }
 
+fn is_read_by_duravip(path: &str) -> bool {
+    matches!(path.rsplit('/').next(), Some("duravip.toml" | "cluster.toml"))
+}
+
+/// Names the addresses that no member serves, if there are any.
+fn unserved(answers: &Answers) -> Option<String> {
+    let members = || answers.values().filter(|answer| !answer.is_deleted);
+    let all: BTreeSet<&str> =
+        members().flat_map(|answer| &answer.overview.ownership.vips).map(|vip| vip.address.as_str()).collect();
+    let missing = &all - &served(members());
+    let first = missing.first()?;
+    let others = if missing.len() > 1 { format!(", like {} more", missing.len() - 1) } else { String::new() };
+    Some(format!(
+        "the virtual address {first} is not served now{others}; `duravip explain {first}` on a member says why"
+    ))
+}
+
 /// The addresses whose clients get an answer.
 fn served<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
     let vips = answers.flat_map(|answer| &answer.overview.ownership.vips);
@@ -193,19 +237,22 @@ fn failure(what: &str, mut lines: Vec<String>, hint: &str) -> CommandError {
     }
 }
 
-/// The answers that arrive in time. Most nodes run no DuraVIP, and former servers send no commands.
-async fn ask(client: &ConfigClient, subcluster: Option<String>, nodes: Vec<String>) -> Answers {
+/// Returns the answers that arrive in time, or why the account may not ask. Most nodes run no DuraVIP, and former servers
+/// send no commands.
+async fn ask(client: &ConfigClient, subcluster: Option<String>, nodes: Vec<String>) -> Result<Answers, String> {
     let limit = Some(format!("{}s", ANSWER_TIMEOUT.as_secs()));
     let request = CommandRequest { command: SHOW.into(), nodes, subcluster, label: None, timeout: limit };
     let mut answers = Answers::new();
-    let outcome = timeout(2 * ANSWER_TIMEOUT, collect(client, &request, &mut answers)).await;
-    if !matches!(outcome, Ok(Ok(()))) {
-        tracing::debug!(?outcome, "not all members of DuraVIP could be asked");
+    match timeout(2 * ANSWER_TIMEOUT, collect(client, &request, &mut answers)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) if matches!(error.status(), Some(401 | 403)) => return Err(error.to_string()),
+        Err(_) if answers.is_empty() => return Err("the servers have not answered in time".to_owned()),
+        outcome => tracing::debug!(?outcome, "not all members of DuraVIP could be asked"),
     }
-    answers
+    Ok(answers)
 }
 
-async fn collect(client: &ConfigClient, request: &CommandRequest, answers: &mut Answers) -> Result<(), CommandError> {
+async fn collect(client: &ConfigClient, request: &CommandRequest, answers: &mut Answers) -> Result<(), ClientError> {
     let sent = client.send_command(request, false).await?;
     let mut events = client.command_events(&sent.id);
     loop {

@@ -6,6 +6,7 @@ use cluster_api::{ClientError, NodeHealth, RevisionSpec, Rollout, RolloutStage, 
 use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
+use super::served_addresses::ServedAddresses;
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
@@ -23,7 +24,7 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 /// rings that have begun, and says what is still to come, unless you ask for all rings.
 ///
 /// With REV, only the services count that this revision changes. Without it, a node counts only if none of its services
-/// has failed.
+/// has failed. A revision that the cluster or a user has reverted is never healthy.
 ///
 /// Exits with 0 if all are healthy; with 1 if a node has failed, is silent or did not finish in time, and names
 /// it with the reason.
@@ -87,11 +88,14 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         Some(revision) => revision,
         None => RevisionSpec::Number(client.head(&repo).await?.revision),
     };
+    let served = ServedAddresses::during(&repo, &revision, &client).await;
     let rollout = until_done(&client, &repo, &revision, until, cx).await?;
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
-    conclude(&[rollout], args.all_rings, cx)?;
+    let rollouts = [rollout];
+    served.verify(&rollouts, &client, until.deadline, cx.ui).await?;
+    conclude(&rollouts, args.all_rings, cx)?;
     Ok(0)
 }
 
@@ -204,7 +208,7 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
     let in_rings = rollouts.iter().find(|rollout| rollout.subclusters.iter().any(|stage| stage.rings.len() > 1));
     let is_reverted = |rollout: &Rollout| rollout.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted);
     let hint = match in_rings {
-        None if rollouts.iter().all(is_reverted) => "the cluster has reverted it; `eccfg rollout` says why".to_owned(),
+        None if rollouts.iter().all(is_reverted) => "it was reverted, so commit it again if you need it".to_owned(),
         Some(Rollout { repo, revision, .. }) => {
             format!("`eccfg rollout {revision} --repo {repo}` shows whether the cluster reverts it")
         }

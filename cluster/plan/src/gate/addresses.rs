@@ -1,4 +1,5 @@
-//! Notes a change that leaves a virtual address without a possible owner, or that DuraVIP uses only after a restart.
+//! Notes a change that leaves a virtual address without a possible owner, that replaces half of the members, or that
+//! DuraVIP uses only after a restart.
 //!
 //! The change is accepted, because the next one may add the member. An address that had no possible owner before is
 //! not noted again: the diagnosis reports it.
@@ -40,6 +41,23 @@ fn note_witnesses(before: &Cluster, after: &Cluster, collector: &mut Collector) 
     }
 }
 
+/// Whether the members that stay are no majority of the members afterwards.
+fn has_new_majority(before: &Cluster, after: &Cluster, subcluster: &str) -> bool {
+    let former: BTreeSet<&String> = before.members_of(subcluster).map(|node| &node.name).collect();
+    let members: BTreeSet<&String> = after.members_of(subcluster).map(|node| &node.name).collect();
+    let staying = former.intersection(&members).count();
+    // A single member can only grow by half.
+    let is_second_member = staying == 1 && members.len() == 2 && former.len() == 1;
+    !former.is_empty() && !members.is_empty() && staying * 2 <= members.len() && !is_second_member
+}
+
+fn note_new_majority(subcluster: &str, collector: &mut Collector) {
+    let message = format!("the members of DuraVIP that stay in {subcluster} are no majority of the new ones");
+    let hint = "until the new members run and reach the former ones, an address may have no owner, or two; add or \
+                replace one member at a time";
+    collector.note(in_repo(GLOBAL, Finding::whole("cluster.toml", message).with_hint(hint)));
+}
+
 fn changes_owners(view: &View<'_>, repo: &str) -> bool {
     let changes = view.proposal.repos.get(repo).into_iter().flat_map(|proposed| &proposed.changes);
     let mut layers = changes.filter_map(|change| layer_of(repo, std::str::from_utf8(&change.path).ok()?));
@@ -71,13 +89,18 @@ fn check_subcluster(
         }
     }
     let dark = dark_addresses(after, subcluster, &layers);
-    if dark.is_empty() {
+    let has_new_majority = has_new_majority(before, after, subcluster);
+    if dark.is_empty() && !has_new_majority {
         return Ok(());
     }
     for path in &paths {
         if let Some(Parsed::Document(layer)) = view.former_layer(subcluster, path)? {
             former_layers.insert(path.clone(), layer);
         }
+    }
+
+    if has_new_majority && former_layers.values().any(|layer| !owners::addresses_in(layer).is_empty()) {
+        note_new_majority(subcluster, collector);
     }
 
     // Note each address once, at a layer that names it. Clients get only the notes of repositories that they change.
