@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use cluster_api::version::Reached;
-use cluster_documents::{Checkout, Files, FilesError, Finding, MemoryFiles, services};
+use cluster_documents::{Checkout, FileKind, Files, FilesError, Finding, MemoryFiles, Overlay, services};
 use cluster_plan::gate::{self, Change, ChangeKind, GateLimits, RegisteredNode, Report, Tree, check_tree};
 use cluster_plan::templates::rendered_name;
 use cluster_plan::{Comparison, NodeSpec, secrets};
@@ -48,7 +48,8 @@ pub fn check_whole(
     // A submodule is among the violations.
     let blobs = files.iter().filter(|file| file.mode.is_blob());
     let changes = blobs.map(|file| Change { path: file.path.clone(), kind: kind_of(file) }).collect();
-    let directory = Directory { root, subcluster, committed, changes };
+    let mut directory = Directory { root, subcluster, committed, changes, ignored: Vec::new() };
+    directory.find_ignored()?;
     let mut report = match nodes {
         Some(reported) => directory.check(&reported.nodes, reported.cluster_version)?,
         None => directory.check_without_server()?,
@@ -86,9 +87,44 @@ struct Directory<'a> {
     subcluster: &'a str,
     committed: Committed<'a>,
     changes: Vec<Change>,
+    /// The files that no commit would have. A template must not find them either.
+    ignored: Vec<String>,
 }
 
 impl Directory<'_> {
+    /// Sorts the files that git ignores. One that is committed all the same is checked like any other.
+    fn find_ignored(&mut self) -> Result<(), CommandError> {
+        let checkout = Checkout::new(self.root);
+        let unignored: BTreeSet<Vec<u8>> = self.changes.iter().map(|change| change.path.clone()).collect();
+        let committed = match self.committed {
+            Committed::AsIn(wc) => Some(CommittedFiles::open(wc)?),
+            Committed::Nothing | Committed::Everything => None,
+        };
+        for path in checkout.list("").map_err(unreadable)? {
+            if unignored.contains(path.as_bytes()) {
+                continue;
+            }
+            if committed.as_ref().map(|files| files.kind(&path)).transpose().map_err(unreadable)?.flatten().is_none() {
+                self.ignored.push(path);
+                continue;
+            }
+            let kind = match checkout.kind(&path).map_err(unreadable)? {
+                Some(FileKind::Link(_)) => ChangeKind::Symlink,
+                _ => ChangeKind::File { size: None },
+            };
+            self.changes.push(Change { path: path.into_bytes(), kind });
+        }
+        Ok(())
+    }
+
+    fn files(&self) -> impl Files + '_ {
+        Overlay::new(
+            crate::plain_tree::open(self.root),
+            MemoryFiles::default(),
+            self.ignored.iter().map(String::as_str),
+        )
+    }
+
     /// Without a server, the mistakes of templates are notes.
     fn check_without_server(&self) -> Result<Report, CommandError> {
         let version = cluster_api::version::known();
@@ -96,15 +132,14 @@ impl Directory<'_> {
         if !report.is_pass() {
             return Ok(report);
         }
-        let files = crate::plain_tree::open(self.root);
+        let files = self.files();
         let mut notes = Vec::new();
         let assumed = node_specs::assumed(&files, self.subcluster).unwrap_or_default();
         if assumed.iter().any(|node| !node.declarations.is_empty()) {
             notes = self.run_gate(&assumed, version, self.changes.clone())?.findings;
         }
-        let unignored: BTreeSet<&[u8]> = self.changes.iter().map(|change| change.path.as_slice()).collect();
         for finding in gate::unparsable_templates(&files).map_err(unreadable)? {
-            if unignored.contains(finding.file.as_bytes()) && !notes.iter().any(|note| note.file == finding.file) {
+            if !notes.iter().any(|note| note.file == finding.file) {
                 notes.push(finding);
             }
         }
@@ -114,7 +149,7 @@ impl Directory<'_> {
 
     /// Runs all that a server does for a commit of an administrator, apart from looking up the values of secrets.
     fn check(&self, nodes: &[NodeSpec], version: u32) -> Result<Report, CommandError> {
-        let files = crate::plain_tree::open(self.root);
+        let files = self.files();
         let before = self.before()?;
         let mut changes = self.changes.clone();
         let present: BTreeSet<Vec<u8>> = changes.iter().map(|change| change.path.clone()).collect();
@@ -137,16 +172,16 @@ impl Directory<'_> {
         Ok(report)
     }
 
-    fn before(&self) -> Result<Box<dyn Files>, CommandError> {
+    fn before(&self) -> Result<Box<dyn Files + '_>, CommandError> {
         Ok(match self.committed {
             Committed::Nothing => Box::new(MemoryFiles::default()),
             Committed::AsIn(wc) => Box::new(CommittedFiles::open(wc)?),
-            Committed::Everything => Box::new(crate::plain_tree::open(self.root)),
+            Committed::Everything => Box::new(self.files()),
         })
     }
 
     fn run_gate(&self, nodes: &[NodeSpec], version: u32, changes: Vec<Change>) -> Result<Report, CommandError> {
-        let files = &crate::plain_tree::open(self.root);
+        let files = &self.files();
         let before = self.before()?;
         let registered = nodes.iter().map(RegisteredNode::of).collect();
         let tree = Tree { subcluster: self.subcluster, files, before: Some(&*before), changes, nodes: registered };

@@ -6,12 +6,14 @@ use std::time::Duration;
 use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
 use cluster_api::{NodeInfo, version};
 use cluster_documents::conf::read_cluster;
-use cluster_documents::{ConfError, Files, services};
+use cluster_documents::{Checkout, ConfError, Files, services};
 use cluster_plan::templates::rendered_name;
 use repos::worktree::WorkingCopy;
 
+use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
+use crate::error::CommandError;
 
 /// A command that can do without a server does not wait longer for one.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,6 +25,8 @@ pub struct Reported {
     pub cluster_version: u32,
     /// Before cluster version 4, servers name only the directories that each node installs at present.
     pub has_only_directories: bool,
+    /// The servers have revisions that the working copy lacks.
+    pub is_behind: bool,
 }
 
 impl Reported {
@@ -37,9 +41,10 @@ impl Context<'_> {
     /// Asks a server about the nodes of a subcluster. `None` if none answers soon. Asks nothing on a terminal.
     pub async fn nodes_if_reachable(&mut self, wc: &WorkingCopy, subcluster: &str) -> Option<Reported> {
         let client = self.connect(Some(wc), Access::Unprompted).await.ok()?;
+        let is_behind = tokio::time::timeout(SERVER_TIMEOUT, is_behind(wc, &client)).await.ok()?;
         if let Ok(specs) = tokio::time::timeout(SERVER_TIMEOUT, client.node_specs(subcluster)).await.ok()? {
             let cluster_version = specs.cluster_version;
-            return Some(Reported { nodes: specs.nodes, cluster_version, has_only_directories: false });
+            return Some(Reported { nodes: specs.nodes, cluster_version, has_only_directories: false, is_behind });
         }
         let mut nodes = tokio::time::timeout(SERVER_TIMEOUT, client.nodes()).await.ok()?.ok()?;
         nodes.retain(|node| node.subcluster == subcluster);
@@ -48,8 +53,41 @@ impl Context<'_> {
             return None;
         }
         let nodes = nodes.iter().map(with_directories).collect();
-        Some(Reported { nodes, cluster_version: version::known(), has_only_directories: true })
+        Some(Reported { nodes, cluster_version: version::known(), has_only_directories: true, is_behind })
     }
+
+    /// Says what a commit of the local edits does that plans from this working copy cannot show.
+    pub async fn note_blind_spots(
+        &mut self,
+        wc: &WorkingCopy,
+        subcluster: &str,
+        reported: Option<&Reported>,
+    ) -> Result<(), CommandError> {
+        let edited = crate::trees::edited_paths(wc).await?;
+        if !edited.is_empty() && reported.is_some_and(|reported| reported.is_behind) {
+            self.ui.note("the servers have newer revisions, which a commit is merged with; `eccfg pull` gets them");
+        }
+        // A mistake in that document is reported with the plans.
+        let cluster = read_cluster(&Checkout::new(wc.root())).unwrap_or_default();
+        let mut others: BTreeSet<&str> = cluster.nodes.values().map(|node| node.subcluster.as_str()).collect();
+        others.remove(subcluster);
+        if !others.is_empty() && edited.iter().any(|path| path.starts_with("global/")) {
+            let others = Vec::from_iter(others).join(", ");
+            self.ui.note(format!(
+                "the edits of global/ also reach the nodes of {others}, which are left out here; the gate checks them"
+            ));
+        }
+        Ok(())
+    }
+}
+
+async fn is_behind(wc: &WorkingCopy, client: &ConfigClient) -> bool {
+    for (repo, base) in crate::update::bases(wc).unwrap_or_default() {
+        if client.head(&repo).await.is_ok_and(|head| head.revision > base.revision) {
+            return true;
+        }
+    }
+    false
 }
 
 fn with_directories(node: &NodeInfo) -> NodeSpec {

@@ -118,6 +118,13 @@ impl Files for CommittedFiles {
     }
 }
 
+/// Returns the paths of the local edits, new files included.
+pub async fn edited_paths(wc: &WorkingCopy) -> Result<BTreeSet<String>, UpdateError> {
+    let status = crate::update::status(wc).await?;
+    let changes = status.mounts.iter().flat_map(|mount| &mount.changes);
+    Ok(changes.filter_map(|change| change.path.as_str().map(str::to_owned)).collect())
+}
+
 /// The committed files with local edits over them, whose paths are `edited`. Files that git ignores are left out.
 pub fn with_edits<'a>(
     committed: &'a CommittedFiles,

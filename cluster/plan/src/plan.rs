@@ -7,7 +7,7 @@ use cluster_documents::services::Metrics;
 use cluster_documents::{DocumentKind, Effective, SearchPath};
 
 use crate::tree::NodeTree;
-use crate::{FileKey, PlanError, PlannedFile, Service, Usage};
+use crate::{FileKey, Patterns, PlanError, PlannedFile, Service, Usage};
 
 /// What a node gets from a tree. A plan inside a [`PlanDiff`](crate::PlanDiff) has only the files and documents that the
 /// change can touch.
@@ -33,12 +33,30 @@ pub struct ServicePlan<'a> {
     pub files: Result<Files<'a>, PlanError>,
     /// The error follows from a destination in `agent.toml`. One machine's own file must not refuse commits for all.
     pub is_error_local: bool,
+    pub(crate) tree: Rc<NodeTree<'a>>,
 }
 
 impl<'a> ServicePlan<'a> {
     /// Returns the files with this usage. A service whose plan cannot be made has none.
     pub fn with_usage(&self, usage: Usage) -> impl Iterator<Item = &Rc<PlannedFile<'a>>> {
         self.files.iter().flat_map(BTreeMap::values).filter(move |file| file.key.usage == usage)
+    }
+
+    /// Whether it installs directories, and none of them has a file for it. That includes the files which a limited plan
+    /// leaves out, so it may list the directories.
+    pub(crate) fn lacks_all_files(&self) -> Result<bool, PlanError> {
+        let directories = &self.service.declared.directories;
+        if directories.is_empty() || self.with_usage(Usage::Installed).next().is_some() {
+            return Ok(false);
+        }
+        let patterns = Patterns::default();
+        for directory in directories {
+            let files = self.tree.evaluate(|renderer| renderer.install_set(&directory.from))?;
+            if files.keys().any(|name| directory.files.as_ref().is_none_or(|named| patterns.any(named, name))) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 

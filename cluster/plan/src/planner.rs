@@ -165,7 +165,7 @@ impl<'a> Planner<'a> {
         let mut plans = Vec::new();
         for service in services {
             let files = self.files_of(&tree, &service, part);
-            plans.push(ServicePlan { service, files, is_error_local: false });
+            plans.push(ServicePlan { service, files, is_error_local: false, tree: Rc::clone(&tree) });
         }
         conflicts::refuse(&mut plans);
         let daemons = part.daemons.iter().map(|kind| DaemonPlan { kind: *kind, tree: Rc::clone(&tree) }).collect();

@@ -19,8 +19,8 @@ use crate::context::{Context, blocking};
 use crate::error::{CommandError, finding_line};
 use crate::node_specs;
 use crate::output::Style;
-use crate::trees::{CommittedFiles, with_edits};
-use crate::{update, working_copy};
+use crate::trees::{CommittedFiles, edited_paths, with_edits};
+use crate::working_copy;
 
 /// Show local edits as a patch
 ///
@@ -82,9 +82,7 @@ struct DifferenceJson {
 
 async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy()?;
-    let status = update::status(&wc).await?;
-    let changes = status.mounts.iter().flat_map(|mount| &mount.changes);
-    let edited: BTreeSet<String> = changes.filter_map(|change| change.path.as_str().map(str::to_owned)).collect();
+    let edited = edited_paths(&wc).await?;
     let subcluster = wc.mounts().iter().find(|mount| mount.at.is_empty()).map(|mount| mount.name.clone());
     let subcluster = subcluster.unwrap_or_else(|| crate::context::DEFAULT_SUBCLUSTER.to_owned());
     let reported = cx.nodes_if_reachable(&wc, &subcluster).await;
@@ -95,6 +93,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
         }
         Some(reported) => reported.limitation().into_iter().for_each(|limitation| cx.ui.note(limitation)),
     }
+    cx.note_blind_spots(&wc, &subcluster, reported.as_ref()).await?;
     let has_services = reported.as_ref().is_some_and(|reported| !reported.has_only_directories);
     let (node, binary) = (args.node.clone(), !cx.ui.coloured());
     let nodes = reported.map(|reported| reported.nodes);

@@ -1,8 +1,10 @@
 //! `eccfg render`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use cluster_documents::{FileKind, Files as _};
+use cluster_documents::conf::read_cluster;
+use cluster_documents::{FileKind, Files};
 use cluster_plan::lookup::{Found, text_of};
 use cluster_plan::templates::{EXTENSION, RULES_FILE, rendered_name};
 use cluster_plan::{CLUSTER_FILE, NodeSpec, PlanError, PlannedFile, Planner};
@@ -11,6 +13,7 @@ use repos::worktree::WorkingCopy;
 use super::effective::refused;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::trees::{self, CommittedFiles};
 use crate::working_copy::CopyMetadata;
 
 /// Show a file as a node gets it
@@ -48,8 +51,19 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             .into_iter()
             .find_map(|base| below(&root, &base.join(&args.file))),
     };
-    let files = crate::plain_tree::open(&root);
-    let planner = Planner::new(&files).map_err(|error| refused(error.into()))?;
+    let committed = wc.as_ref().map(CommittedFiles::open).transpose()?;
+    let edited = match &wc {
+        Some(wc) => trees::edited_paths(wc).await?,
+        None => BTreeSet::new(),
+    };
+    let files: Box<dyn Files> = match &committed {
+        Some(committed) => Box::new(trees::with_edits(committed, &root, &edited)),
+        None => Box::new(crate::plain_tree::open(&root)),
+    };
+    let planner = Planner::new(&*files).map_err(|error| refused(error.into()))?;
+    if !subcluster.is_empty() {
+        require_own_node(&*files, &node, &subcluster)?;
+    }
     // The subcluster counts only for a node that `cluster.toml` does not name.
     let subcluster = if subcluster.is_empty() { crate::context::DEFAULT_SUBCLUSTER.to_owned() } else { subcluster };
     let spec = NodeSpec { name: node.clone(), subcluster, ..NodeSpec::default() };
@@ -70,6 +84,17 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             Err(CommandError::failed(format!("{node} has no template {}", args.file))
                 .or_hint(&format!("templates end in {EXTENSION}; it was looked for in {directories}")))
         }
+    }
+}
+
+/// A working copy lacks the layers of other subclusters.
+fn require_own_node(files: &dyn Files, node: &str, subcluster: &str) -> Result<(), CommandError> {
+    match read_cluster(files).map_err(refused)?.nodes.get(node).map(|node| &node.subcluster) {
+        Some(other) if other != subcluster => Err(CommandError::failed(format!(
+            "{node} is in the subcluster {other}, and this working copy has {subcluster}"
+        ))
+        .or_hint(&format!("run the command in a working copy of {other}"))),
+        _ => Ok(()),
     }
 }
 

@@ -43,6 +43,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         Some(wc) => cx.nodes_if_reachable(wc, &subcluster).await,
         None => None,
     };
+    if let Some(wc) = wc.as_ref().filter(|_| !cx.ui.json()) {
+        cx.note_blind_spots(wc, &subcluster, nodes.as_ref()).await?;
+    }
     let lacks_nodes = wc.is_none() && dir.join(".git").exists() && !dir.join("global/cluster.toml").exists();
     let unchecked = match &nodes {
         Some(reported) => reported.limitation(),

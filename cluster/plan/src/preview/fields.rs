@@ -14,6 +14,8 @@ pub(super) enum Field {
     Named(&'static str, String),
     /// The mode that `.files.toml` allows, where the service's own mode is unknown.
     ModeLimit(u32),
+    /// The service sets `mode` itself, so the file keeps no narrower mode from the machine.
+    ExactMode,
     Absent,
 }
 
@@ -30,7 +32,11 @@ pub(super) fn file_fields(file: &PlannedFile<'_>) -> Result<Vec<Field>, PlanErro
         fields.push(Field::Named("owner", owner));
     }
     match (file.mode()?, file.source.mode) {
-        (Some(mode), _) => fields.push(Field::Named("mode", format!("{mode:04o}"))),
+        (Some(mode), _) => {
+            fields.push(Field::Named("mode", format!("{mode:04o}")));
+            let is_exact = file.destination.as_ref().is_some_and(|destination| destination.is_mode_explicit);
+            fields.extend(is_exact.then_some(Field::ExactMode));
+        }
         (None, Some(limit)) => fields.push(Field::ModeLimit(limit)),
         (None, None) => {}
     }
@@ -137,6 +143,12 @@ pub(super) fn remarks(before: &[Field], after: &[Field]) -> Vec<String> {
     for field in after.iter().filter(|field| !before.contains(field)) {
         match field {
             Field::Absent => remarks.push("must be absent".to_owned()),
+            Field::ExactMode => {
+                // Any other mode has a remark of its own.
+                if let Some(mode) = value_of(after, "mode").filter(|mode| value_of(before, "mode") == Some(mode)) {
+                    remarks.push(format!("gets the mode {mode}, even if it has kept a narrower one so far"));
+                }
+            }
             Field::ModeLimit(limit) => remarks.push(format!("gets at most the mode {limit:04o}")),
             Field::Named(name, value) => match value_of(before, name) {
                 Some(former) => remarks.push(format!("gets the {name} {value} in place of {former}")),
@@ -154,7 +166,7 @@ pub(super) fn remarks(before: &[Field], after: &[Field]) -> Vec<String> {
             Field::Named(name, value) if !after.is_empty() && value_of(after, name).is_none() => {
                 remarks.push(format!("no longer has the {name} {value}"));
             }
-            Field::ModeLimit(_) | Field::Named(..) => {}
+            Field::ModeLimit(_) | Field::ExactMode | Field::Named(..) => {}
         }
     }
     remarks

@@ -9,7 +9,9 @@ use cluster_documents::{FileKind, Files, FilesError, Finding, Findings, services
 use self::fields::{Field, file_fields, settings_text};
 use crate::error::unless_mistake;
 use crate::gate::is_new_mistake;
-use crate::{Comparison, FileDiff, Patterns, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, Usage};
+use crate::{
+    Comparison, FileDiff, Patterns, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, ServicePlan, Usage,
+};
 
 /// What a change does to one node.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -18,7 +20,7 @@ pub struct Preview {
     pub services: Vec<String>,
     /// Ordered by name, without duplicates.
     pub items: Vec<Item>,
-    /// Why files cannot be installed after the change.
+    /// Why files cannot be installed after the change, or why the node refuses it.
     pub mistakes: Vec<Mistake>,
     /// True if files differ whose paths, owners and modes the node's agent does not report.
     pub lacks_destinations: bool,
@@ -103,20 +105,41 @@ impl Preview {
         let known = self.items.len() + self.mistakes.len();
         match (service.after, service.error()) {
             (_, Some(error)) => self.add_mistakes(comparison, error, service.known_error())?,
-            // The files of a service that is no longer declared stay on the machine.
-            (None, None) => {}
-            (Some(after), None) => {
-                for file in service.files().iter().filter(|file| file.file().key.usage != Usage::LeftOut) {
-                    if file.after.is_none() && !is_still_covered(file.file(), &after.service) {
-                        self.add_abandoned(file.file());
-                    } else {
-                        self.add_file(comparison, file)?;
-                    }
+            (None, None) => {
+                // The other files of a service that is no longer declared stay on the machine.
+                for file in service.files().iter().filter(|file| has_secret(file.file())) {
+                    self.add_file(comparison, file)?;
                 }
             }
+            (Some(after), None) => self.add_files(comparison, &service.files(), after)?,
         }
         if service.is_redeclared() || self.items.len() + self.mistakes.len() > known {
             self.services.push(service.service().name().to_owned());
+        }
+        Ok(())
+    }
+
+    /// Adds the files of a service that stays.
+    fn add_files(
+        &mut self,
+        comparison: Comparison<'_>,
+        files: &[FileDiff<'_>],
+        plan: &ServicePlan<'_>,
+    ) -> Result<(), FilesError> {
+        for file in files.iter().filter(|file| file.file().key.usage != Usage::LeftOut) {
+            if file.after.is_none() && !is_still_covered(file.file(), &plan.service) && !has_secret(file.file()) {
+                self.add_abandoned(file.file());
+            } else {
+                self.add_file(comparison, file)?;
+            }
+        }
+        let mut lost = files.iter().filter(|file| file.after.is_none()).map(FileDiff::file);
+        if let Some(last) = lost.find(|file| file.key.usage == Usage::Installed && !file.source.is_absent)
+            && unless_mistake(plan.lacks_all_files())? == Some(true)
+        {
+            let name = plan.service.name();
+            let message = format!("{name} would be left without any file, which nodes accept only from a revert");
+            self.mistakes.push(Mistake { finding: Finding::whole(&last.source.path, message), is_new: false });
         }
         Ok(())
     }
@@ -184,6 +207,12 @@ impl Preview {
         }
         Ok(())
     }
+}
+
+/// The agent leaves no such file behind.
+fn has_secret(file: &PlannedFile<'_>) -> bool {
+    let is_rendered = file.key.usage == Usage::Installed && file.is_template() && !file.source.is_absent;
+    is_rendered && file.content().is_ok_and(|content| !content.secrets.is_empty())
 }
 
 /// Whether a service is still responsible for the place of a file that it had. Only then does the agent remove the file.

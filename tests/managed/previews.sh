@@ -1,0 +1,76 @@
+# The tests of mod.rs that compare single previews with what a node or the gate does. site.sh has the commands.
+
+# operator: a server, the healthy managed node a, and the working copy me.
+operator() {
+  web_and_mail
+  eccfg bootstrap --clustername default --wc me
+}
+
+preview() { eccfg diff --rendered --wc me 2>&1; }
+commit() { eccfg commit --wc me --add-all --delete-all -m Change --wait; }
+
+preview_shows_what_leaves_with_a_secret() {
+  operator
+  echo hunter2 > value
+  eccfg secret set pw=value --service web --service mail --node a
+  eccfg pull --wc me
+  echo "{{ secret('pw') }}" | tee me/default/{web,mail}/key.j2
+  commit
+
+  # One service no longer names the file, and the other one is removed.
+  service web a | sed "s/from = 'web'/&, files = ['conf']/" > me/a/services.toml
+  preview > shown
+  has '--- a/web/key' < shown
+  has '--- a/mail/key' < shown
+  fails grep 'stays on the machine\|mail/conf' shown
+  commit
+  echo a/{web,mail}/* | has 'a/web/conf a/mail/conf'
+  fails grep -r hunter2 a/{web,mail}
+}
+
+preview_shows_last_files_and_exact_modes() {
+  operator
+  sed -i "s/from = 'mail'/&, mode = '0644'/" me/a/services.toml
+  preview | has '# mail/conf gets the mode 0644, even if'
+  echo two > me/default/web/more
+  commit
+
+  rm me/default/web/more
+  preview > shown
+  fails grep 'without any file' shown
+  rm me/default/web/conf
+  preview | has 'web would be left without any file'
+  fails commit | has 'web would be left without any file'
+}
+
+ignored_files_reach_no_preview() {
+  operator
+  echo 'port: 80' > me/default/vars.yml
+  echo '{{ port }}' > me/default/web/port.j2
+  echo vars.yml > me/.gitignore
+  fails eccfg validate me | has 'port is undefined'
+  fails eccfg render web/port --node a --wc me | has 'port is undefined'
+  fails commit | has 'port is undefined'
+
+  # A committed file counts, whatever git ignores.
+  rm me/.gitignore
+  commit
+  echo vars.yml > me/.gitignore
+  eccfg validate me
+  eccfg render web/port --node a --wc me | has 80
+}
+
+previews_name_what_they_cannot_see() {
+  operator
+  eccfg subcluster create east
+  printf '[node.e]\nsubcluster = "east"\nduravip = false\n' >> me/global/cluster.toml
+  preview | has 'also reach the nodes of east'
+  eccfg validate me 2>&1 | has 'also reach the nodes of east'
+  fails eccfg render web/conf --node e --wc me | has 'e is in the subcluster east'
+
+  put default/mail/conf two
+  preview | has 'the servers have newer revisions'
+  eccfg pull --wc me
+  preview > shown
+  fails grep 'newer revisions' shown
+}
