@@ -155,6 +155,51 @@ waiting_correction_gets_its_own_try() {
   eccfg log --repo default --limit 1 | has 'Change default/web/conf'
 }
 
+blocked_canary_is_replaced_as_a_witness() {
+  web_and_mail "$(service app a)\nafter = ['web']"
+  put b/services.toml "$(service web b)\n$(service app b)"
+  put c/services.toml "$(service app c)"
+  node b --managed
+  node c --managed
+  echo 'by hand' > a/web/conf
+  fails put default/web/conf two --wait
+  put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'" --wait
+
+  # On the canary, app waits behind web.
+  put default/app/conf two
+  eventually "eccfg rollout | has 'can test the change of app, so b joins it'"
+  eventually 'has two < b/app/conf'
+  cat {a,c}/app/conf | xargs | has 'one one'
+  eccfg rollout promote
+  eventually 'has two < c/app/conf'
+}
+
+reverted_revision_is_never_healthy() {
+  web_and_mail
+  fails put default/web/conf BAD --wait
+  revert "$(revision)"
+  fails eccfg wait r$(($(revision | tr -d r) - 1)) | has "$(revision) by admin"
+  put default/web/conf two --wait
+  good=$(revision)
+  revert "$good"
+  fails eccfg wait "$good" | has "reverts $good of default"
+  revert "$(revision)"
+  eccfg wait "$good"
+}
+
+each_failed_service_has_its_remedy() {
+  web_and_mail "$(service app a)"
+  echo 'by hand' | tee a/{mail,app}/conf
+  fails put default/web/conf BAD --wait
+  bad=$(revision)
+  fails put default/mail/conf two --wait | has 'eccfg node discard a mail'
+  eventually "fails eccfg doctor | has 'eccfg node discard a mail'"
+  fails eccfg doctor | has "eccfg revert --commit $bad"
+  eccfg node discard a mail
+  eventually 'has two < a/mail/conf'
+  has 'by hand' < a/app/conf
+}
+
 canary_has_to_stay_healthy() {
   web_and_mail "health = ['sh', '-c', '! grep -q deadly $D/a/mail/conf']\nhealth_interval = '50ms'"
   canary 1h
@@ -193,6 +238,49 @@ cut_off_node_takes_back_a_removal_too() {
   eventually '! eccfg service list | grep ^web'
   stop n1
   : > a/steps
+  eventually 'has one < a/web/conf'
+  eventually 'has web < a/steps'
+}
+
+version_on_a_held_node_is_in_use() {
+  web_and_mail
+  echo old > value
+  eccfg secret set pw=value --service web --node a
+  put default/web/key.j2 "{{ secret('pw') }}" --wait
+  fails put default/web/conf BAD --wait
+  echo new > value
+  fails eccfg secret set pw=value --wait
+  has old < a/web/key
+  eccfg secret list pw | grep -c ' yes$' | has 2
+  put default/web/conf mended --wait
+  eccfg secret list pw | grep -c ' yes$' | has 1
+}
+
+# The next two begin with all programs at the release 0.3.0, which is $RELEASED.
+upgraded_agent_ends_a_begun_update() {
+  local new=$E E=$RELEASED NEWEST=3
+  web_and_mail
+  for point in begun exchanged installed recorded; do
+    for text in $point BAD; do
+      stop a
+      put default/mail/conf $text
+      ECCFG_FAULT=agent.$point agent a
+      # A failed update is never recorded.
+      if [ $point/$text = recorded/BAD ]; then is a failed; stop a; else wait $! || :; fi
+      E=$new agent a
+      if [ $text = BAD ]; then fails eccfg wait | has 'verify of mail failed'; else eccfg wait; fi
+      cat a/{web,mail}/conf | xargs | has "one $point"
+    done
+  done
+}
+
+upgraded_agent_takes_an_unconfirmed_commit_back() {
+  local new=$E E=$RELEASED NEWEST=3
+  web_and_mail
+  put default/web/conf risky --confirm 30s --wait
+  stop n1; stop a
+  : > a/steps
+  E=$new agent a
   eventually 'has one < a/web/conf'
   eventually 'has web < a/steps'
 }

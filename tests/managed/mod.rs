@@ -1,5 +1,6 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh` or `alone.sh`. Packages, units and addresses need booted machines: `tests/first_steps/situations/services.md`.
+//! `stories.sh`, `alone.sh` or `previews.sh`.
+//! Packages, units and addresses need booted machines: `tests/first_steps/situations/services.md`.
 
 use std::process::Command;
 
@@ -7,8 +8,9 @@ fn play(story: &str) {
     let dir = tempfile::tempdir().unwrap();
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
-    let script =
-        format!("for file in first_steps/helpers managed/{{site,stories,alone}}; do . \"$0/$file.sh\"; done; {story}");
+    let script = format!(
+        "for file in first_steps/helpers managed/{{site,stories,alone,previews}}; do . \"$0/$file.sh\"; done; {story}"
+    );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
     bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
@@ -52,10 +54,34 @@ stories! {
     killed_agent_finishes_a_partial_update,
     stopped_rollout_reverts_only_the_failed_service,
     waiting_correction_gets_its_own_try,
+    blocked_canary_is_replaced_as_a_witness,
+    reverted_revision_is_never_healthy,
+    each_failed_service_has_its_remedy,
     canary_has_to_stay_healthy,
     promote_names_the_awaited_confirmation,
     #[ignore = "system tier"]
     cut_off_node_takes_back_a_removal_too,
+    preview_shows_what_leaves_with_a_secret,
+    preview_shows_last_files_and_exact_modes,
+    ignored_files_reach_no_preview,
+    previews_name_what_they_cannot_see,
+    version_on_a_held_node_is_in_use,
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgraded_agent_ends_a_begun_update() {
+    play_from_release("upgraded_agent_ends_a_begun_update");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgraded_agent_takes_an_unconfirmed_commit_back() {
+    play_from_release("upgraded_agent_takes_an_unconfirmed_commit_back");
+}
+
+fn play_from_release(story: &str) {
+    play(&format!("RELEASED='{}'; {story}", lab::released::THIRD.program().display()));
 }
 
 #[test]

@@ -153,10 +153,17 @@ impl NodeFailure {
                  {node}, remove it and run {retry}"
             ),
             (FailureCause::Change | FailureCause::Other, _) => format!("remove the cause, then run {retry}"),
-            (FailureCause::Edits, _) => format!(
-                "commit the edits on {node} with `eccfg adopt` or `eccfg commit`, or save and drop them with \
-                 `eccfg node discard {node}`"
-            ),
+            (FailureCause::Edits, _) => match self.service.as_deref().map(shell_word) {
+                // Without the service, the commands would also take the edits of others.
+                Some(service) => format!(
+                    "commit the edits on {node} with `eccfg adopt {service}`, or save and drop them with \
+                     `eccfg node discard {node} {service}`"
+                ),
+                None => format!(
+                    "commit the edits on {node} with `eccfg adopt` or `eccfg commit`, or save and drop them with \
+                     `eccfg node discard {node}`"
+                ),
+            },
             (FailureCause::RollbackFailed, _) => format!("repair {service} on {node}, then run {retry}"),
             (FailureCause::WentBack, _) => "`eccfg rollout` shows whether the cluster has reverted the change".into(),
             (FailureCause::ServersWentBack, _) => {

@@ -147,7 +147,7 @@ impl Ledger {
         steps.extend(StepReport::went_back(self.way_back.went_back()));
         steps.extend(self.config_error.clone());
         if state != ReportState::Healthy {
-            steps.push(Fact::Runs(self.record.applied.clone()).into());
+            steps.push(Fact::Runs(self.record.common_revisions()).into());
         }
         NodeReport {
             program: "agent".into(),

@@ -78,6 +78,17 @@ impl Record {
         self.partial.clone().unwrap_or_else(|| NodePlan::whole(self.applied.clone()))
     }
 
+    /// Returns the last revisions that the node had whole, without those that a service has left since.
+    pub(crate) fn common_revisions(&self) -> Heads {
+        let mut common = self.applied.clone();
+        for (repo, head) in self.partial.iter().flat_map(NodePlan::distinct).flatten() {
+            if common.get(repo).is_some_and(|whole| head.revision < whole.revision) {
+                common.insert(repo.clone(), head.clone());
+            }
+        }
+        common
+    }
+
     pub(crate) fn accept(&mut self, plan: NodePlan) {
         if plan.is_whole() {
             self.applied = plan.revisions;
@@ -130,7 +141,20 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use cluster_api::report::HeldService;
+
     use super::*;
+    use crate::plan::heads;
+
+    #[test]
+    fn revision_that_a_service_has_left_is_not_common() {
+        for (runs, common) in [(4, 4), (6, 5)] {
+            let mut record = Record { applied: heads(5), ..Record::default() };
+            let held = HeldService { runs: heads(runs), ..HeldService::default() };
+            record.accept(NodePlan { revisions: heads(7), held: [("web".to_owned(), held)].into() });
+            assert_eq!(record.common_revisions(), heads(common));
+        }
+    }
 
     /// The names in the file, which differ from those here.
     #[test]

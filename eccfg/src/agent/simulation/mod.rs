@@ -54,6 +54,8 @@ enum Promise {
     Shown,
     /// A value leaves a node when no file and no way back has it.
     Secret,
+    /// A node does not go back because its server is behind.
+    Forward,
 }
 
 /// A promise that was broken, and how.
@@ -92,8 +94,8 @@ fn promises_hold_for_many_seeds() {
 #[test]
 fn every_broken_promise_is_noticed() {
     use Promise::{Adopt, Alone, Blame, Canary, History, Hold, Meant, Mode, Once, Reload, Revert, Secret, Shown};
-    use Promise::{Stop, WayBack, Witness};
-    let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret];
+    use Promise::{Forward, Stop, WayBack, Witness};
+    let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret, Forward];
     for promise in [Revert, WayBack, Reload, Witness, Hold, Stop, Meant, Adopt, Mode].into_iter().chain(of_services) {
         assert_eq!(World::rely_on(promise, None), Ok(()), "{promise:?}");
         let noticed = World::rely_on(promise, Some(promise)).map_err(|(noticed, _)| noticed);

@@ -224,6 +224,8 @@ pub(super) struct Connection<'a> {
     /// `None` while it is lost.
     pub(super) leader: Option<&'a Leader>,
     pub(super) broken: Option<Promise>,
+    /// What a server that is behind passes off as the current target.
+    pub(super) stale: Option<Target>,
 }
 
 impl Servers for Connection<'_> {
@@ -265,7 +267,8 @@ impl Servers for Connection<'_> {
     }
 
     async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
-        Ok(self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|timed| timed.target))
+        let current = self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|timed| timed.target);
+        Ok(self.stale.clone().or(current))
     }
 
     async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges> {

@@ -527,7 +527,8 @@ impl World {
             is_cut_off: !node.is_connected,
             only_restores: false,
         };
-        let connection = Connection { leader: node.is_connected.then_some(&self.leader), broken: self.broken };
+        let connection =
+            Connection { leader: node.is_connected.then_some(&self.leader), broken: self.broken, stale: None };
         let values = (self.broken == Some(Promise::Secret)).then(|| node.dir.join("data/secrets"));
         let attempt = || self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now));
         let Some(attempted) = crash::after(killed_at.unwrap_or(usize::MAX), attempt) else {
@@ -634,7 +635,7 @@ impl World {
         }
         let situation =
             Situation { newest: node.newest.clone(), has_waited: true, is_cut_off: false, only_restores: false };
-        let connection = Connection { leader: Some(&self.leader), broken: self.broken };
+        let connection = Connection { leader: Some(&self.leader), broken: self.broken, stale: None };
         self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now)).unwrap();
         let _ = std::fs::remove_file(node.dir.join("dead"));
         node.set_health(ServiceHealth::Healthy);

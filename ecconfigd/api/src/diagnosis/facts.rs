@@ -67,6 +67,8 @@ pub(super) struct NodeFacts {
     pub reports: Vec<NodeReport>,
     pub agent: Agent,
     pub failure: Option<NodeFailure>,
+    /// Of further services that have failed on a node with a part of its target, each with its reason.
+    pub other_failures: Vec<(NodeFailure, String)>,
     /// The daemons that its documents give work.
     pub needs: Vec<String>,
     pub past: Past,
@@ -123,9 +125,18 @@ impl NodeFacts {
         let name = &record.name;
         let reports = parse_reports(&core.reports().of_node(name)?);
         let agent = Agent::new(name, &reports, contacts, OffsetDateTime::now_utc());
+        let failure = agent.failure().map(|failure| core.effects().blame(&record, &agent, failure));
+        let first_service = failure.as_ref().and_then(|failure| failure.service.as_ref());
+        let mut other_failures = Vec::new();
+        for service in agent.failed_services().iter().filter(|service| Some(*service) != first_service) {
+            if let Some((failure, reason)) = agent.failure_of(service) {
+                other_failures.push((core.effects().blame(&record, &agent, failure), reason));
+            }
+        }
         Ok(Self {
             target: core.watches().target(name).ok().map(|target| target.api()),
-            failure: agent.failure().map(|failure| core.effects().blame(&record, &agent, failure)),
+            failure,
+            other_failures,
             agent,
             needs: needs.get(name).cloned().unwrap_or_default(),
             past: Past::read(core, name)?,

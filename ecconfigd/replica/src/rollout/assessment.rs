@@ -57,6 +57,11 @@ impl Observation {
         self
     }
 
+    /// Whether the changed services only wait behind the failure of another service. Call it after `limited_to`.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.health == NodeHealth::Failed && self.held.is_some() && self.failed.is_empty()
+    }
+
     /// Whether the node has failed for what a rollout brings. `was_failing`: it had failed when its ring began.
     fn has_failed_by(&self, rollout: &Rollout, was_failing: bool) -> bool {
         let Some(held) = &self.held else { return !was_failing };
@@ -119,6 +124,8 @@ struct Count {
     pending: usize,
     /// Nodes that prove nothing: they were off or had failed before.
     absent: usize,
+    /// Those of them that had failed before, and still do.
+    still_failing: Vec<NodeName>,
 }
 
 /// `nodes` are those of the subcluster that have an agent. While the servers have just started, none of them is
@@ -154,7 +161,7 @@ pub(super) fn assess(
     // A ring whose nodes are all off says nothing about the revision.
     let is_unproven = counts.iter().all(|count| count.answered == 0) && counts.iter().any(|count| count.absent > 0);
     if is_unproven && !rollout.is_in_last_ring() && is_late {
-        return Verdict::Stop(Halt::because(format!("no node of the ring {} has answered", ring.name)));
+        return Verdict::Stop(counts[newest].without_proof(ring));
     }
     let is_unproven = is_unproven && !rollout.is_in_last_ring();
     if is_unproven || counts[newest].pending > 0 || matches!(rollout.phase, Phase::Paused { .. }) {
@@ -208,7 +215,11 @@ impl Count {
         match node.health {
             NodeHealth::Manual => {}
             NodeHealth::Healthy => self.answered += 1,
-            NodeHealth::Failed if !node.has_failed_by(rollout, was_failing) => self.absent += 1,
+            NodeHealth::Failed if node.is_blocked() => self.answered += 1,
+            NodeHealth::Failed if !node.has_failed_by(rollout, was_failing) => {
+                self.absent += 1;
+                self.still_failing.push(name.clone());
+            }
             NodeHealth::Failed if node.repeats_failure && !is_late => self.pending += 1,
             NodeHealth::Failed => {
                 self.answered += 1;
@@ -227,6 +238,16 @@ impl Count {
             }
             NodeHealth::Pending | NodeHealth::Unknown => self.pending += 1,
         }
+    }
+
+    fn without_proof(&self, ring: &RingRecord) -> Halt {
+        let ring = &ring.name;
+        Halt::because(match self.still_failing.first() {
+            Some(node) => {
+                format!("no node of the ring {ring} has accepted it; {node} had failed before, and still does")
+            }
+            None => format!("no node of the ring {ring} has answered"),
+        })
     }
 
     fn halt(&self, ring: &RingRecord) -> Halt {
@@ -337,6 +358,9 @@ mod tests {
         assert!(matches!(verdict(&running, [Healthy, Failed], 5), Verdict::Stop(_)), "it has returned");
         let failing = RingRecord { failing: vec![node("b")], ..ring(&["a", "b"], &[]) };
         assert_eq!(verdict(&rollout(failing), [Healthy, Failed], 5), Verdict::Hold, "it had failed before");
+        let only_failing = rollout(RingRecord { failing: vec![node("a"), node("b")], ..ring(&["a", "b"], &[]) });
+        let why = "no node of the ring r has accepted it; a had failed before, and still does";
+        assert_eq!(verdict(&only_failing, [Failed, Failed], 1000), Verdict::Stop(Halt::because(why.into())));
         let all_off = rollout(ring(&["a", "b"], &["a", "b"]));
         assert_eq!(verdict(&all_off, [Silent, Silent], 5), Verdict::Wait);
         assert!(

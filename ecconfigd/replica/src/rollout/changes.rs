@@ -12,7 +12,7 @@ use repos::Oid;
 
 use super::history::{is_by_cluster, reverted_by};
 use super::trees::{self, Heads, heads_of};
-use super::undoing;
+use super::undoing::{self, has_all_paths};
 use crate::entry::{Head, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
@@ -167,9 +167,4 @@ fn undone_spans(state: &State, view: &View, records: &[RevisionRecord]) -> Resul
         spans.extend(undone.into_iter().chain([revert]).map(|one| (one.revision, span)));
     }
     Ok(spans)
-}
-
-fn has_all_paths(revert: &RevisionRecord, undone: &RevisionRecord) -> bool {
-    let paths: BTreeSet<&String> = revert.paths.iter().collect();
-    undone.paths.iter().all(|path| paths.contains(path))
 }

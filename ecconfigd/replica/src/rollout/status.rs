@@ -23,8 +23,10 @@ pub fn stages(
     revision: u64,
 ) -> Result<BTreeMap<RepoName, SubclusterRollout>> {
     // Once for all: it reads many records after an old revision.
-    let reverted = why_reverted(state, view, repo, revision).map_err(Error::internal)?;
-    let reverted = reverted.map(|why| stop_reasons::expand(state, view, repo, revision, why)).transpose()?;
+    let reverted = match why_reverted(state, view, repo, revision).map_err(Error::internal)? {
+        Some(why) => Some(stop_reasons::expand(state, view, repo, revision, why)?),
+        None => undoing::why_undone(state, view, repo, revision)?,
+    };
     let concerned = view.targets.keys().filter(|name| repo.is_global() || *name == repo);
     let is_special = |name| reverted.is_some() || obstacle(view, name).is_some();
     let shown = concerned.filter(|name| repo.is_global() || is_special(name) || view.rollouts.contains_key(*name));
@@ -66,7 +68,7 @@ fn begins_again(
     Ok(is_behind && !is_owed && undoing::superseded(state, view, stopped)?.is_none())
 }
 
-/// `reverted` says why the cluster has reverted the revision.
+/// `reverted` says why the cluster has reverted the revision, or which user has.
 /// `is_spared`: its rollout has stopped, but that has not reverted it.
 fn status(
     view: &View,

@@ -152,8 +152,14 @@ fn proceed(
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
     let witnesses = witnesses::of(view, name, rollout);
-    match assess(rollout, witnesses, &observed.of(view, name, witnesses), observed.clock_ms, observed.is_early) {
-        Verdict::Wait => Ok(None),
+    let nodes = observed.of(view, name, witnesses);
+    match assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early) {
+        Verdict::Wait => match witnesses {
+            Some(witnesses) if can_replace_blocked_witness(rollout, witnesses, &nodes) => {
+                begin_ring(view, name, record, rollout.clone(), Some(witnesses.clone()), observed)
+            }
+            _ => Ok(None),
+        },
         Verdict::Hold => {
             let held = Rollout { healthy_clock_ms: Some(observed.clock_ms), ..rollout.clone() };
             Ok(Some(vec![set(name, record, held, None)]))
@@ -172,6 +178,22 @@ fn proceed(
             begin_ring(view, name, record, next, witnesses.cloned(), observed)
         }
     }
+}
+
+/// Whether the newest ring has a node that cannot try the change, and would get another one if it began again.
+fn can_replace_blocked_witness(
+    rollout: &Rollout,
+    record: &WitnessRecord,
+    nodes: &BTreeMap<NodeName, Observation>,
+) -> bool {
+    let newest = rollout.active() - 1;
+    let has_blocked_node = nodes.iter().any(|(name, seen)| seen.is_blocked() && rollout.ring_of(name) == newest);
+    if !has_blocked_node || rollout.phase != Phase::Running {
+        return false;
+    }
+    let mut completed = record.clone();
+    witnesses::complete(&mut rollout.clone(), newest, &mut completed, nodes, |_| (false, false));
+    completed.joined != record.joined
 }
 
 impl Observed {

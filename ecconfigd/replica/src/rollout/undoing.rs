@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use cluster_api::Revert;
 use repos::{Change, Draft, MergeMode, Oid, Reader};
 
-use super::history::{is_by_cluster, reverted_after};
+use super::history::{is_by_cluster, reverted_after, reverted_by};
 use crate::entry::{RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
@@ -67,11 +67,42 @@ pub(super) fn superseded(state: &State, view: &View, rollout: &Rollout) -> Resul
             let mut undone = undone_by(state, view, record, floor)?;
             undone.extend(reverting_parts(state, view, record)?.into_iter().flat_map(|(_, undone)| undone));
             if let Some(undone) = undone.into_iter().find(|revision| rollout.brings(repo, *revision)) {
-                return Ok(Some(format!("r{} by {} reverts r{undone} of {repo}", record.revision, record.author)));
+                return Ok(Some(describe(record, undone)));
             }
         }
     }
     Ok(None)
+}
+
+/// Names the user's revert that has undone all of a revision, unless that revert was undone in turn. Blocks.
+pub(super) fn why_undone(state: &State, view: &View, repo: &RepoName, revision: u64) -> Result<Option<String>> {
+    let newest = view.head(repo).map_or(0, |head| head.revision).min(revision.saturating_add(SEARCHED));
+    if revision == 0 || newest <= revision {
+        return Ok(None);
+    }
+    let records = state.revisions(repo, revision, newest)?;
+    let Some((asked, later)) = records.split_first() else { return Ok(None) };
+    // Newest first, so that it is known of each revert whether it still counts.
+    let mut cancelled = BTreeSet::new();
+    for record in later.iter().rev() {
+        if cancelled.contains(&record.revision) || !share_a_path(asked, record) {
+            continue;
+        }
+        if is_by_cluster(view, record) {
+            cancelled.extend(reverted_by(record).into_iter().flat_map(|range| range.after + 1..=range.upto));
+        } else if Revert::is_claimed_by(&record.message) {
+            let undone = undone_by(state, view, record, record.revision.saturating_sub(SEARCHED))?;
+            if undone.contains(&revision) && has_all_paths(record, asked) {
+                return Ok(Some(describe(record, revision)));
+            }
+            cancelled.extend(undone);
+        }
+    }
+    Ok(None)
+}
+
+fn describe(revert: &RevisionRecord, undone: u64) -> String {
+    format!("r{} by {} reverts r{undone} of {}", revert.revision, revert.author, revert.repo)
 }
 
 /// The revisions after `floor` that a revision undoes, oldest first; none if it is no revert. Blocks.
@@ -155,6 +186,12 @@ fn has_results(draft: &Draft, tree: Oid, changes: &[Change]) -> Result<bool, rep
         }
     }
     Ok(!changes.is_empty())
+}
+
+/// A rollback of some paths leaves the others.
+pub(super) fn has_all_paths(revert: &RevisionRecord, undone: &RevisionRecord) -> bool {
+    let paths: BTreeSet<&String> = revert.paths.iter().collect();
+    undone.paths.iter().all(|path| paths.contains(path))
 }
 
 fn share_a_path(one: &RevisionRecord, other: &RevisionRecord) -> bool {

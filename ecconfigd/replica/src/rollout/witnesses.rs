@@ -1,7 +1,8 @@
 //! Witnesses: the nodes whose plans a rollout changes. Only they can show that it works.
 //!
 //! A canary that has its own version of a file, or that is updated by hand, is healthy whatever the change is. So a
-//! ring that has no witness for a changed service gets one from a later ring when it begins.
+//! ring that has no witness for a changed service gets one from a later ring when it begins. It also gets one when the
+//! change turns out to wait behind the failure of another service on its own witnesses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,7 +114,7 @@ pub(super) fn complete(
         let is_waited_for = at == 0 && !nodes.keys().filter(in_ring).any(works);
         let can_testify = |node: &NodeName| works(node) || (is_waited_for && follows(health(node)));
         let must_work = works_later(rollout, at, service, affected, nodes);
-        let is_up = |node: &&NodeName| !(must_work && is_down(nodes, node, service));
+        let is_up = |node: &&NodeName| !(must_work && is_down(nodes, node, service)) && !is_blocked(nodes, node);
         if affected.iter().filter(in_ring).filter(is_up).any(can_testify) {
             continue;
         }
@@ -135,6 +136,11 @@ pub(super) fn complete(
 /// Whether a service is failing on a node, or was left alone there.
 pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
     nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service))
+}
+
+/// Whether what a rollout changes on a node waits behind the failure of another service.
+pub(super) fn is_blocked(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName) -> bool {
+    nodes.get(node).is_some_and(Observation::is_blocked)
 }
 
 /// Whether a ring after `at` has a witness whose service a change could break. One that is down everywhere must not

@@ -1,7 +1,9 @@
 //! For each promise, the shortest story that relies on it.
 
-use super::super::model::Commit;
-use super::super::node::BAD;
+use eccfg_agent_core::Situation;
+
+use super::super::model::{Commit, require};
+use super::super::node::{BAD, Connection};
 use super::{CONFIRM_MS, Checked, Promise, USERS, World, change};
 
 /// Seeds whose worlds have no rings, have rings, and have a canary with its own `a/x`. `w1` is managed in all.
@@ -67,6 +69,7 @@ impl World {
                 self.undo(alice, page)?;
                 self.deliver(1)?;
             }
+            Promise::Forward => self.restart_beside_a_lagging_server()?,
             Promise::Once => {
                 self.put(alice, "a/y", BAD, false);
                 self.deliver(0)?;
@@ -78,6 +81,27 @@ impl World {
             }
         }
         self.deliver(0)
+    }
+
+    /// A node takes a commit that it cannot record, as with a full disk. After a restart it hears the former target.
+    fn restart_beside_a_lagging_server(&mut self) -> Checked {
+        let state_file = self.nodes[0].dir.join("data/state.json");
+        let former_state = std::fs::read(&state_file).unwrap();
+        let former_target = self.nodes[0].newest.clone().unwrap();
+        self.put(USERS[0], "b/x", "new", false);
+        self.deliver(0)?;
+        std::fs::write(&state_file, former_state).unwrap();
+
+        let now = self.now();
+        let node = &mut self.nodes[0];
+        node.restart(&self.client, now, self.broken);
+        let stale = (self.broken == Some(Promise::Forward)).then(|| former_target.target.clone());
+        let connection = Connection { leader: Some(&self.leader), broken: self.broken, stale };
+        let situation =
+            Situation { newest: Some(former_target), has_waited: true, is_cut_off: false, only_restores: false };
+        self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now)).unwrap();
+        let files = node.files();
+        require(files.get("b/x").is_some_and(|text| text == "new"), Promise::Forward, || format!("w0 has {files:?}"))
     }
 
     /// Lets the leader give a node its target, and the node act on it.

@@ -1,6 +1,6 @@
 //! A node's identity, what its programs made of its target, and its services.
 
-use cluster_api::{FailureCause, NodeHealth, NodeReport, ReportState, ServiceHealth};
+use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::NodeKind;
@@ -72,12 +72,12 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
         NodeHealth::Pending => {
             // A newer target mends nothing before the node has accepted it.
             match report.filter(|report| matches!(report.state, ReportState::Failed | ReportState::Refused)) {
-                Some(report) => verdicts.add(failure(node, report, &because(&report.detail))),
+                Some(report) => failures(node, report, &because(&report.detail), verdicts),
                 None => verdicts.defer(name, FAILURES),
             }
             behind(name, AGENT, report.map_or(0, |report| report.serial), &why, verdicts);
         }
-        NodeHealth::Failed => verdicts.found.extend(report.map(|report| failure(node, report, &why))),
+        NodeHealth::Failed => report.into_iter().for_each(|report| failures(node, report, &why, verdicts)),
     }
     services(node, verdicts);
     let edited = node.agent.edited();
@@ -98,9 +98,21 @@ fn unheard(facts: &Facts, node: &NodeFacts, health: NodeHealth, why: &str) -> Fo
     silent.sent_as(AlertEvent::NodeSilent, name, String::new(), &format!("the agent of {name} is not heard"))
 }
 
+/// Adds a finding for each failed service. Services that fail in the same way for one revision share it.
+fn failures(node: &NodeFacts, report: &NodeReport, why: &str, verdicts: &mut Verdicts) {
+    let first = node.failure.clone().unwrap_or_else(|| FailureCause::Other.into());
+    let mut found = vec![refusal(failed_update(node, report, &first, why), node.name(), report)];
+    for (failure, reason) in &node.other_failures {
+        let other = failed_update(node, report, failure, &because(reason)).on(node.name());
+        if found.iter().all(|known| known.id() != other.id()) {
+            found.push(other);
+        }
+    }
+    verdicts.found.extend(found);
+}
+
 /// One finding for as long as the same revision is to blame, whatever is committed behind it.
-fn failure(node: &NodeFacts, report: &NodeReport, why: &str) -> Found {
-    let failure = node.failure.clone().unwrap_or_else(|| FailureCause::Other.into());
+fn failed_update(node: &NodeFacts, report: &NodeReport, failure: &NodeFailure, why: &str) -> Found {
     let kind = match failure.cause {
         FailureCause::Edits => &codes::UPDATE_BLOCKED_BY_EDITS,
         FailureCause::RollbackFailed => &codes::ROLLBACK_FAILED,
@@ -114,12 +126,11 @@ fn failure(node: &NodeFacts, report: &NodeReport, why: &str) -> Found {
     let what = failure.blamed.as_ref().map_or_else(|| "its target".to_owned(), ToString::to_string);
     let mut found = Found::new(kind, format!("agent could not apply {what}{why}"));
     found.own_remedy = Some(sentence(&failure.remedy(node.name())));
-    let found = match (&failure.blamed, &failure.service) {
+    match (&failure.blamed, &failure.service) {
         (Some(blamed), _) => found.about_revision(&blamed.repo, blamed.revision),
         (None, Some(service)) => found.about(service),
         (None, None) => found.about(format!("{AGENT}@{}", report.serial)),
-    };
-    refusal(found, node.name(), report)
+    }
 }
 
 fn sentence(hint: &str) -> String {
