@@ -260,7 +260,7 @@ fn all_operations_work_in_protocol_2() {
 
 /// What a client sends passes through the server without being held in its memory.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn push_of_200_megabytes_takes_little_memory() {
     const FILE_BYTES: usize = 25 << 20;
     let server = Server::start();

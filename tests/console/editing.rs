@@ -15,7 +15,7 @@ struct Author {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn files_are_edited_without_losing_work() {
     in_own_network(|| {
         let (cluster, browser) = (Cluster::start(), Browser::start());

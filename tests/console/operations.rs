@@ -13,7 +13,7 @@ struct Tour {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn operations_by_keyboard_on_a_cluster() {
     in_own_network(|| {
         let tour = Tour { cluster: Cluster::start(), browser: Browser::start() };

@@ -22,13 +22,13 @@ fn ten_thousand_routes_fail_over_without_lease_expiry() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn ten_thousand_spread_addresses_fail_over_without_lease_expiry() {
     fails_over(PATIENT, "spread", MAX_ADDRESSES, v4_address);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn thousands_of_ipv6_addresses_fail_over_without_lease_expiry() {
     // All have the same last 24 bits, as docs/reference/duravip.md recommends: one multicast group to join.
     fails_over(PATIENT, "auto", MAX_IPV6_ADDRESSES, |number| IpAddr::from([0xFD77, 0, 0, 0, 1, number as u16, 1, 1]));

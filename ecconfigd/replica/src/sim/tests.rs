@@ -12,7 +12,7 @@ use super::plan::Plan;
 use super::progress;
 use super::run::{Report, run};
 
-/// The number of seeds of one test of the system tier. Four tests share the work, so that several cores are used.
+/// The number of seeds of one long test. Four tests share the work, so that several cores are used.
 const SEEDS: u64 = 500;
 
 fn describe(report: &Report) -> String {
@@ -62,7 +62,7 @@ fn first_seeds_pass() {
     }
 }
 
-/// Other seeds than those of the system tier.
+/// Other seeds than those of the four tests below.
 #[test]
 #[ignore = "release tier"]
 fn further_seeds_pass() {
@@ -78,19 +78,19 @@ fn seeds_0() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn seeds_1() {
     seeds(1);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn seeds_2() {
     seeds(2);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn seeds_3() {
     seeds(3);
 }
@@ -176,7 +176,7 @@ fn with_a_bug(seed: u64, mutant: Mutant) -> Plan {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn every_mutant_is_caught() {
     let only = std::env::var("ECC_SIM_MUTANT").ok();
     for mutant in Mutant::ALL {
