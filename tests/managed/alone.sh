@@ -185,6 +185,18 @@ reverted_revision_is_never_healthy() {
   fails eccfg wait "$good" | has "reverts $good of default"
   revert "$(revision)"
   eccfg wait "$good"
+
+  # A push brings the revert among other commits.
+  put default/mail/conf two --wait
+  good=$(revision)
+  export GIT_SSL_CAINFO=$ECCFG_CA GIT_{AUTHOR,COMMITTER}_{NAME,EMAIL}=dev
+  eccfg user add pusher --role admin --password-stdin <<< a-long-password
+  git clone "https://pusher:a-long-password@$LISTEN/default.git" clone
+  git -C clone revert --no-edit HEAD
+  echo more > clone/default/web/conf
+  git -C clone commit --all -m More
+  git -C clone push
+  fails eccfg wait "$good" | has "reverts $good of default"
 }
 
 each_failed_service_has_its_remedy() {

@@ -6,7 +6,7 @@ use cluster_api::NodeHealth;
 use cluster_api::report::HeldService;
 use cluster_api::units::HumanDuration;
 
-use super::witnesses::{follows, is_down, works_later};
+use super::witnesses::{follows, is_blocked, is_down, works_later};
 use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Failed nodes that a reason names.
@@ -200,8 +200,9 @@ fn unproven_service<'a>(
         };
         let following = || affected.iter().filter(|node| follows(health(node)));
         let in_ring = || following().filter(|node| rollout.ring_of(node) == newest);
+        let loads_later = |node: &NodeName| rollout.ring_of(node) > newest && !is_blocked(nodes, node);
         // A ring has no witness only if it could get none.
-        in_ring().next().is_some() && following().any(|node| rollout.ring_of(node) > newest) && !in_ring().any(proves)
+        in_ring().next().is_some() && following().any(loads_later) && !in_ring().any(proves)
     });
     unproven.map(|(service, _)| service)
 }
@@ -384,6 +385,20 @@ mod tests {
         assert!(
             matches!(verdict([Healthy, Failed, Healthy], 1000), Verdict::Stop(why) if why.whole.ends_with("of web"))
         );
+    }
+
+    #[test]
+    fn change_that_is_blocked_everywhere_passes() {
+        let running = rollout(ring(&["a"], &[]));
+        let services = BTreeMap::from([("app".to_owned(), [node("a"), node("c")].into())]);
+        let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let blocked = Observation { held: Some(BTreeMap::new()), ..Observation::new(NodeHealth::Failed) };
+        for (later, expected) in
+            [(blocked.clone(), Verdict::Hold), (Observation::new(NodeHealth::Healthy), Verdict::Wait)]
+        {
+            let nodes = BTreeMap::from([(node("a"), blocked.clone()), (node("c"), later)]);
+            assert_eq!(assess(&running, Some(&witnesses), &nodes, 5, false), expected);
+        }
     }
 
     #[test]

@@ -152,13 +152,10 @@ fn proceed(
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
     let witnesses = witnesses::of(view, name, rollout);
-    let nodes = observed.of(view, name, witnesses);
-    match assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early) {
+    match assess(rollout, witnesses, &observed.of(view, name, witnesses), observed.clock_ms, observed.is_early) {
         Verdict::Wait => match witnesses {
-            Some(witnesses) if can_replace_blocked_witness(rollout, witnesses, &nodes) => {
-                begin_ring(view, name, record, rollout.clone(), Some(witnesses.clone()), observed)
-            }
-            _ => Ok(None),
+            Some(witnesses) => replace_blocked_witnesses(view, name, record, rollout, witnesses, observed),
+            None => Ok(None),
         },
         Verdict::Hold => {
             let held = Rollout { healthy_clock_ms: Some(observed.clock_ms), ..rollout.clone() };
@@ -180,20 +177,42 @@ fn proceed(
     }
 }
 
-/// Whether the newest ring has a node that cannot try the change, and would get another one if it began again.
-fn can_replace_blocked_witness(
+/// Gives the newest ring further witnesses, if one of its nodes cannot try the change. The failures that the ring has had
+/// go on counting.
+fn replace_blocked_witnesses(
+    view: &View,
+    name: &RepoName,
+    record: &RolloutRecord,
     rollout: &Rollout,
-    record: &WitnessRecord,
-    nodes: &BTreeMap<NodeName, Observation>,
-) -> bool {
+    known: &WitnessRecord,
+    observed: &Observed,
+) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
-    let has_blocked_node = nodes.iter().any(|(name, seen)| seen.is_blocked() && rollout.ring_of(name) == newest);
+    let nodes = observed.of(view, name, Some(known));
+    let has_blocked_node = nodes.iter().any(|(node, seen)| seen.is_blocked() && rollout.ring_of(node) == newest);
     if !has_blocked_node || rollout.phase != Phase::Running {
-        return false;
+        return Ok(None);
     }
-    let mut completed = record.clone();
-    witnesses::complete(&mut rollout.clone(), newest, &mut completed, nodes, |_| (false, false));
-    completed.joined != record.joined
+    let mut rollout = rollout.clone();
+    let mut completed = known.clone();
+    let cluster = trees::cluster_at(view, &rollout.from)?;
+    witnesses::complete(&mut rollout, newest, &mut completed, &nodes, |node| {
+        witnesses::importance(view, &cluster, node)
+    });
+    if completed == *known {
+        return Ok(None);
+    }
+
+    let failing = &mut rollout.rings[newest].failing;
+    for joined in &completed.joined[known.joined.len()..] {
+        if nodes[&joined.node].health == NodeHealth::Failed {
+            failing.push(joined.node.clone());
+        }
+    }
+    failing.sort();
+    rollout.ring_clock_ms = observed.clock_ms;
+    rollout.healthy_clock_ms = None;
+    Ok(Some(vec![set(name, record, rollout, None), Op::SetWitnesses { subcluster: name.clone(), record: completed }]))
 }
 
 impl Observed {

@@ -90,13 +90,17 @@ pub(super) fn why_undone(state: &State, view: &View, repo: &RepoName, revision: 
         }
         if is_by_cluster(view, record) {
             cancelled.extend(reverted_by(record).into_iter().flat_map(|range| range.after + 1..=range.upto));
-        } else if Revert::is_claimed_by(&record.message) {
-            let undone = undone_by(state, view, record, record.revision.saturating_sub(SEARCHED))?;
-            if undone.contains(&revision) && has_all_paths(record, asked) {
-                return Ok(Some(describe(record, revision)));
-            }
-            cancelled.extend(undone);
+            continue;
         }
+        let mut undone = Vec::new();
+        if Revert::is_claimed_by(&record.message) {
+            undone = undone_by(state, view, record, record.revision.saturating_sub(SEARCHED))?;
+        }
+        undone.extend(reverting_parts(state, view, record)?.into_iter().flat_map(|(_, undone)| undone));
+        if undone.contains(&revision) && has_all_paths(record, asked) {
+            return Ok(Some(describe(record, revision)));
+        }
+        cancelled.extend(undone);
     }
     Ok(None)
 }

@@ -77,7 +77,11 @@ fn agent(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
             }
             behind(name, AGENT, report.map_or(0, |report| report.serial), &why, verdicts);
         }
-        NodeHealth::Failed => report.into_iter().for_each(|report| failures(node, report, &why, verdicts)),
+        NodeHealth::Failed => {
+            if let Some(report) = report {
+                failures(node, report, &why, verdicts);
+            }
+        }
     }
     services(node, verdicts);
     let edited = node.agent.edited();
