@@ -48,8 +48,10 @@ pub fn check_whole(
     // A submodule is among the violations.
     let blobs = files.iter().filter(|file| file.mode.is_blob());
     let changes = blobs.map(|file| Change { path: file.path.clone(), kind: kind_of(file) }).collect();
-    let mut directory = Directory { root, subcluster, committed, changes, ignored: Vec::new() };
-    directory.find_ignored()?;
+    let mut directory = Directory { root, subcluster, committed, changes, sent: None };
+    if let Ok(wc) = WorkingCopy::open(root) {
+        directory.limit_to_commit(&wc)?;
+    }
     let mut report = match nodes {
         Some(reported) => directory.check(&reported.nodes, reported.cluster_version)?,
         None => directory.check_without_server()?,
@@ -87,42 +89,38 @@ struct Directory<'a> {
     subcluster: &'a str,
     committed: Committed<'a>,
     changes: Vec<Change>,
-    /// The files that no commit would have. A template must not find them either.
-    ignored: Vec<String>,
+    /// In a working copy, the files that a commit would have. A template must not find others.
+    sent: Option<BTreeSet<String>>,
 }
 
 impl Directory<'_> {
-    /// Sorts the files that git ignores. One that is committed all the same is checked like any other.
-    fn find_ignored(&mut self) -> Result<(), CommandError> {
+    /// Leaves out the files that git ignores. One that is committed all the same is checked like any other.
+    fn limit_to_commit(&mut self, wc: &WorkingCopy) -> Result<(), CommandError> {
         let checkout = Checkout::new(self.root);
-        let unignored: BTreeSet<Vec<u8>> = self.changes.iter().map(|change| change.path.clone()).collect();
-        let committed = match self.committed {
-            Committed::AsIn(wc) => Some(CommittedFiles::open(wc)?),
-            Committed::Nothing | Committed::Everything => None,
-        };
-        for path in checkout.list("").map_err(unreadable)? {
-            if unignored.contains(path.as_bytes()) {
-                continue;
-            }
-            if committed.as_ref().map(|files| files.kind(&path)).transpose().map_err(unreadable)?.flatten().is_none() {
-                self.ignored.push(path);
+        let mut sent: BTreeSet<String> =
+            self.changes.iter().filter_map(|change| String::from_utf8(change.path.clone()).ok()).collect();
+        for path in CommittedFiles::open(wc)?.list("").map_err(unreadable)? {
+            if sent.contains(&path) {
                 continue;
             }
             let kind = match checkout.kind(&path).map_err(unreadable)? {
                 Some(FileKind::Link(_)) => ChangeKind::Symlink,
-                _ => ChangeKind::File { size: None },
+                Some(FileKind::File { .. }) => ChangeKind::File { size: None },
+                None => continue,
             };
-            self.changes.push(Change { path: path.into_bytes(), kind });
+            self.changes.push(Change { path: path.clone().into_bytes(), kind });
+            sent.insert(path);
         }
+        self.sent = Some(sent);
         Ok(())
     }
 
-    fn files(&self) -> impl Files + '_ {
-        Overlay::new(
-            crate::plain_tree::open(self.root),
-            MemoryFiles::default(),
-            self.ignored.iter().map(String::as_str),
-        )
+    fn files(&self) -> Box<dyn Files + '_> {
+        let all = crate::plain_tree::open(self.root);
+        match &self.sent {
+            Some(sent) => Box::new(Overlay::new(MemoryFiles::default(), all, sent.iter().map(String::as_str))),
+            None => Box::new(all),
+        }
     }
 
     /// Without a server, the mistakes of templates are notes.
@@ -134,12 +132,13 @@ impl Directory<'_> {
         }
         let files = self.files();
         let mut notes = Vec::new();
-        let assumed = node_specs::assumed(&files, self.subcluster).unwrap_or_default();
+        let assumed = node_specs::assumed(&*files, self.subcluster).unwrap_or_default();
         if assumed.iter().any(|node| !node.declarations.is_empty()) {
             notes = self.run_gate(&assumed, version, self.changes.clone())?.findings;
         }
-        for finding in gate::unparsable_templates(&files).map_err(unreadable)? {
-            if !notes.iter().any(|note| note.file == finding.file) {
+        let unignored: BTreeSet<&[u8]> = self.changes.iter().map(|change| change.path.as_slice()).collect();
+        for finding in gate::unparsable_templates(&*files).map_err(unreadable)? {
+            if unignored.contains(finding.file.as_bytes()) && !notes.iter().any(|note| note.file == finding.file) {
                 notes.push(finding);
             }
         }
@@ -165,7 +164,7 @@ impl Directory<'_> {
         let mut report = self.run_gate(nodes, version, changes)?;
         if report.is_pass() {
             let comparison =
-                Comparison { subcluster: self.subcluster, nodes, before: &*before, after: &files, changed: &changed };
+                Comparison { subcluster: self.subcluster, nodes, before: &*before, after: &*files, changed: &changed };
             let deadline = Instant::now() + GateLimits::default().render_time;
             report.findings = secrets::ungranted(comparison, deadline).map_err(unreadable)?;
         }
@@ -176,12 +175,12 @@ impl Directory<'_> {
         Ok(match self.committed {
             Committed::Nothing => Box::new(MemoryFiles::default()),
             Committed::AsIn(wc) => Box::new(CommittedFiles::open(wc)?),
-            Committed::Everything => Box::new(self.files()),
+            Committed::Everything => self.files(),
         })
     }
 
     fn run_gate(&self, nodes: &[NodeSpec], version: u32, changes: Vec<Change>) -> Result<Report, CommandError> {
-        let files = &self.files();
+        let files = &*self.files();
         let before = self.before()?;
         let registered = nodes.iter().map(RegisteredNode::of).collect();
         let tree = Tree { subcluster: self.subcluster, files, before: Some(&*before), changes, nodes: registered };

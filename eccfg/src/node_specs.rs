@@ -13,7 +13,6 @@ use repos::worktree::WorkingCopy;
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::Context;
-use crate::error::CommandError;
 
 /// A command that can do without a server does not wait longer for one.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,13 +56,13 @@ impl Context<'_> {
     }
 
     /// Says what a commit of the local edits does that plans from this working copy cannot show.
-    pub async fn note_blind_spots(
+    pub fn note_blind_spots(
         &mut self,
         wc: &WorkingCopy,
+        edited: &BTreeSet<String>,
         subcluster: &str,
         reported: Option<&Reported>,
-    ) -> Result<(), CommandError> {
-        let edited = crate::trees::edited_paths(wc).await?;
+    ) {
         if !edited.is_empty() && reported.is_some_and(|reported| reported.is_behind) {
             self.ui.note("the servers have newer revisions, which a commit is merged with; `eccfg pull` gets them");
         }
@@ -77,7 +76,6 @@ impl Context<'_> {
                 "the edits of global/ also reach the nodes of {others}, which are left out here; the gate checks them"
             ));
         }
-        Ok(())
     }
 }
 

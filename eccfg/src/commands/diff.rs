@@ -93,7 +93,7 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
         }
         Some(reported) => reported.limitation().into_iter().for_each(|limitation| cx.ui.note(limitation)),
     }
-    cx.note_blind_spots(&wc, &subcluster, reported.as_ref()).await?;
+    cx.note_blind_spots(&wc, &edited, &subcluster, reported.as_ref());
     let has_services = reported.as_ref().is_some_and(|reported| !reported.has_only_directories);
     let (node, binary) = (args.node.clone(), !cx.ui.coloured());
     let nodes = reported.map(|reported| reported.nodes);

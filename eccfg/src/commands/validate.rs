@@ -44,7 +44,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         None => None,
     };
     if let Some(wc) = wc.as_ref().filter(|_| !cx.ui.json()) {
-        cx.note_blind_spots(wc, &subcluster, nodes.as_ref()).await?;
+        cx.note_blind_spots(wc, &crate::trees::edited_paths(wc).await?, &subcluster, nodes.as_ref());
     }
     let lacks_nodes = wc.is_none() && dir.join(".git").exists() && !dir.join("global/cluster.toml").exists();
     let unchecked = match &nodes {

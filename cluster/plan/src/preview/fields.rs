@@ -1,4 +1,5 @@
 //! What previews of a change show beside the contents of files. A field that is added here appears in all of them.
+//! Only files that differ get here, so a field has to follow from the `source` or the `destination` of its file.
 
 use cluster_documents::schema::agent::{self, Install};
 use cluster_documents::services::Metrics;
