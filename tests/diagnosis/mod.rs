@@ -146,6 +146,8 @@ fn a_commit_that_darkens_is_not_healthy() {
         let said = commit("echo 'witness = true' >> global/cluster.toml");
         assert!(said.contains("a running duravip on web refuses the change of witness"), "{said}");
         assert!(said.contains("requires a restart of duravip") && said.contains("status 1"), "{said}");
+        let said = fleet.sh("eccfg wait --repo global 2>&1");
+        assert!(said.contains("warning: duravip on web does not use its configuration"), "{said}");
     });
 }
 

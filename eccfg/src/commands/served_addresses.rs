@@ -126,6 +126,11 @@ impl ServedAddresses {
             match verdict {
                 Verdict::Well if is_late || since.elapsed() >= WELL_FOR => {
                     self.new_warnings(&answers).into_iter().for_each(|warning| ui.warning(warning));
+                    for (node, refusal) in
+                        answers.iter().filter_map(|(node, answer)| Some((node, answer.refusal.as_ref()?)))
+                    {
+                        ui.warning(format!("duravip on {node} does not use its configuration: {refusal}"));
+                    }
                     unserved(&answers).into_iter().for_each(|warning| ui.warning(warning));
                     return Ok(());
                 }

@@ -46,8 +46,8 @@ fn has_new_majority(before: &Cluster, after: &Cluster, subcluster: &str) -> bool
     let former: BTreeSet<&String> = before.members_of(subcluster).map(|node| &node.name).collect();
     let members: BTreeSet<&String> = after.members_of(subcluster).map(|node| &node.name).collect();
     let staying = former.intersection(&members).count();
-    // A single member can only grow by half.
-    let is_second_member = staying == 1 && members.len() == 2 && former.len() == 1;
+    // One of two members can do nothing without the other.
+    let is_second_member = staying == 1 && members.len() == 2 && former.len() <= 2;
     !former.is_empty() && !members.is_empty() && staying * 2 <= members.len() && !is_second_member
 }
 
