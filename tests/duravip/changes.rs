@@ -56,13 +56,18 @@ fn move_says_what_has_moved_where() {
     lab.start_all();
     wait_for_state(&lab, "n1", "safe");
     let said =
-        |command| String::from_utf8(lab.duravip("n3", command).stdout).unwrap().replace("is moving", "has moved");
+        |command: &str| String::from_utf8(lab.duravip("n3", command).stdout).unwrap().replace("is moving", "has moved");
     assert_eq!(
         said("move www to n2"),
         "10.77.1.1 has moved from n1 to n2, and is pinned there\n10.77.1.2 has moved from n1 to n2, and is pinned there\n"
     );
     lab.wait_settled();
     assert!(said("move www to n2").starts_with("10.77.1.1 stays on n2"));
+
+    for node in ["n1", "n3"] {
+        assert!(!said(&format!("drain {node}")).contains("warning"));
+    }
+    assert!(said("drain n2").contains("warning: no other member may own 10.77.1.1"));
 }
 
 #[test]

@@ -301,6 +301,7 @@ fn call_daemon(command: &Command, as_json: bool) -> Result<(), Failure> {
         Command::Metrics => read(reply)?,
         Command::Debug { .. } => print::debugging(read(reply)?),
         Command::Move { .. } => print::moved(&read(reply)?),
+        Command::Drain { .. } => print::drained(&read(reply)?),
         Command::Recover { .. } => print::recovered(&read(reply)?),
         _ => print::done(&read(reply)?),
     };

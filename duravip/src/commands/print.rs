@@ -8,7 +8,7 @@ use cluster_api::daemons::duravip::{
     Overview, Simulation, Status, Vip,
 };
 
-use crate::daemon::status::moved::Moved;
+use crate::daemon::status::moved::{Drained, Moved};
 use crate::daemon::status::recovery::Recovered;
 
 pub fn show(answer: &Overview) -> String {
@@ -106,6 +106,12 @@ pub fn debugging(answer: Debugging) -> String {
 
 pub fn done(answer: &Done) -> String {
     format!("done, in version {}\n", answer.version.as_deref().unwrap_or("?"))
+}
+
+pub fn drained(answer: &Drained) -> String {
+    let warning =
+        |address| format!("warning: no other member may own {address}, so it is not served until `duravip undrain`\n");
+    done(&answer.done) + &answer.unowned.iter().map(warning).collect::<String>()
 }
 
 pub fn moved(answer: &Moved) -> String {

@@ -26,6 +26,7 @@ use super::claimants::{claimants, name_claimant};
 use super::history::History;
 use super::local;
 use super::metrics::Metrics;
+use super::moved::Drained;
 use super::readiness::Readiness;
 use super::symptoms::{self, Onsets};
 use super::troubles::{Troubles, Warning};
@@ -423,10 +424,15 @@ impl ControlService {
             self.inbox.send(Input::AnnounceAll);
         }
         let before = self.snapshot().await?.member;
+        if let AdminCommand::Drain(member) = order {
+            let unowned = self.addresses_only_on(&before, member).await;
+            let done = self.send_order(order).await?;
+            self.follow_drain(&before, member).await?;
+            return Ok(json!(Drained { done, unowned }));
+        }
         let done = self.send_order(order.clone()).await?;
         match order {
             AdminCommand::Move(address, to) => Ok(json!(self.follow_move(&before, address, to, done).await?)),
-            AdminCommand::Drain(member) => self.follow_drain(&before, member).await.map(|()| json!(done)),
             _ => Ok(json!(done)),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::{AddressState, Done, Move, Ownership, Vip};
+use cluster_api::daemons::duravip::{AddressState, Done, Move, Ownership, Simulation, Vip};
 use cluster_daemon::control::Failure;
 use duravip_core::assign::Reason;
 use duravip_core::{Member, MemberId, Placement};
@@ -36,6 +36,17 @@ pub struct Moved {
     pub moves: Vec<Move>,
     /// Whether the new owner has been given the address yet.
     pub arrived: bool,
+}
+
+/// The answer to `drain`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drained {
+    #[serde(flatten)]
+    pub done: Done,
+    /// The addresses that no other member may own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unowned: Vec<String>,
 }
 
 /// Where a command wants addresses, with the name of a member.
@@ -127,6 +138,13 @@ impl ControlService {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns the addresses that a drain would leave without an owner, as far as a leader answers.
+    pub(super) async fn addresses_only_on(&self, before: &Member, drained: MemberId) -> Vec<String> {
+        let query = StatusQuery::Without(name(before, drained));
+        let simulation: Simulation = self.query_leader(before, &query).await.unwrap_or_default();
+        simulation.moves.into_iter().filter(|one| one.to.is_none()).map(|one| one.address).collect()
     }
 
     /// Waits for a drain that the leader has accepted. `before` is this member before the command.
