@@ -31,10 +31,18 @@ pub enum Access {
     Read,
     /// The same for a command that can do without a server: nothing is asked on a terminal.
     Unprompted,
+    /// A user's login that is stored or given. Nothing is asked on a terminal.
+    StoredLogin,
     /// A user's login: the changes are recorded under that name.
     User,
     /// A user's login with the password: a token does not count.
     Password,
+}
+
+impl Access {
+    fn may_prompt(self) -> bool {
+        !matches!(self, Self::Unprompted | Self::StoredLogin)
+    }
 }
 
 /// The user that `ecconfigd init` creates.
@@ -59,7 +67,7 @@ impl Context<'_> {
         let known = known_ca(&settings, wc, identity.as_deref())?;
         let ca_pem = match known.or_else(|| machine::ca_pem(&self.environment)) {
             Some(pem) => pem,
-            None if access == Access::Unprompted => return Err(unknown_ca()),
+            None if !access.may_prompt() => return Err(unknown_ca()),
             None => self.prompt_for_ca(&servers).await?,
         };
         // This machine may be a node of one cluster and have a working copy of another, which does not know
@@ -93,7 +101,7 @@ impl Context<'_> {
         {
             return Ok(credentials);
         }
-        let terminal = self.ui.terminal().filter(|_| access != Access::Unprompted);
+        let terminal = self.ui.terminal().filter(|_| access.may_prompt());
         let Some(terminal) = terminal else { return Ok(Credentials::None) };
         let no_login = |error| CommandError::caused_by("no login was given", error);
         let username = match username {

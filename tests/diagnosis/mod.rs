@@ -131,9 +131,10 @@ fn a_commit_that_darkens_is_not_healthy() {
             let said = commit(&format!("sed -i \"s/{right}/{wrong}/\" default/duravip.toml"));
             assert!(said.contains("192.0.2.100  unowned") && said.contains("status 1"), "{said}");
             assert!(!said.contains("is healthy on"), "{said}");
-            let said = fleet.sh("eccfg wait 2>&1");
-            assert!(said.contains("warning: the virtual address 192.0.2.100 is not served now"), "{said}");
+            let said = fleet.sh("eccfg wait 2>&1 || echo status $?");
+            assert!(said.contains("192.0.2.100  unowned") && said.contains("status 1"), "{said}");
             let said = commit("echo >> default/duravip.toml");
+            assert!(said.contains("warning: the virtual address 192.0.2.100 is not served now"), "{said}");
             assert!(is_healthy(&said), "this commit has taken nothing: {said}");
             commit(&format!("sed -i \"s/{wrong}/{right}/\" default/duravip.toml"));
         }

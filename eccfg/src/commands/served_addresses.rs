@@ -4,24 +4,27 @@
 //! seconds to fail. So the members are asked when the command begins, and after the commit has arrived until their answers
 //! are stable.
 //!
-//! Only what has changed meanwhile is a failure. An address that was not served before gets a warning.
+//! For a commit, only what has changed meanwhile is a failure, and an address that was not served before gets a warning.
+//! `eccfg wait` may begin when the damage is done, so after a change of `duravip.toml` every address has to be served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_api::daemons::duravip::{AddressState, Overview, Vip};
-use cluster_api::{ClientError, CommandEvent, CommandRequest, NodeHealth, RevisionSpec, Rollout};
+use cluster_api::{ClientError, CommandEvent, CommandRequest, DiffEntry, NodeHealth, Rollout};
 use cluster_daemon::client::Incoming;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::commit::Request;
+use super::wait::has_rings_to_come;
 use crate::client::ConfigClient;
 use crate::error::CommandError;
 use crate::output::Ui;
 
 /// The blank keeps the command out of the servers' log and list, like those of the console's pages.
 const SHOW: &str = " duravip show";
+const ADDRESSES_FILE: &str = "duravip.toml";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For how long all has to be well. A daemon without inotify reads new files every two seconds.
@@ -54,6 +57,8 @@ pub(super) struct ServedAddresses {
     before: Answers,
     /// Why the members could not be asked.
     obstacle: Option<String>,
+    /// `before` may show the effect of the commit already, so it excuses nothing.
+    is_strict: bool,
 }
 
 /// What a commit has done to the members at one moment, with a line for each cause.
@@ -78,14 +83,17 @@ impl ServedAddresses {
     }
 
     /// The same for a revision that has been committed, and that the members may have already.
-    pub(super) async fn during(repo: &str, revision: &RevisionSpec, client: &ConfigClient) -> Self {
+    pub(super) async fn during(repo: &str, changes: &[DiffEntry], client: &ConfigClient) -> Self {
         let mut served = Self::default();
-        // An account may wait for a revision that it cannot read.
-        let changes = client.commit(repo, revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
         if changes.iter().any(|change| is_read_by_duravip(&change.path)) {
+            served.is_strict = changes.iter().any(|change| file_name(&change.path) == ADDRESSES_FILE);
             served.add_repo(repo, client).await;
         }
         served
+    }
+
+    pub(super) fn could_ask(&self) -> bool {
+        self.obstacle.is_none()
     }
 
     async fn add_repo(&mut self, repo: &str, client: &ConfigClient) {
@@ -112,6 +120,12 @@ impl ServedAddresses {
         if self.before.is_empty() || !nodes.all(|node| matches!(node.state, NodeHealth::Healthy | NodeHealth::Manual)) {
             return Ok(());
         }
+        let has_commit = |member: &String| rollouts.iter().any(|rollout| rollout.nodes.contains_key(member));
+        if rollouts.iter().any(has_rings_to_come) && !self.before.keys().all(has_commit) {
+            ui.warning(
+                "members of DuraVIP get the change in a later ring; `eccfg wait --all-rings` checks the addresses",
+            );
+        }
         let mut last = None;
         let mut since = Instant::now();
         loop {
@@ -136,7 +150,7 @@ impl ServedAddresses {
                 }
                 Verdict::Lost(lines) if is_late || since.elapsed() >= LOST_FOR => {
                     let hint = "`duravip explain ADDRESS` on a member says why; `eccfg revert` undoes the commit";
-                    return Err(failure("virtual addresses are no longer safe", lines, hint));
+                    return Err(failure("virtual addresses are not served", lines, hint));
                 }
                 Verdict::Refused(lines) => {
                     let hint = "do what the message says, or undo the commit with `eccfg revert`";
@@ -172,7 +186,7 @@ impl ServedAddresses {
         let mut lost = Vec::new();
         let members = || answers.iter().filter(|(_, answer)| !answer.is_deleted);
         for (node, answer) in members() {
-            let former = self.before.get(node).and_then(|before| before.refusal.as_ref());
+            let former = self.before.get(node).filter(|_| !self.is_strict).and_then(|before| before.refusal.as_ref());
             if let Some(refusal) = answer.refusal.as_ref().filter(|refusal| Some(*refusal) != former) {
                 refused.push(format!("{node}  {refusal}"));
             }
@@ -180,7 +194,8 @@ impl ServedAddresses {
         }
 
         // A member that does not hear the leader knows no state, so the best answer counts.
-        let mut missing = &served(self.before.values()) - &served(members().map(|(_, answer)| answer));
+        let expected = if self.is_strict { addresses(answers.values()) } else { served(self.before.values()) };
+        let mut missing = &expected - &served(members().map(|(_, answer)| answer));
         let mut vips: Vec<&Vip> = members().flat_map(|(_, answer)| &answer.overview.ownership.vips).collect();
         vips.sort_by_key(|vip| vip.state == AddressState::Unknown);
         for vip in vips.into_iter().filter(|vip| missing.remove(vip.address.as_str())) {
@@ -201,15 +216,21 @@ impl ServedAddresses {
 }
 
 fn is_read_by_duravip(path: &str) -> bool {
-    matches!(path.rsplit('/').next(), Some("duravip.toml" | "cluster.toml"))
+    matches!(file_name(path), ADDRESSES_FILE | "cluster.toml")
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
+fn addresses<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
+    answers.flat_map(|answer| &answer.overview.ownership.vips).map(|vip| vip.address.as_str()).collect()
 }
 
 /// Names the addresses that no member serves, if there are any.
 fn unserved(answers: &Answers) -> Option<String> {
     let members = || answers.values().filter(|answer| !answer.is_deleted);
-    let all: BTreeSet<&str> =
-        members().flat_map(|answer| &answer.overview.ownership.vips).map(|vip| vip.address.as_str()).collect();
-    let missing = &all - &served(members());
+    let missing = &addresses(members()) - &served(members());
     let first = missing.first()?;
     let others = if missing.len() > 1 { format!(", like {} more", missing.len() - 1) } else { String::new() };
     Some(format!(

@@ -70,7 +70,7 @@ impl Until {
 }
 
 /// Whether further nodes are going to get the revision, unless an operator or a failure prevents it.
-fn has_rings_to_come(rollout: &Rollout) -> bool {
+pub(super) fn has_rings_to_come(rollout: &Rollout) -> bool {
     rollout.subclusters.iter().any(|stage| match stage.state {
         RolloutStage::Running | RolloutStage::Paused => stage.rings.iter().any(|ring| !ring.reached),
         RolloutStage::Waiting => !stage.blocked,
@@ -88,13 +88,26 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         Some(revision) => revision,
         None => RevisionSpec::Number(client.head(&repo).await?.revision),
     };
-    let served = ServedAddresses::during(&repo, &revision, &client).await;
+    // An account may wait for a revision that it cannot read.
+    let changes = client.commit(&repo, &revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
+    let mut served = ServedAddresses::during(&repo, &changes, &client).await;
+    // This machine's node may not ask DuraVIP, but the login of its root may.
+    let mut login = None;
+    if !served.could_ask()
+        && let Ok(user) = cx.connect(wc.as_ref(), Access::StoredLogin).await
+    {
+        let as_user = ServedAddresses::during(&repo, &changes, &user).await;
+        if as_user.could_ask() {
+            served = as_user;
+            login = Some(user);
+        }
+    }
     let rollout = until_done(&client, &repo, &revision, until, cx).await?;
     if cx.ui.json() {
         cx.ui.json_document(&rollout)?;
     }
     let rollouts = [rollout];
-    served.verify(&rollouts, &client, until.deadline, cx.ui).await?;
+    served.verify(&rollouts, login.as_ref().unwrap_or(&client), until.deadline, cx.ui).await?;
     conclude(&rollouts, args.all_rings, cx)?;
     Ok(0)
 }
