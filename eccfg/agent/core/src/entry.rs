@@ -19,7 +19,7 @@ pub struct Entry {
     pub(crate) partial: Option<Plans>,
     /// Those that it affects or removes.
     pub(crate) services: Vec<String>,
-    /// Those of them that were not failing before.
+    /// Those of them, and of the services that come after them, that were not failing before.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) worked: Vec<String>,
     /// Those of them that have passed `verify`. Absent in the entries of released agents.

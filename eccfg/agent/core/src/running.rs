@@ -172,7 +172,8 @@ impl Running {
         let affected = &self.planned.affected;
         if let Some(mut entry) = self.entry.take() {
             entry.services = affected.iter().map(|service| service.name.clone()).collect();
-            entry.worked = entry.services.iter().filter(|name| seen.working.contains(*name)).cloned().collect();
+            let exposed = entry.services.iter().chain(&self.planned.dependants);
+            entry.worked = exposed.filter(|name| seen.working.contains(*name)).cloned().collect();
             entry.services.extend(self.planned.removed.iter().cloned());
             entry.needs_tree = self.planned.needs_tree;
             ledger.way_back.add(entry);

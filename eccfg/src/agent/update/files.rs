@@ -101,11 +101,25 @@ impl Effects {
         removed.retain(|name| self.managed.services.0.iter().all(|service| service.name != *name));
         Ok(Event::Planned(core::Planned {
             affected,
+            dependants: self.dependants(),
             removed,
             has_journal: self.work.planned.preview.is_some(),
             needs_tree: self.managed.is_redeclared || !reads.is_empty() || changed.iter().any(|path| is_document(path)),
             problem,
         }))
+    }
+
+    /// Returns the unaffected services that come after an affected one.
+    fn dependants(&self) -> Vec<String> {
+        let mut reached: BTreeSet<&String> = self.work.affected.iter().map(|service| &service.name).collect();
+        let mut dependants = Vec::new();
+        // Each service is listed after those that it names.
+        for service in &self.managed.services.0 {
+            if service.after.iter().any(|earlier| reached.contains(earlier)) && reached.insert(&service.name) {
+                dependants.push(service.name.clone());
+            }
+        }
+        dependants
     }
 
     /// A refusal may come from a server that has a newer target, so only its repetition fails the service.
