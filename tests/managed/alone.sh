@@ -174,6 +174,46 @@ blocked_canary_is_replaced_as_a_witness() {
   eventually 'has two < c/app/conf'
 }
 
+canary_that_had_failed_is_no_witness() {
+  web_and_mail
+  put b/services.toml "$(service web b)\n$(service mail b)"
+  node b --managed
+  echo 'by hand' > a/web/conf
+  fails put default/web/conf two --wait
+  put .rollout.toml "[[ring]]\nnodes = ['a']" --wait
+  put default/web/conf three
+  eventually 'has three < b/web/conf'
+  eventually "eccfg rollout | has 'change of web, so b joins it'"
+  eccfg log --repo default --limit 1 | has 'Change default/web/conf'
+}
+
+unproven_service_loses_only_its_commits() {
+  web_and_mail
+  put b/services.toml "$(service web b)\n$(service mail b)"
+  node b --managed
+  fails put default/web/conf BAD --wait
+  put .rollout.toml "[[ring]]\nnodes = ['a']\nhold = '1h'\ntimeout = '10s'" --wait
+  put default/mail/conf two --wait
+  # These two wait, and form the next rollout.
+  put default/web/conf 'BAD again'
+  put default/mail/more kept
+  eccfg rollout promote
+  eventually "eccfg rollout | has 'has accepted the change of web'"
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eccfg bootstrap --clustername default --wc me
+  cat me/default/{web/conf,mail/more} | xargs | has 'BAD kept'
+}
+
+canary_keeps_its_dependants_healthy() {
+  web_and_mail "$(service app a)\nafter = ['web']\nhealth = ['sh', '-c', '! grep -q deadly $D/a/web/conf']\nhealth_interval = '50ms'"
+  canary 1h
+  eventually "eccfg service list --node a | grep ^app | has healthy"
+  put default/web/conf deadly
+  eventually "eccfg rollout | has 'health of app failed'"
+  eventually 'has one < a/web/conf'
+  has one < b/web/conf
+}
+
 reverted_revision_is_never_healthy() {
   web_and_mail
   fails put default/web/conf BAD --wait

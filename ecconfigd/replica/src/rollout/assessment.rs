@@ -57,7 +57,8 @@ impl Observation {
         self
     }
 
-    /// Whether the changed services only wait behind the failure of another service. Call it after `limited_to`.
+    /// Whether the changed services are held back only by failures that the rollout has not caused. Call it after
+    /// `limited_to`.
     pub(super) fn is_blocked(&self) -> bool {
         self.health == NodeHealth::Failed && self.held.is_some() && self.failed.is_empty()
     }
@@ -70,6 +71,18 @@ impl Observation {
             rollout.from.iter().all(|(repo, head)| runs(repo.as_str()) >= head.revision)
         };
         self.failed.iter().filter_map(|name| held.get(name)).any(|service| !was_failing || ran_all_before(service))
+    }
+}
+
+/// Clears the failures that nodes of the active rings had before, and still have with a part of the rollout's target. Such a
+/// node is [blocked](Observation::is_blocked): it can say nothing about the change.
+pub(super) fn discount_earlier_failures(rollout: &Rollout, nodes: &mut BTreeMap<NodeName, Observation>) {
+    for (name, node) in nodes.iter_mut().filter(|(_, node)| node.held.is_some()) {
+        let at = rollout.ring_of(name);
+        let was_failing = rollout.rings[at].failing.binary_search(name).is_ok();
+        if at < rollout.active() && !node.has_failed_by(rollout, was_failing) {
+            node.failed.clear();
+        }
     }
 }
 
@@ -87,6 +100,17 @@ impl Halt {
     /// A stop for which no node is to blame.
     pub(super) fn because(why: String) -> Self {
         Self { whole: why.clone(), summary: why, failed: Vec::new() }
+    }
+
+    /// A stop for the commits that change one service on a witness.
+    fn unproven(ring: &RingRecord, service: &str, witness: &NodeName) -> Self {
+        let shown = cluster_api::text::printable(service);
+        let why = format!("no node of the ring {} has accepted the change of {shown}", ring.name);
+        let services = BTreeSet::from([service.to_owned()]);
+        Self {
+            failed: vec![FailedNode { services, ..FailedNode::without_service(witness, why.clone()) }],
+            ..Self::because(why)
+        }
     }
 }
 
@@ -168,11 +192,7 @@ pub(super) fn assess(
         return Verdict::Wait;
     }
     match witnesses.and_then(|witnesses| unproven_service(rollout, witnesses, nodes)) {
-        Some(service) if is_late => {
-            let service = cluster_api::text::printable(service);
-            let why = format!("no node of the ring {} has accepted the change of {service}", ring.name);
-            return Verdict::Stop(Halt::because(why));
-        }
+        Some((service, witness)) if is_late => return Verdict::Stop(Halt::unproven(ring, service, witness)),
         Some(_) => return Verdict::Wait,
         None => {}
     }
@@ -184,12 +204,13 @@ pub(super) fn assess(
     }
 }
 
-/// A service that later rings are going to load, and that no witness of the newest ring has accepted.
+/// A service that later rings are going to load, and that no witness of the newest ring has accepted, with the first of
+/// these witnesses.
 fn unproven_service<'a>(
     rollout: &Rollout,
     witnesses: &'a WitnessRecord,
     nodes: &BTreeMap<NodeName, Observation>,
-) -> Option<&'a String> {
+) -> Option<(&'a String, &'a NodeName)> {
     let newest = rollout.active() - 1;
     let health = |node: &NodeName| nodes.get(node).map(|seen| seen.health);
     let mut services = witnesses.services.iter();
@@ -204,7 +225,8 @@ fn unproven_service<'a>(
         // A ring has no witness only if it could get none.
         in_ring().next().is_some() && following().any(loads_later) && !in_ring().any(proves)
     });
-    unproven.map(|(service, _)| service)
+    let (service, affected) = unproven?;
+    Some((service, affected.iter().find(|node| rollout.ring_of(node) == newest)?))
 }
 
 impl Count {

@@ -8,7 +8,7 @@ use cluster_api::version::Feature;
 use cluster_documents::schema::rollout_policy;
 use repos::{Change, Mode};
 
-use super::assessment::{Observation, Verdict, assess};
+use super::assessment::{Observation, Verdict, assess, discount_earlier_failures};
 use super::history::open_changes;
 use super::revert::{self, Prepared};
 use super::stopping::{stop, stopped, widen};
@@ -152,9 +152,13 @@ fn proceed(
     observed: &Observed,
 ) -> Result<Option<Vec<Op>>> {
     let witnesses = witnesses::of(view, name, rollout);
-    match assess(rollout, witnesses, &observed.of(view, name, witnesses), observed.clock_ms, observed.is_early) {
+    let mut nodes = observed.of(view, name, witnesses);
+    discount_earlier_failures(rollout, &mut nodes);
+    match assess(rollout, witnesses, &nodes, observed.clock_ms, observed.is_early) {
         Verdict::Wait => match witnesses {
-            Some(witnesses) => replace_blocked_witnesses(view, name, record, rollout, witnesses, observed),
+            Some(witnesses) => {
+                replace_blocked_witnesses(view, name, record, rollout, witnesses, nodes, observed.clock_ms)
+            }
             None => Ok(None),
         },
         Verdict::Hold => {
@@ -185,14 +189,16 @@ fn replace_blocked_witnesses(
     record: &RolloutRecord,
     rollout: &Rollout,
     known: &WitnessRecord,
-    observed: &Observed,
+    mut nodes: BTreeMap<NodeName, Observation>,
+    clock_ms: u64,
 ) -> Result<Option<Vec<Op>>> {
     let newest = rollout.active() - 1;
-    let nodes = observed.of(view, name, Some(known));
     let has_blocked_node = nodes.iter().any(|(node, seen)| seen.is_blocked() && rollout.ring_of(node) == newest);
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }
+    // A change that mends nothing must not be tried on every node that has failed.
+    nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
     let mut rollout = rollout.clone();
     let mut completed = known.clone();
     let cluster = trees::cluster_at(view, &rollout.from)?;
@@ -202,15 +208,7 @@ fn replace_blocked_witnesses(
     if completed == *known {
         return Ok(None);
     }
-
-    let failing = &mut rollout.rings[newest].failing;
-    for joined in &completed.joined[known.joined.len()..] {
-        if nodes[&joined.node].health == NodeHealth::Failed {
-            failing.push(joined.node.clone());
-        }
-    }
-    failing.sort();
-    rollout.ring_clock_ms = observed.clock_ms;
+    rollout.ring_clock_ms = clock_ms;
     rollout.healthy_clock_ms = None;
     Ok(Some(vec![set(name, record, rollout, None), Op::SetWitnesses { subcluster: name.clone(), record: completed }]))
 }
