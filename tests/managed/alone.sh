@@ -222,7 +222,7 @@ reverted_revision_is_never_healthy() {
   put default/web/conf two --wait
   good=$(revision)
   revert "$good"
-  fails eccfg wait "$good" | has "reverts $good of default"
+  fails eccfg wait "$good" | has "it was reverted: $(revision) by"
   revert "$(revision)"
   eccfg wait "$good"
 
@@ -236,7 +236,7 @@ reverted_revision_is_never_healthy() {
   echo more > clone/default/web/conf
   git -C clone commit --all -m More
   git -C clone push
-  fails eccfg wait "$good" | has "reverts $good of default"
+  fails eccfg wait "$good" | has "it was reverted: $(revision) by"
 }
 
 each_failed_service_has_its_remedy() {
