@@ -72,6 +72,20 @@ fn move_says_what_has_moved_where() {
 
 #[test]
 #[ignore = "system tier"]
+fn a_deleted_member_says_that_it_is_needed() {
+    let mut lab = Lab::new(3, &format!("{PATIENT}{WWW}"));
+    lab.start_all();
+    wait_for_state(&lab, "n1", "safe");
+    lab.kill("n3");
+    lab.remove_member("n2");
+    wait_for_text(&lab, "n2", "show --json", "is_needed");
+    lab.start("n3");
+    wait_for_text(&lab, "n2", "show", "this node is no voter");
+    assert!(!String::from_utf8(lab.duravip("n2", "show --json").stdout).unwrap().contains("is_needed"));
+}
+
+#[test]
+#[ignore = "system tier"]
 fn a_deleted_leader_hands_everything_over() {
     let mut lab = Lab::new(2, &format!("{SETTINGS}no_quorum = 'stop'\n[vip.'10.77.1.1']\n[vip.'10.77.1.2']\n"));
     lab.start_all();

@@ -99,17 +99,21 @@ fn problem_of_owner(state: &ClusterState<'_>, owner: &assign::MemberStatus<'_>, 
         return Some(Problem::Failing);
     }
     let report = owner.report?;
-    match report.impaired.get(&address).filter(|_| eligibility.rank().is_some()) {
-        Some(Impairment::Shared) => return Some(Problem::Conflict),
-        Some(Impairment::Returned) | None => {}
-        Some(_) => return Some(Problem::Unreachable),
+    let impairment = report.impaired.get(&address).filter(|_| eligibility.rank().is_some());
+    if impairment == Some(&Impairment::Shared) {
+        return Some(Problem::Conflict);
+    }
+    // The hooks come first, because commands wait for them.
+    match report.hooks.required.get(&address).map_or(HookStage::Ready, |hooks| hooks.stage) {
+        HookStage::Ready => {}
+        HookStage::Failing => return Some(Problem::Failing),
+        _ => return Some(Problem::Pending),
+    }
+    if impairment.is_some_and(|impairment| *impairment != Impairment::Returned) {
+        return Some(Problem::Unreachable);
     }
     let is_proven = state.spec.vips.get(&address)?.checks.is_disjoint(&report.unproven_checks);
-    match report.hooks.required.get(&address).map_or(HookStage::Ready, |hooks| hooks.stage) {
-        HookStage::Ready if is_proven => None,
-        HookStage::Failing => Some(Problem::Failing),
-        _ => Some(Problem::Pending),
-    }
+    (!is_proven).then_some(Problem::Pending)
 }
 
 /// Whether an owner's required hooks have neither succeeded nor used all their attempts.

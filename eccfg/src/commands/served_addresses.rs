@@ -44,6 +44,8 @@ struct Answer {
     refusal: Option<String>,
     /// That configuration no longer has the member.
     is_deleted: bool,
+    /// Its vote counts all the same.
+    is_needed: bool,
     /// New or edited checks without a verdict.
     undecided_checks: Vec<String>,
 }
@@ -140,12 +142,7 @@ impl ServedAddresses {
             match verdict {
                 Verdict::Well if is_late || since.elapsed() >= WELL_FOR => {
                     self.new_warnings(&answers).into_iter().for_each(|warning| ui.warning(warning));
-                    for (node, refusal) in
-                        answers.iter().filter_map(|(node, answer)| Some((node, answer.refusal.as_ref()?)))
-                    {
-                        ui.warning(format!("duravip on {node} does not use its configuration: {refusal}"));
-                    }
-                    unserved(&answers).into_iter().for_each(|warning| ui.warning(warning));
+                    standing_warnings(&answers).into_iter().for_each(|warning| ui.warning(warning));
                     return Ok(());
                 }
                 Verdict::Lost(lines) if is_late || since.elapsed() >= LOST_FOR => {
@@ -225,6 +222,21 @@ fn file_name(path: &str) -> &str {
 
 fn addresses<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
     answers.flat_map(|answer| &answer.overview.ownership.vips).map(|vip| vip.address.as_str()).collect()
+}
+
+/// Says what is wrong whether or not the commit has caused it.
+fn standing_warnings(answers: &Answers) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (node, answer) in answers {
+        if answer.is_needed {
+            warnings
+                .push(format!("keep duravip on {node} running: its vote counts until a majority of the others runs"));
+        } else if let Some(refusal) = answer.refusal.as_ref().filter(|_| !answer.is_deleted) {
+            warnings.push(format!("duravip on {node} does not use its configuration: {refusal}"));
+        }
+    }
+    warnings.extend(unserved(answers));
+    warnings
 }
 
 /// Names the addresses that no member serves, if there are any.

@@ -150,6 +150,25 @@ fn planned_moves_run_each_hook_once_in_order() {
 }
 
 #[test]
+fn an_unreachable_address_shows_its_pending_hooks() {
+    let slow = HookSpec { timeout: Duration::from_secs(8), before_release: None, released: None, ..required() };
+    let mut world = settled(3, |config| config.hooks = hooks(slow, [vec![1, 2]]));
+    for node in 0..3 {
+        world.event(node, Event::Impaired((1..=2).map(|last| (address(last), Impairment::NoRoute)).collect()));
+    }
+    world.run_ms(5_000);
+    assert_eq!(world.first_problem(), Some(Problem::Unreachable));
+    world.move_to(1);
+    let mut problems = Vec::new();
+    for _ in 0..500 {
+        world.run_ms(20);
+        problems.extend(world.first_problem().filter(|_| world.owners(address(1)) == [1]));
+    }
+    problems.dedup();
+    assert!(problems.ends_with(&[Problem::Pending, Problem::Unreachable]), "{problems:?}");
+}
+
+#[test]
 fn an_isolated_owners_slow_call_does_not_win() {
     let outcome = || {
         let slow = HookSpec { timeout: Duration::from_secs(4), ..required() };

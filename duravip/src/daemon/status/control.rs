@@ -81,6 +81,9 @@ struct Shown {
     refusal: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_deleted: bool,
+    /// It is deleted, and its vote still counts.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_needed: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     undecided_checks: Vec<String>,
 }
@@ -225,6 +228,7 @@ impl ControlService {
                 overview: self.overview(&snapshot, ownership),
                 refusal: self.subscription.problem(),
                 is_deleted,
+                is_needed: is_deleted && member.voters().contains(&member.id()),
                 undecided_checks: self.checks.lock().unwrap_or_else(PoisonError::into_inner).undecided(),
             })
         }))

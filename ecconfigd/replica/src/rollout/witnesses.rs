@@ -114,7 +114,8 @@ pub(super) fn complete(
         let is_waited_for = at == 0 && !nodes.keys().filter(in_ring).any(works);
         let can_testify = |node: &NodeName| works(node) || (is_waited_for && follows(health(node)));
         let must_work = works_later(rollout, at, service, affected, nodes);
-        let is_up = |node: &&NodeName| !(must_work && is_down(nodes, node, service)) && !is_blocked(nodes, node);
+        let is_useless = |node: &NodeName| is_blocked(nodes, node) || (must_work && is_down(nodes, node, service));
+        let is_up = |node: &&NodeName| !is_useless(node);
         if affected.iter().filter(in_ring).filter(is_up).any(can_testify) {
             continue;
         }
