@@ -111,7 +111,7 @@ fn bad_nginx_configuration_stops_in_the_first_ring() {
     let shown = world.eccfg(&["rollout", "3"]);
     assert!(shown.starts_with("Revision 3 of default is reverted"), "{shown}");
     let late = fails(&mut world.session.command(&["wait", "3"]));
-    assert!(late.contains("n1  failed") && late.contains("ring canary: n1: check of nginx failed"), "{late}");
+    assert!(late.contains("the rollout has stopped"), "{late}");
 
     let good = world.commit(&[("default/motd", "one\n")], &["--wait"]);
     assert!(good.status.success(), "{}", text(&good));

@@ -123,7 +123,9 @@ impl ServedAddresses {
             return Ok(());
         }
         let has_commit = |member: &String| rollouts.iter().any(|rollout| rollout.nodes.contains_key(member));
-        if rollouts.iter().any(has_rings_to_come) && !self.before.keys().all(has_commit) {
+        let is_early = rollouts.iter().any(has_rings_to_come) && !self.before.keys().all(has_commit);
+        let is_strict = self.is_strict && !is_early;
+        if is_early {
             ui.warning(
                 "members of DuraVIP get the change in a later ring; `eccfg wait --all-rings` checks the addresses",
             );
@@ -132,7 +134,7 @@ impl ServedAddresses {
         let mut since = Instant::now();
         loop {
             let answers = ask(client, None, self.before.keys().cloned().collect()).await.unwrap_or_default();
-            let verdict = self.judge(&answers);
+            let verdict = self.judge(&answers, is_strict);
             let kind = Some(std::mem::discriminant(&verdict));
             if kind != last {
                 last = kind;
@@ -149,7 +151,8 @@ impl ServedAddresses {
                     let hint = "`duravip explain ADDRESS` on a member says why; `eccfg revert` undoes the commit";
                     return Err(failure("virtual addresses are not served", lines, hint));
                 }
-                Verdict::Refused(lines) => {
+                // A refusal that is not new may be that of the former files.
+                Verdict::Refused(lines) if !is_strict || is_late || since.elapsed() >= LOST_FOR => {
                     let hint = "do what the message says, or undo the commit with `eccfg revert`";
                     return Err(failure("duravip does not use it", lines, hint));
                 }
@@ -174,7 +177,7 @@ impl ServedAddresses {
         nodes_of.into_iter().map(|(warning, nodes)| format!("duravip on {}: {warning}", nodes.join(", "))).collect()
     }
 
-    fn judge(&self, answers: &Answers) -> Verdict {
+    fn judge(&self, answers: &Answers, is_strict: bool) -> Verdict {
         if answers.is_empty() {
             return Verdict::Lost(vec!["no member of DuraVIP answers".to_owned()]);
         }
@@ -183,7 +186,7 @@ impl ServedAddresses {
         let mut lost = Vec::new();
         let members = || answers.iter().filter(|(_, answer)| !answer.is_deleted);
         for (node, answer) in members() {
-            let former = self.before.get(node).filter(|_| !self.is_strict).and_then(|before| before.refusal.as_ref());
+            let former = self.before.get(node).filter(|_| !is_strict).and_then(|before| before.refusal.as_ref());
             if let Some(refusal) = answer.refusal.as_ref().filter(|refusal| Some(*refusal) != former) {
                 refused.push(format!("{node}  {refusal}"));
             }
@@ -191,7 +194,7 @@ impl ServedAddresses {
         }
 
         // A member that does not hear the leader knows no state, so the best answer counts.
-        let expected = if self.is_strict { addresses(answers.values()) } else { served(self.before.values()) };
+        let expected = if is_strict { addresses(answers.values()) } else { served(self.before.values()) };
         let mut missing = &expected - &served(members().map(|(_, answer)| answer));
         let mut vips: Vec<&Vip> = members().flat_map(|(_, answer)| &answer.overview.ownership.vips).collect();
         vips.sort_by_key(|vip| vip.state == AddressState::Unknown);
