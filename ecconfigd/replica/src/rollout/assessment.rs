@@ -221,9 +221,12 @@ fn unproven_service<'a>(
         };
         let following = || affected.iter().filter(|node| follows(health(node)));
         let in_ring = || following().filter(|node| rollout.ring_of(node) == newest);
-        let loads_later = |node: &NodeName| rollout.ring_of(node) > newest && !is_blocked(nodes, node);
+        // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
+        let has_borrowed = witnesses.joined.iter().any(|joined| joined.service == **service);
+        let is_exhausted = has_borrowed && in_ring().all(|node| is_blocked(nodes, node));
+        let is_at_stake = is_exhausted || following().any(|node| rollout.ring_of(node) > newest);
         // A ring has no witness only if it could get none.
-        in_ring().next().is_some() && following().any(loads_later) && !in_ring().any(proves)
+        in_ring().next().is_some() && is_at_stake && !in_ring().any(proves)
     });
     let (service, affected) = unproven?;
     Some((service, affected.iter().find(|node| rollout.ring_of(node) == newest)?))
@@ -295,7 +298,7 @@ impl Count {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::entry::TargetRecord;
+    use crate::entry::{JoinedRing, TargetRecord};
 
     fn node(text: &str) -> NodeName {
         text.parse().unwrap()
@@ -410,15 +413,15 @@ mod tests {
     }
 
     #[test]
-    fn change_that_is_blocked_everywhere_passes() {
-        let running = rollout(ring(&["a"], &[]));
+    fn change_that_is_blocked_everywhere_is_unproven() {
+        let running = rollout(ring(&["a", "c"], &[]));
         let services = BTreeMap::from([("app".to_owned(), [node("a"), node("c")].into())]);
-        let witnesses = WitnessRecord { services, ..WitnessRecord::default() };
+        let joined = vec![JoinedRing { node: node("c"), ring: "r".into(), service: "app".into() }];
+        let witnesses = WitnessRecord { services, joined, ..WitnessRecord::default() };
         let blocked = Observation { held: Some(BTreeMap::new()), ..Observation::new(NodeHealth::Failed) };
-        for (later, expected) in
-            [(blocked.clone(), Verdict::Hold), (Observation::new(NodeHealth::Healthy), Verdict::Wait)]
-        {
-            let nodes = BTreeMap::from([(node("a"), blocked.clone()), (node("c"), later)]);
+        let healthy = Observation::new(NodeHealth::Healthy);
+        for (borrowed, expected) in [(blocked.clone(), Verdict::Wait), (healthy, Verdict::Hold)] {
+            let nodes = BTreeMap::from([(node("a"), blocked.clone()), (node("c"), borrowed)]);
             assert_eq!(assess(&running, Some(&witnesses), &nodes, 5, false), expected);
         }
     }

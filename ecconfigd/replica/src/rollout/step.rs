@@ -197,8 +197,10 @@ fn replace_blocked_witnesses(
     if !has_blocked_node || rollout.phase != Phase::Running {
         return Ok(None);
     }
-    // A change that mends nothing must not be tried on every node that has failed.
-    nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
+    // The change may mend a node that has failed, but it must not be tried on all of them.
+    if !known.joined.is_empty() {
+        nodes.retain(|node, seen| rollout.ring_of(node) <= newest || seen.health != NodeHealth::Failed);
+    }
     let mut rollout = rollout.clone();
     let mut completed = known.clone();
     let cluster = trees::cluster_at(view, &rollout.from)?;
@@ -208,6 +210,13 @@ fn replace_blocked_witnesses(
     if completed == *known {
         return Ok(None);
     }
+    let failing = &mut rollout.rings[newest].failing;
+    for joined in &completed.joined[known.joined.len()..] {
+        if nodes[&joined.node].health == NodeHealth::Failed {
+            failing.push(joined.node.clone());
+        }
+    }
+    failing.sort();
     rollout.ring_clock_ms = clock_ms;
     rollout.healthy_clock_ms = None;
     Ok(Some(vec![set(name, record, rollout, None), Op::SetWitnesses { subcluster: name.clone(), record: completed }]))

@@ -1,8 +1,8 @@
 //! Witnesses: the nodes whose plans a rollout changes. Only they can show that it works.
 //!
 //! A canary that has its own version of a file, or that is updated by hand, is healthy whatever the change is. So a
-//! ring that has no witness for a changed service gets one from a later ring when it begins. It also gets one when the
-//! change turns out to wait behind the failure of another service on its own witnesses.
+//! ring that has no witness for a changed service gets one from a later ring when it begins. It also gets one when its
+//! own witnesses turn out to be blocked by a failure that they had before.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -241,10 +241,7 @@ fn nodes_of(
             }
             if matches!(stage.state, RolloutStage::Stopped | RolloutStage::Reverted) {
                 let why = stage.reason.as_deref().unwrap_or("it was reverted");
-                let has_stopped = stage.state == RolloutStage::Stopped || !stage.rings.is_empty();
-                let what = if has_stopped { "the rollout has stopped" } else { "it was reverted" };
-                node.state = NodeHealth::Failed;
-                node.reason = Some(format!("{what}: {why}"));
+                (node.state, node.reason) = (NodeHealth::Failed, Some(format!("the rollout has stopped: {why}")));
                 node.failure = None;
             }
         }
