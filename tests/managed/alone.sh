@@ -208,10 +208,14 @@ canary_keeps_its_dependants_healthy() {
   web_and_mail "$(service app a)\nafter = ['web']\nhealth = ['sh', '-c', '! grep -q deadly $D/a/web/conf']\nhealth_interval = '50ms'"
   canary 1h
   eventually "eccfg service list --node a | grep ^app | has healthy"
+  put default/mail/conf two --wait
+  # These two wait, and form the next rollout.
   put default/web/conf deadly
-  eventually "eccfg rollout | has 'health of app failed'"
-  eventually 'has one < a/web/conf'
-  has one < b/web/conf
+  put default/mail/more kept
+  eccfg rollout promote
+  eventually "eccfg rollout | has 'health of web failed: app, which comes after it'"
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eventually "cat {a,b}/web/conf a/mail/more | xargs | has 'one one kept'"
 }
 
 reverted_revision_is_never_healthy() {
@@ -222,7 +226,7 @@ reverted_revision_is_never_healthy() {
   put default/web/conf two --wait
   good=$(revision)
   revert "$good"
-  fails eccfg wait "$good" | has "it was reverted: $(revision) by"
+  fails eccfg wait "$good" | has "reverts $good of default"
   revert "$(revision)"
   eccfg wait "$good"
 
@@ -236,7 +240,7 @@ reverted_revision_is_never_healthy() {
   echo more > clone/default/web/conf
   git -C clone commit --all -m More
   git -C clone push
-  fails eccfg wait "$good" | has "it was reverted: $(revision) by"
+  fails eccfg wait "$good" | has "reverts $good of default"
 }
 
 each_failed_service_has_its_remedy() {

@@ -310,11 +310,9 @@ impl Agent {
         let is_its = |entry: &&Entry| entry.in_rings && entry.to == target.repos && entry.to == accepted.revisions;
         let entries: Vec<Entry> = self.ledger.way_back.entries().iter().filter(is_its).cloned().collect();
         for entry in entries.iter().rev().filter(|_| timers.hold_ms.is_some()) {
-            let Some((service, reason)) = entry.worked.iter().find_map(|name| seen.failing.get_key_value(name)) else {
-                continue;
-            };
+            let Some((service, reason)) = entry.broken_service(&seen.failing) else { continue };
             let why = format!("health of {service} failed: {reason}");
-            self.fail_in_hold(entry.clone(), target, &why, failed_health(service, reason), seen);
+            self.fail_in_hold(entry.clone(), target, &why, failed_health(service, &reason), seen);
             return Some(self.decide(seen));
         }
 

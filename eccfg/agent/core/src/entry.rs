@@ -1,5 +1,6 @@
 //! One accepted update that may still be taken back, and its deadlines.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_api::{StepReport, Target, Timers, Unconfirmed};
@@ -19,10 +20,13 @@ pub struct Entry {
     pub(crate) partial: Option<Plans>,
     /// Those that it affects or removes.
     pub(crate) services: Vec<String>,
-    /// Those of them, and of the services that come after them, that were not failing before.
+    /// Those of them that were not failing before.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) worked: Vec<String>,
-    /// Those of them that have passed `verify`. Absent in the entries of released agents.
+    /// The other services that were not failing and come after one of `services`, each with that service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) dependants: BTreeMap<String, String>,
+    /// Those of `services` that have passed `verify`. Absent in the entries of released agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) verified: Option<Vec<String>>,
     /// It changes what services or daemons read in the working copy, so that has to go back, too.
@@ -81,6 +85,21 @@ impl Entry {
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.unconfirmed.iter().filter_map(|deadline| deadline.at).min()
+    }
+
+    /// Returns the changed service that is to blame for probes which have begun to fail, and their reason.
+    pub(crate) fn broken_service(&self, failing: &BTreeMap<String, String>) -> Option<(&String, String)> {
+        for service in &self.worked {
+            if let Some(reason) = failing.get(service) {
+                return Some((service, reason.clone()));
+            }
+        }
+        for (dependant, service) in &self.dependants {
+            if let Some(reason) = failing.get(dependant) {
+                return Some((service, format!("{dependant}, which comes after it, fails: {reason}")));
+            }
+        }
+        None
     }
 
     pub(crate) fn shares_service(&self, other: &Self) -> bool {

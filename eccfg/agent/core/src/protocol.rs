@@ -167,8 +167,8 @@ pub struct ServiceTies {
 pub struct Planned {
     /// In the order of their reloads.
     pub affected: Vec<Affected>,
-    /// The other services that come `after` one of them, also through further ones. The transition may break these.
-    pub dependants: Vec<String>,
+    /// The other services that come `after` an affected one, also through further ones, each with that service.
+    pub dependants: BTreeMap<String, String>,
     /// The services that are no longer declared afterwards.
     pub removed: Vec<String>,
     /// The installer has a journal for it.

@@ -172,8 +172,9 @@ impl Running {
         let affected = &self.planned.affected;
         if let Some(mut entry) = self.entry.take() {
             entry.services = affected.iter().map(|service| service.name.clone()).collect();
-            let exposed = entry.services.iter().chain(&self.planned.dependants);
-            entry.worked = exposed.filter(|name| seen.working.contains(*name)).cloned().collect();
+            entry.worked = entry.services.iter().filter(|name| seen.working.contains(*name)).cloned().collect();
+            entry.dependants.clone_from(&self.planned.dependants);
+            entry.dependants.retain(|name, _| seen.working.contains(name));
             entry.services.extend(self.planned.removed.iter().cloned());
             entry.needs_tree = self.planned.needs_tree;
             ledger.way_back.add(entry);

@@ -87,6 +87,7 @@ impl WayBack {
             partial: (!is_whole).then(|| Plans { before: from.clone(), after: to.clone() }),
             services: Vec::new(),
             worked: Vec::new(),
+            dependants: BTreeMap::new(),
             verified: None,
             needs_tree: false,
             unconfirmed,

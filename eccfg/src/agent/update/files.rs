@@ -109,14 +109,16 @@ impl Effects {
         }))
     }
 
-    /// Returns the unaffected services that come after an affected one.
-    fn dependants(&self) -> Vec<String> {
-        let mut reached: BTreeSet<&String> = self.work.affected.iter().map(|service| &service.name).collect();
-        let mut dependants = Vec::new();
+    /// Returns the unaffected services that come after an affected one, each with that service.
+    fn dependants(&self) -> BTreeMap<String, String> {
+        let affected: BTreeSet<&String> = self.work.affected.iter().map(|service| &service.name).collect();
+        let mut dependants = BTreeMap::new();
         // Each service is listed after those that it names.
-        for service in &self.managed.services.0 {
-            if service.after.iter().any(|earlier| reached.contains(earlier)) && reached.insert(&service.name) {
-                dependants.push(service.name.clone());
+        for service in self.managed.services.0.iter().filter(|service| !affected.contains(&service.name)) {
+            let mut earlier = service.after.iter();
+            let cause = earlier.find_map(|name| affected.get(name).copied().or_else(|| dependants.get(name))).cloned();
+            if let Some(cause) = cause {
+                dependants.insert(service.name.clone(), cause);
             }
         }
         dependants
