@@ -158,11 +158,12 @@ fn an_unreachable_address_shows_its_pending_hooks() {
     }
     world.run_ms(5_000);
     assert_eq!(world.first_problem(), Some(Problem::Unreachable));
-    world.move_to(1);
+    let target = (world.owners(address(1))[0] + 1) % 3;
+    world.move_to(target as u64);
     let mut problems = Vec::new();
     for _ in 0..500 {
         world.run_ms(20);
-        problems.extend(world.first_problem().filter(|_| world.owners(address(1)) == [1]));
+        problems.extend(world.first_problem().filter(|_| world.owners(address(1)) == [target]));
     }
     problems.dedup();
     assert!(problems.ends_with(&[Problem::Pending, Problem::Unreachable]), "{problems:?}");

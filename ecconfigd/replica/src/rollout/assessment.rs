@@ -6,7 +6,7 @@ use cluster_api::NodeHealth;
 use cluster_api::report::HeldService;
 use cluster_api::units::HumanDuration;
 
-use super::witnesses::{follows, is_blocked, is_down, works_later};
+use super::witnesses::{follows, has_accepted, is_blocked, is_down, works_later};
 use crate::entry::{NodeName, Phase, RingRecord, Rollout, WitnessRecord};
 
 /// Failed nodes that a reason names.
@@ -216,14 +216,13 @@ fn unproven_service<'a>(
     let mut services = witnesses.services.iter();
     let unproven = services.find(|(service, affected)| {
         let must_work = works_later(rollout, newest, service, affected, nodes);
-        let proves = |node: &NodeName| {
-            health(node) == Some(NodeHealth::Healthy) && !(must_work && is_down(nodes, node, service))
-        };
+        let proves =
+            |node: &NodeName| has_accepted(nodes, node, service) && !(must_work && is_down(nodes, node, service));
         let following = || affected.iter().filter(|node| follows(health(node)));
         let in_ring = || following().filter(|node| rollout.ring_of(node) == newest);
         // A ring that has borrowed all other nodes in vain has no evidence either: they load the change once they can.
-        let has_borrowed = witnesses.joined.iter().any(|joined| joined.service == **service);
-        let is_exhausted = has_borrowed && in_ring().all(|node| is_blocked(nodes, node));
+        let has_borrowed = witnesses.joined.iter().any(|joined| affected.contains(&joined.node));
+        let is_exhausted = has_borrowed && in_ring().all(|node| is_blocked(nodes, node, service));
         let is_at_stake = is_exhausted || following().any(|node| rollout.ring_of(node) > newest);
         // A ring has no witness only if it could get none.
         in_ring().next().is_some() && is_at_stake && !in_ring().any(proves)
@@ -418,7 +417,10 @@ mod tests {
         let services = BTreeMap::from([("app".to_owned(), [node("a"), node("c")].into())]);
         let joined = vec![JoinedRing { node: node("c"), ring: "r".into(), service: "app".into() }];
         let witnesses = WitnessRecord { services, joined, ..WitnessRecord::default() };
-        let blocked = Observation { held: Some(BTreeMap::new()), ..Observation::new(NodeHealth::Failed) };
+        let blocked = Observation {
+            held: Some([("app".to_owned(), HeldService::default())].into()),
+            ..Observation::new(NodeHealth::Failed)
+        };
         let healthy = Observation::new(NodeHealth::Healthy);
         for (borrowed, expected) in [(blocked.clone(), Verdict::Wait), (healthy, Verdict::Hold)] {
             let nodes = BTreeMap::from([(node("a"), blocked.clone()), (node("c"), borrowed)]);

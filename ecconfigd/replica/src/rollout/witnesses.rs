@@ -88,13 +88,18 @@ pub(super) fn of<'a>(view: &'a View, name: &RepoName, rollout: &Rollout) -> Opti
 pub(super) fn changed_on(record: &WitnessRecord, node: &NodeName) -> BTreeSet<String> {
     let mut changed = BTreeSet::new();
     for (service, _) in record.services.iter().filter(|(_, nodes)| nodes.contains(node)) {
-        let is_document = service == services::FILE || DocumentKind::of_file_name(service).is_some();
-        changed.insert(if is_document { WORKING_COPY.to_owned() } else { service.clone() });
+        changed.insert(name_on_node(service).to_owned());
     }
     if record.fixed.contains(node) {
         changed.insert(WORKING_COPY.to_owned());
     }
     changed
+}
+
+/// To an agent, the documents of daemons are a part of the working copy.
+fn name_on_node(service: &str) -> &str {
+    let is_document = service == services::FILE || DocumentKind::of_file_name(service).is_some();
+    if is_document { WORKING_COPY } else { service }
 }
 
 /// Gives the ring `at` a witness for every service that later rings would otherwise be the first to load. `nodes` are
@@ -112,9 +117,12 @@ pub(super) fn complete(
         let in_ring = |node: &&NodeName| rollout.ring_of(node) == at;
         // A first ring that is off is waited for, as its operator has planned it. So is one that has failed.
         let is_waited_for = at == 0 && !nodes.keys().filter(in_ring).any(works);
-        let can_testify = |node: &NodeName| works(node) || (is_waited_for && follows(health(node)));
+        let can_testify = |node: &NodeName| {
+            works(node) || has_accepted(nodes, node, service) || (is_waited_for && follows(health(node)))
+        };
         let must_work = works_later(rollout, at, service, affected, nodes);
-        let is_useless = |node: &NodeName| is_blocked(nodes, node) || (must_work && is_down(nodes, node, service));
+        let is_useless =
+            |node: &NodeName| is_blocked(nodes, node, service) || (must_work && is_down(nodes, node, service));
         let is_up = |node: &&NodeName| !is_useless(node);
         if affected.iter().filter(in_ring).filter(is_up).any(can_testify) {
             continue;
@@ -139,9 +147,16 @@ pub(super) fn is_down(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, 
     nodes.get(node).is_some_and(|seen| seen.down.iter().any(|name| name == service))
 }
 
-/// Whether what a rollout changes on a node waits behind the failure of another service.
-pub(super) fn is_blocked(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName) -> bool {
-    nodes.get(node).is_some_and(Observation::is_blocked)
+/// Whether a failure that a rollout has not caused keeps a service's change from a node.
+pub(super) fn is_blocked(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
+    let held = nodes.get(node).filter(|seen| seen.is_blocked()).and_then(|seen| seen.held.as_ref());
+    held.is_some_and(|held| held.contains_key(name_on_node(service)))
+}
+
+/// Whether a node is healthy, or is blocked only for other services.
+pub(super) fn has_accepted(nodes: &BTreeMap<NodeName, Observation>, node: &NodeName, service: &str) -> bool {
+    let Some(seen) = nodes.get(node) else { return false };
+    seen.health == NodeHealth::Healthy || (seen.is_blocked() && !is_blocked(nodes, node, service))
 }
 
 /// Whether a ring after `at` has a witness whose service a change could break. One that is down everywhere must not
