@@ -73,7 +73,7 @@ fn move_says_what_has_moved_where() {
 #[test]
 #[ignore = "system tier"]
 fn a_deleted_member_says_that_it_is_needed() {
-    let mut lab = Lab::new(3, &format!("{PATIENT}{WWW}"));
+    let mut lab = Lab::new(3, &format!("no_quorum = 'stop'\n{PATIENT}{WWW}"));
     lab.start_all();
     wait_for_state(&lab, "n1", "safe");
     lab.kill("n3");
