@@ -329,7 +329,7 @@ impl Agent {
         let refusal = Refusal { state: ReportState::Failed, ..failure.clone().into() };
         self.restraints.failed_plans.remember(&refusal, &self.loaded);
         // If the rollout goes on without this node, its other services get their changes again.
-        self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, seen.now.instant));
+        self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal, seen));
         self.begin_return(entry, failure, Some(target));
     }
 
@@ -437,7 +437,7 @@ impl Agent {
             }
             Next::Try(plan, held_commits) => self.update(target.serial, plan, &held_commits, seen),
             Next::Accept(plan) => {
-                self.accept(target.serial, plan, Vec::new(), Vec::new(), seen);
+                self.accept(target.serial, plan, Vec::new(), Vec::new());
                 // Only the servers' list of commits has said that no other file changes.
                 self.is_install_due = true;
                 self.settle(Ending::Rejected)
@@ -449,7 +449,7 @@ impl Agent {
             }
             Next::Reject(refusal) => {
                 self.pursuit().note_rejection();
-                self.reject(&target, refusal, seen)
+                self.reject(&target, refusal)
             }
             Next::Wait => return None,
             Next::End => {

@@ -9,7 +9,7 @@ use cluster_api::changes::{ChangesRequest, CommitEffect, WORKING_COPY};
 use cluster_api::{Fact, ReportState, StepReport, Target, Timers};
 
 use crate::holds::{self, Holds, Split};
-use crate::{Entry, Failure, Followed, Ledger, NodePlan, Observed, Refusal, Reverted, Survey, is_owed};
+use crate::{Entry, Failure, Followed, Heads, Ledger, NodePlan, Observed, Refusal, Reverted, Survey, is_owed};
 
 /// The pause before the servers are asked again what ties the services. It doubles with each question without an answer.
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
@@ -34,6 +34,9 @@ pub(crate) struct Pursuit {
     is_rejected: bool,
     /// A try has been made, so further ones follow at once.
     pub(crate) has_tried: bool,
+    /// Where the last refused try has left the working copy. If an operator moves it to the target afterwards, the
+    /// target gets another try, which rolls the working copy back.
+    pub(crate) left_at: Heads,
 }
 
 /// What a pursuit needs next.
@@ -66,15 +69,16 @@ impl Pursuit {
             without_edits: BTreeSet::new(),
             is_rejected: false,
             has_tried: false,
+            left_at: Heads::new(),
         }
     }
 
     /// Returns the pursuit of a target whose failure has been reported already.
-    pub(crate) fn after_rejection(target: Target, refusal: Refusal, now: Instant) -> Self {
+    pub(crate) fn after_rejection(target: Target, refusal: Refusal, seen: &Observed) -> Self {
         let mut pursuit = Self::new(target);
-        pursuit.add_refusal(refusal, []);
+        pursuit.add_refusal(refusal, [], seen.tree.clone());
         pursuit.note_rejection();
-        pursuit.set_survey(None, now);
+        pursuit.set_survey(None, seen.now.instant);
         pursuit
     }
 
@@ -136,7 +140,8 @@ impl Pursuit {
         self.paused_until
     }
 
-    pub(crate) fn add_refusal(&mut self, refusal: Refusal, affected: impl IntoIterator<Item = String>) {
+    pub(crate) fn add_refusal(&mut self, refusal: Refusal, affected: impl IntoIterator<Item = String>, left_at: Heads) {
+        self.left_at = left_at;
         self.refusals.push(refusal);
         self.affected.extend(affected);
         self.has_tried = true;

@@ -22,12 +22,12 @@ impl Agent {
             }
             (Course::Repair, End::Unchanged) => self.end_repair(Ending::Unchanged),
             (Course::Repair, End::Reached(_)) => self.end_repair(Ending::Accepted),
-            (_, End::Unchanged) => self.end_unchanged(running, seen),
+            (_, End::Unchanged) => self.end_unchanged(running),
             (_, End::Reached(remarks)) => {
                 let Running { transition, planned, steps, .. } = running;
                 self.loaded = planned.affected;
                 self.ledger.way_back.note_verified(&steps);
-                self.accept(transition.serial, transition.to.clone(), steps, remarks, seen);
+                self.accept(transition.serial, transition.to.clone(), steps, remarks);
                 if transition.course == Course::Update {
                     self.note_installed(&transition.to);
                 }
@@ -39,14 +39,7 @@ impl Agent {
     }
 
     /// Records the plan that the services have accepted, and the report about it.
-    pub(super) fn accept(
-        &mut self,
-        serial: u64,
-        plan: NodePlan,
-        steps: Vec<StepReport>,
-        remarks: Vec<String>,
-        seen: &Observed,
-    ) {
+    pub(super) fn accept(&mut self, serial: u64, plan: NodePlan, steps: Vec<StepReport>, remarks: Vec<String>) {
         let target = target_at(serial, &plan.revisions);
         let pursuit = self.record_plan(&plan);
         if plan.is_whole() {
@@ -67,17 +60,17 @@ impl Agent {
         };
         let is_transient = pursuit.is_transient();
         self.ledger.record.rejected =
-            Some(RejectedTarget { repos: plan.revisions.clone(), is_transient, left_at: seen.tree.clone() });
+            Some(RejectedTarget { repos: plan.revisions.clone(), is_transient, left_at: plan.tree().clone() });
         let (state, steps) = pursuit.account(&plan, steps);
         self.ledger.conclude(&target, state, detail, steps);
     }
 
     /// Records that a target is not tried again until it changes.
-    pub(super) fn reject(&mut self, target: &Target, refusal: Refusal, seen: &Observed) -> Action {
+    pub(super) fn reject(&mut self, target: &Target, refusal: Refusal) -> Action {
         let Refusal { failure: Failure { message, steps }, state, is_transient, .. } = refusal;
         tracing::warn!(serial = target.serial, why = message, "the target is rejected until it changes");
-        self.ledger.record.rejected =
-            Some(RejectedTarget { repos: target.repos.clone(), is_transient, left_at: seen.tree.clone() });
+        let left_at = self.pursuit().left_at.clone();
+        self.ledger.record.rejected = Some(RejectedTarget { repos: target.repos.clone(), is_transient, left_at });
         self.ledger.conclude(target, state, message, steps);
         self.settle(Ending::Rejected)
     }
@@ -101,14 +94,14 @@ impl Agent {
     }
 
     /// Ends an update that the machine had already. A healthy report keeps the steps of the update that brought it.
-    fn end_unchanged(&mut self, running: Running, seen: &Observed) -> Action {
+    fn end_unchanged(&mut self, running: Running) -> Action {
         let target = running.transition.target();
         let plan = running.transition.to;
         let report = self.ledger.record.report.as_ref();
         let is_outdated = report.is_none_or(|last| last.state != ReportState::Healthy && last.repos == target.repos);
         self.note_installed(&plan);
         if is_outdated || !plan.is_whole() {
-            self.accept(target.serial, plan, Vec::new(), Vec::new(), seen);
+            self.accept(target.serial, plan, Vec::new(), Vec::new());
         } else {
             self.record_plan(&plan);
             self.ledger.acknowledge(&target);
@@ -124,7 +117,7 @@ impl Agent {
             return self.fail(running, refusal.failure, seen);
         }
         let affected = running.planned.affected.iter().map(|service| service.name.clone());
-        self.pursuit().add_refusal(refusal, affected);
+        self.pursuit().add_refusal(refusal, affected, seen.tree.clone());
         self.decide(seen)
     }
 
@@ -149,6 +142,7 @@ impl Agent {
         let is_stuck = running.switched.conflict.is_some() && !running.has_gone_back();
         let state = if has_loaded || is_stuck { ReportState::Failed } else { ReportState::Refused };
         let message = format!("{}; {}", failure.message, account_of_rollback(&running));
+        let restored = running.transition.tree.filter(|_| running.switched.conflict.is_none());
         let refusal = Refusal { state, ..Failure { message, steps: running.steps }.into() };
         let tried = std::mem::take(&mut self.attempt.tried);
         let has_failed_command = failure.failed_command().is_some();
@@ -156,13 +150,14 @@ impl Agent {
             self.restraints.failed_plans.remember(&refusal, &tried);
         }
         if let Some(pursuit) = self.pursuit.as_mut().filter(|pursuit| pursuit.target.repos == pending.to) {
-            pursuit.add_refusal(refusal, tried.into_iter().map(|service| service.name));
+            let left_at = restored.unwrap_or_else(|| seen.tree.clone());
+            pursuit.add_refusal(refusal, tried.into_iter().map(|service| service.name), left_at);
             return self.decide(seen);
         }
         // An earlier attempt has begun the update. Its failure is reported without waiting for a server.
         let target = target_at(pending.serial, &pending.to);
-        self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal.clone(), seen.now.instant));
-        self.reject(&target, refusal, seen)
+        self.pursuit = Some(Pursuit::after_rejection(target.clone(), refusal.clone(), seen));
+        self.reject(&target, refusal)
     }
 
     fn end_return(&mut self, running: Running, seen: &Observed) -> Action {
