@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
+use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
 use cluster_api::{AbortRequest, Aborted, ConfirmedCommit, Revert, Stop};
@@ -424,6 +425,25 @@ impl ConfigClient {
     pub async fn try_change(&self, request: &TrialRequest) -> Result<Option<CommandInfo>, ClientError> {
         let reply = self.client.send(Call::post("/api/v1/trials").json(request)?).await?;
         if reply.status() == StatusCode::NO_CONTENT { Ok(None) } else { reply.json().await.map(Some) }
+    }
+
+    /// Sends an idempotent command, and returns the answers that arrive within its timeout.
+    pub(crate) async fn ask_nodes(&self, request: &CommandRequest, wait: Duration) -> Result<CommandInfo, ClientError> {
+        let call = Call::post("/api/v1/commands").json(request)?.header("prefer", &format!("wait={}", wait.as_secs()));
+        self.client.send(call.timeout(2 * wait).idempotency_key(&random_key())).await?.json().await
+    }
+
+    pub(crate) async fn maintenance(&self) -> Result<MaintenanceLock, ClientError> {
+        self.client.get_json("/api/v1/maintenance").await
+    }
+
+    /// Fails with 409 unless the lock has the version that the request names.
+    pub(crate) async fn set_maintenance(&self, lock: &MaintenanceLock) -> Result<MaintenanceLock, ClientError> {
+        self.client
+            .send(Call::put("/api/v1/maintenance").json(lock)?.idempotency_key(&random_key()))
+            .await?
+            .json()
+            .await
     }
 
     /// The answers to a command as they arrive; the event `end` is the last one.

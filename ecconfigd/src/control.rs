@@ -47,7 +47,12 @@ fn router(server: &Server, shutdown: &Shutdown) -> Router {
     let (app, started, shutdown) = (server.app().clone(), Instant::now(), shutdown.clone());
     let addresses: Vec<String> = server.addresses().iter().map(ToString::to_string).collect();
     let (informed, file) = (app.clone(), app.core.data_dir().join(CONFIG_FILE));
+    let core = app.core.clone();
     let router = Router::new()
+        .declare(&programs::ecconfigd::STEP_DOWN, move |_, _| {
+            let core = core.clone();
+            async move { Ok(json!(core.step_down().await)) }
+        })
         .declare(&programs::ecconfigd::STATUS, move |_, _| {
             let status = status(&app, &addresses);
             async { Ok(status) }

@@ -1,6 +1,8 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `alone.sh` or `previews.sh`.
-//! Packages, units and addresses need booted machines: `tests/first_steps/situations/services.md`.
+//! `stories.sh`, `alone.sh`, `machine.sh` or `previews.sh`.
+//! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
+
+mod booted;
 
 use std::process::Command;
 
@@ -9,7 +11,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,stories,alone,previews}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,stories,alone,machine,previews}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -64,6 +66,16 @@ stories! {
     promote_names_the_awaited_confirmation,
     #[ignore = "system tier"]
     cut_off_node_takes_back_a_removal_too,
+    prerequisites_come_once_and_outlive_a_revert,
+    failed_setup_is_named_and_changes_nothing,
+    first_installation_waits_for_earlier_services,
+    retired_service_loses_its_files_and_returns,
+    renamed_service_is_not_retired,
+    sources_and_maintenance_need_control,
+    #[cfg(debug_assertions)] // a release cannot act as an older one
+    prerequisites_wait_for_their_version,
+    maintenance_stops_at_a_failure_and_resumes,
+    maintenance_runs_once_although_its_drivers_die,
     preview_shows_what_leaves_with_a_secret,
     preview_shows_last_files_and_exact_modes,
     ignored_files_reach_no_preview,

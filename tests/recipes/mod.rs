@@ -96,7 +96,7 @@ fn play(recipe: &str, debian: Debian) {
     let case = table::CASES.iter().find(|case| case.recipe == recipe).unwrap();
     let machine = Machine::boot(case, debian);
     let on = |script: &str| machine.machines.run("n1", script);
-    let file = case.file;
+    let file = on(&format!("printf %s {}", case.file));
 
     // The first installation over a file that is there.
     on(&format!("mkdir -p $(dirname {file}); test -e {file} || echo '# former' > {file}; cp {file} ~/former"));
@@ -140,7 +140,7 @@ fn play(recipe: &str, debian: Debian) {
     // An edit by hand blocks a change of this file until it is discarded.
     on(&format!("echo '# by hand' >> {file}"));
     let (accepted, printed) = machine.commit(4, case.change);
-    assert!(!accepted && printed.contains(file), "{printed}");
+    assert!(!accepted && printed.contains(&file), "{printed}");
     on(&format!("grep 'by hand' {file}; eccfg revert {file}"));
     machine.wait_for(4);
     on(&format!("! grep 'by hand' {file}"));
@@ -183,4 +183,7 @@ macro_rules! recipes {
     };
 }
 
-recipes!(apache bind chrony dovecot exim files haproxy nftables nginx opendkim openssh postfix prometheus rsyslog sysctl systemd unbound);
+recipes!(
+    apache application bind chrony dovecot exim files haproxy logins nftables nginx opendkim openssh postfix postgresql
+    prometheus rsyslog sysctl systemd unbound
+);

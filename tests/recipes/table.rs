@@ -53,6 +53,19 @@ pub const CASES: &[Case] = &[
         ..NONE
     },
     Case {
+        recipe: "application",
+        keys: "timeout = \"15s\"",
+        unit: "application",
+        file: "/etc/systemd/system/application.service",
+        change: "mkdir -p default/application/systemd\n\
+                 printf '[Service]\\nExecStart=systemd-socket-activate --accept --inetd --listen 7000 echo %s\\n' $N \
+                 > default/application/systemd/application.service",
+        probe: "cat < /dev/tcp/10.78.0.1/7000",
+        broken: "sed -i s/ExecStart/ExecStrt/ default/application/systemd/application.service",
+        unusable: "sed -i 's/ExecStart=.*/ExecStart=false/' default/application/systemd/application.service",
+        ..NONE
+    },
+    Case {
         recipe: "bind",
         packages: &["bind9", "bind9-dnsutils"],
         unit: "named",
@@ -135,6 +148,20 @@ pub const CASES: &[Case] = &[
         ..NONE
     },
     Case {
+        recipe: "logins",
+        packages: &["openssh-server", "sudo"],
+        prepare: "ssh-keygen -q -t ed25519 -N '' -C '' -f ~/key\n\
+                  systemd-run --quiet systemd-socket-activate --accept --inetd --listen 7000 \
+                  cat /home/alice/.ssh/authorized_keys",
+        file: "/etc/logins/people.toml",
+        // The number is the comment of the key.
+        change: "mkdir -p default/logins\n\
+                 printf '[alice]\\nkeys = [\"%s page%s\"]\\nsudo = true\\n' \"$(cat ~/key.pub)\" $N > default/logins/people.toml",
+        probe: "sed 's/.*page//' < /dev/tcp/10.78.0.1/7000",
+        broken: "sed -i s/AAAA/x/ default/logins/people.toml",
+        ..NONE
+    },
+    Case {
         recipe: "nftables",
         prepare: "systemctl enable --now nftables",
         unit: "nftables",
@@ -197,6 +224,19 @@ pub const CASES: &[Case] = &[
         probe: "head --lines 1 < /dev/tcp/10.78.0.1/25 | tr -d '\\r' | sed 's/.*page//'",
         broken: "echo 'syntax error' >> default/postfix/main.cf",
         unusable: "(cat /etc/postfix/master.cf; echo '8099 inet n - y - - smtpd') > default/postfix/master.cf",
+        ..NONE
+    },
+    Case {
+        recipe: "postgresql",
+        packages: &["postgresql"],
+        keys: "timeout = \"30s\"",
+        unit: "postgresql",
+        file: "$(echo /etc/postgresql/*/main)/conf.d/page.conf",
+        change: "dir=default/postgresql/$(ls /etc/postgresql)/main/conf.d; mkdir -p $dir\n\
+                 printf \"listen_addresses = '*'\\nport = 700%s\\n\" $N > $dir/page.conf",
+        probe: OPEN_PORT,
+        broken: "echo 'nonsense = 1' >> default/postgresql/*/main/conf.d/page.conf",
+        unusable: "sed -i s/700./8099/ default/postgresql/*/main/conf.d/page.conf",
         ..NONE
     },
     Case {

@@ -8,6 +8,7 @@ pub mod backoff;
 pub mod changes;
 pub mod columns;
 pub mod error;
+pub mod maintenance;
 pub mod names;
 pub mod panics;
 pub mod report;

@@ -71,6 +71,8 @@ pub enum DeclaredBy {
     Repository,
     /// Only a directory is known, and the service has its name. Agents before cluster version 3 report no more.
     Directory,
+    /// The key `sources` of the service with this name. Only plans have it, and no agent reports it.
+    Sources,
 }
 
 /// A directory of the layers that a service installs.

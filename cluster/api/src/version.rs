@@ -86,6 +86,11 @@ pub enum Feature {
     /// Updates and reverts for each service, the key `partial` of `.rollout.toml`, and the route that says which commit
     /// changes which service.
     PartialUpdates,
+    /// In `services.toml`: what services need on a machine, `on_removal`, `[maintenance]`, and the recipes that came with
+    /// these.
+    Prerequisites,
+    /// The lock for the maintenance of machines, and its commands to nodes.
+    Maintenance,
 }
 
 impl Feature {
@@ -118,6 +123,8 @@ impl Feature {
             | Self::LogRetention
             | Self::ClusterBlocks => 3,
             Self::DuravipRecovery
+            | Self::Prerequisites
+            | Self::Maintenance
             | Self::TypedReports
             | Self::LostSecrets
             | Self::SecretForms

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use cluster_api::units::HumanDuration;
 use serde::Deserialize;
 
 use super::recipes::{self, Recipes};
-use super::schema::agent::{Agent, RawService, Service};
+use super::schema::agent::{self, Agent, RawService, Service};
 use super::schema::cluster::Cluster;
-use super::schema::{self, Context};
+use super::schema::{self, Checker, Context};
 use super::{ConfError, Document, Effective, Files, Finding, Findings, Item, KeyPath, Location, Position};
 use super::{SearchPath, Table, Value, decode, effective};
 
@@ -19,12 +20,30 @@ use super::{SearchPath, Table, Value, decode, effective};
 pub const FILE: &str = "services.toml";
 /// The directory of a layer that has the repository's own recipes.
 pub const RECIPES: &str = ".recipes";
+/// An upgrade of all packages takes minutes, and is harmed by an early end.
+const MAINTENANCE_TIMEOUT: HumanDuration = HumanDuration::from_secs(3600);
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
     service: Option<BTreeMap<String, RawService>>,
     metrics: Option<Metrics>,
+    maintenance: Option<RawMaintenance>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawMaintenance {
+    run: Option<Vec<String>>,
+    timeout: Option<HumanDuration>,
+}
+
+/// What `eccfg node maintain` runs on a machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MaintenanceCommand {
+    pub run: Vec<String>,
+    pub timeout: HumanDuration,
 }
 
 /// Where the programs without a port of their own serve `/metrics`.
@@ -40,6 +59,7 @@ pub struct Metrics {
 pub struct NodeServices {
     pub entries: BTreeMap<String, Entry>,
     pub metrics: Metrics,
+    pub maintenance: Option<MaintenanceCommand>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -103,15 +123,31 @@ impl NodeServices {
         let agent = resolved.map_err(|findings| with_names(findings, &written))?;
         let pairs = written.into_iter().zip(agent.services);
         let entries = pairs.map(|((name, written), service)| (name, Entry { service, written })).collect();
-        Ok(Self { entries, metrics: raw.metrics.unwrap_or_default() })
+        let maintenance = raw.maintenance.map(|raw| resolve_maintenance(raw, &merged)).transpose()?;
+        Ok(Self { entries, metrics: raw.metrics.unwrap_or_default(), maintenance })
     }
 
-    /// The services that only one of the two has, or that differ in any key. Other metrics are named by the document.
+    /// The services that only one of the two has, or that differ in any key. The other tables are named by the document.
     pub fn differing(&self, other: &Self) -> BTreeSet<String> {
         let names = self.entries.keys().chain(other.entries.keys());
         let differing = names.filter(|name| self.entries.get(*name) != other.entries.get(*name)).cloned();
-        differing.chain((self.metrics != other.metrics).then(|| FILE.to_owned())).collect()
+        let has_other_tables = self.metrics != other.metrics || self.maintenance != other.maintenance;
+        differing.chain(has_other_tables.then(|| FILE.to_owned())).collect()
     }
+}
+
+fn resolve_maintenance(raw: RawMaintenance, merged: &Effective) -> Result<MaintenanceCommand, Findings> {
+    let path = KeyPath::keys(["maintenance"]);
+    let mut check = Checker::new(merged);
+    if raw.run.is_none() {
+        check.missing(&path, "run");
+    }
+    agent::check_argv(raw.run.as_deref(), &path.key("run"), &mut check);
+    let timeout = raw.timeout.unwrap_or(MAINTENANCE_TIMEOUT);
+    if timeout.get().as_secs() == 0 {
+        check.refuse(&path.key("timeout"), "timeout must be at least 1s");
+    }
+    check.finish().into_result(MaintenanceCommand { run: raw.run.unwrap_or_default(), timeout })
 }
 
 /// The services as an array in the order of their names. Values keep their locations.

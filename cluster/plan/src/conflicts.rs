@@ -9,7 +9,7 @@ use std::rc::Rc;
 use cluster_documents::{FileKind, Finding};
 
 use crate::tree::with_parents;
-use crate::{PlannedFile, ServicePlan, Usage};
+use crate::{PlannedFile, Service, ServicePlan, Usage};
 
 /// The service that has a path of the machine, and the source of its file.
 struct Claim<'p> {
@@ -29,9 +29,13 @@ struct Conflict {
 /// gets it.
 pub(crate) fn refuse(services: &mut [ServicePlan<'_>]) {
     for (index, Conflict { finding, other }) in find(services) {
-        services[index].is_error_local = [index, other].iter().any(|one| services[*one].service.entry.is_none());
+        services[index].is_error_local = [index, other].iter().any(|one| is_local(&services[*one].service));
         services[index].files = Err(finding.into());
     }
+}
+
+fn is_local(service: &Service) -> bool {
+    service.entry.is_none() && !service.is_sources()
 }
 
 fn find(services: &[ServicePlan<'_>]) -> BTreeMap<usize, Conflict> {
@@ -44,6 +48,11 @@ fn find(services: &[ServicePlan<'_>]) -> BTreeMap<usize, Conflict> {
             if let Some(finding) = leaving_link(file) {
                 found.entry(index).or_insert(Conflict { finding, other: index });
             } else if let Some(first) = claims.get(&path) {
+                // Services may get their packages from the same source.
+                let are_sources = plan.service.is_sources() && services[first.index].service.is_sources();
+                if are_sources && first.source == claim.source {
+                    continue;
+                }
                 found
                     .entry(index)
                     .or_insert(Conflict { finding: shared_path(&path, first, &claim), other: first.index });

@@ -67,8 +67,8 @@ impl<'a> PlanDiff<'a> {
         pairs
     }
 
-    pub fn has_other_metrics(&self) -> bool {
-        self.before.metrics != self.after.metrics
+    pub fn has_other_settings(&self) -> bool {
+        self.before.settings != self.after.settings
     }
 
     /// Returns the names of the services for which the node is a witness. A daemon is named by its document, such as
@@ -78,7 +78,7 @@ impl<'a> PlanDiff<'a> {
         for service in self.services().into_iter().filter(ServiceDiff::differs) {
             names.insert(service.service().name().to_owned());
         }
-        if self.has_other_metrics() {
+        if self.has_other_settings() {
             names.insert(services::FILE.to_owned());
         }
         for daemon in self.daemons() {

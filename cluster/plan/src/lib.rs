@@ -45,7 +45,7 @@ pub use diff::{DaemonDiff, FileDiff, PlanDiff, ServiceDiff};
 pub use error::PlanError;
 pub use file::{FileKey, PlannedFile, Usage, executable_mode};
 pub use patterns::Patterns;
-pub use plan::{DaemonPlan, Files as PlannedFiles, Plan, ServicePlan};
+pub use plan::{DaemonPlan, Files as PlannedFiles, Plan, ServicePlan, Settings};
 pub use planner::Planner;
 pub use scope::{Names, Scope};
 pub use service::{Service, complete_bare_directories, declare, declare_directory};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use cluster_documents::services::Metrics;
+use cluster_documents::services::{MaintenanceCommand, Metrics};
 use cluster_documents::{DocumentKind, Effective, SearchPath};
 
 use crate::tree::NodeTree;
@@ -18,10 +18,16 @@ pub struct Plan<'a> {
     /// Those of `agent.toml`, then those of `services.toml`.
     pub services: Vec<ServicePlan<'a>>,
     pub daemons: Vec<DaemonPlan<'a>>,
-    /// `[metrics]` of `services.toml`.
-    pub metrics: Metrics,
+    pub settings: Settings,
     /// Why `services.toml` cannot be used. The node then keeps the services that it has reported.
     pub mistake: Option<PlanError>,
+}
+
+/// The tables of `services.toml` that belong to no service.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    pub metrics: Metrics,
+    pub maintenance: Option<MaintenanceCommand>,
 }
 
 /// The files of a service.
@@ -46,7 +52,7 @@ impl<'a> ServicePlan<'a> {
     /// leaves out, so it may list the directories.
     pub(crate) fn lacks_all_files(&self) -> Result<bool, PlanError> {
         let directories = &self.service.declared.directories;
-        if directories.is_empty() || self.with_usage(Usage::Installed).next().is_some() {
+        if directories.is_empty() || self.service.is_sources() || self.with_usage(Usage::Installed).next().is_some() {
             return Ok(false);
         }
         let patterns = Patterns::default();

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use cluster_api::spec::{DeclaredBy, InstalledDirectory};
-use cluster_documents::services::{Metrics, NodeServices};
+use cluster_documents::services::NodeServices;
 use cluster_documents::{DocumentKind, Files, SearchPath};
 use cluster_templates::{LayerFile, Renderer};
 
@@ -16,7 +16,7 @@ use crate::services::Catalog;
 use crate::tree::NodeTree;
 use crate::{
     DaemonPlan, FileKey, Names, NodeSpec, Patterns, Plan, PlanError, PlannedFile, PlannedFiles, Scope, Service,
-    ServicePlan, Usage, conflicts,
+    ServicePlan, Settings, Usage, conflicts,
 };
 
 /// A tree that is laid out like a working copy.
@@ -36,7 +36,7 @@ pub struct Planner<'a> {
 pub(crate) struct Node<'a> {
     pub(crate) tree: Rc<NodeTree<'a>>,
     pub(crate) services: Vec<Rc<Service>>,
-    metrics: Metrics,
+    settings: Settings,
     mistake: Option<PlanError>,
 }
 
@@ -130,7 +130,7 @@ impl<'a> Planner<'a> {
     pub(crate) fn node(&self, spec: &NodeSpec) -> Node<'a> {
         let tree = self.tree(&spec.name, &spec.subcluster);
         let reported = &spec.declarations.services;
-        let mut node = Node { tree, services: Vec::new(), metrics: Metrics::default(), mistake: None };
+        let mut node = Node { tree, services: Vec::new(), settings: Settings::default(), mistake: None };
         let mut document = None;
         if let Some(systems) = &spec.declarations.systems {
             match self.catalog.services_in(&node.tree.layers, systems) {
@@ -144,7 +144,7 @@ impl<'a> Planner<'a> {
             }
         }
         let Some(document) = document else { return node };
-        node.metrics = document.metrics;
+        node.settings = Settings { metrics: document.metrics, maintenance: document.maintenance.clone() };
         for service in self.services_of(&document) {
             // An entry of `agent.toml` replaces the one of the same name.
             if !reported.iter().any(|own| own.origin == DeclaredBy::Machine && own.name == service.name()) {
@@ -157,11 +157,11 @@ impl<'a> Planner<'a> {
     fn services_of(&self, document: &Rc<NodeServices>) -> Vec<Rc<Service>> {
         let mut converted = self.converted.borrow_mut();
         let services = converted.entry(Rc::as_ptr(document));
-        services.or_insert_with(|| document.entries.values().map(Service::of_entry).map(Rc::new).collect()).clone()
+        services.or_insert_with(|| document.entries.values().flat_map(Service::all_of).map(Rc::new).collect()).clone()
     }
 
     pub(crate) fn plan_part(&self, node: Node<'a>, part: &Part<'_>) -> Plan<'a> {
-        let Node { tree, services, metrics, mistake } = node;
+        let Node { tree, services, settings, mistake } = node;
         let mut plans = Vec::new();
         for service in services {
             let files = self.files_of(&tree, &service, part);
@@ -169,7 +169,7 @@ impl<'a> Planner<'a> {
         }
         conflicts::refuse(&mut plans);
         let daemons = part.daemons.iter().map(|kind| DaemonPlan { kind: *kind, tree: Rc::clone(&tree) }).collect();
-        Plan { layers: Some(tree.layers.clone()), services: plans, daemons, metrics, mistake }
+        Plan { layers: Some(tree.layers.clone()), services: plans, daemons, settings, mistake }
     }
 
     fn files_of(

@@ -27,6 +27,29 @@ impl Service {
         Self { declared: declare(&entry.service, DeclaredBy::Repository, &explicit_modes), entry: Some(entry.clone()) }
     }
 
+    /// Returns a service of `services.toml`, and its `sources` as a second one. Those need `control` whatever the service
+    /// says about its own files.
+    pub fn all_of(entry: &Entry) -> Vec<Self> {
+        let mut services = vec![Self::of_entry(entry)];
+        let places = entry.service.prerequisites.source_places();
+        if !places.is_empty() {
+            let declared = DeclaredService {
+                name: entry.service.name.clone(),
+                origin: DeclaredBy::Sources,
+                directories: places.iter().map(|place| declare_directory(place, true)).collect(),
+                runs_commands: true,
+                ..DeclaredService::default()
+            };
+            services.push(Self { declared, entry: None });
+        }
+        services
+    }
+
+    /// Whether it stands for the `sources` of a service.
+    pub fn is_sources(&self) -> bool {
+        self.declared.origin == DeclaredBy::Sources
+    }
+
     pub fn name(&self) -> &str {
         &self.declared.name
     }

@@ -4,12 +4,14 @@
 //! and two machines with one identity become visible.
 
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_api::ClientError;
 use cluster_api::backoff::Backoff;
 use cluster_api::diagnosis::Condition;
-use cluster_api::sync::blocking;
+use cluster_api::symptoms::Symptom;
+use cluster_api::sync::{blocking, locked};
 use cluster_daemon::client::{ApiClient, Call, escape};
 use cluster_daemon::control::probe::Probe;
 use tokio::time::{Instant, sleep};
@@ -22,7 +24,13 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(8);
 
 /// Runs until it is dropped. The agent writes to its data directory and its working copy.
-pub(super) async fn report(client: ApiClient, node: String, data: PathBuf, wc: PathBuf) {
+pub(super) async fn report(
+    client: ApiClient,
+    node: String,
+    data: PathBuf,
+    wc: PathBuf,
+    drifts: Arc<Mutex<Vec<Symptom>>>,
+) {
     let path = format!("/api/v1/nodes/{}/condition", escape(&node));
     let instance = random_key();
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
@@ -32,7 +40,8 @@ pub(super) async fn report(client: ApiClient, node: String, data: PathBuf, wc: P
     let mut sent: Option<(Condition, Instant)> = None;
     loop {
         let rescued = rescued.clone();
-        let symptoms = blocking(move || rescued.symptoms()).await.unwrap_or_default();
+        let mut symptoms = blocking(move || rescued.symptoms()).await.unwrap_or_default();
+        symptoms.extend(locked(&drifts).clone());
         let observed = probe.observe(&PROGRAMS, symptoms).await;
         let condition = Condition { instance: instance.clone(), host: host.clone(), ..observed };
         if sent.as_ref().is_none_or(|(last, when)| *last != condition || when.elapsed() >= REPEAT_INTERVAL) {

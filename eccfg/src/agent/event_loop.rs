@@ -60,6 +60,7 @@ pub(super) struct Agent {
     pub(super) reporter: Reporter,
     pub(super) watcher: Watcher,
     pub(super) facts: Arc<super::facts::Gatherer>,
+    pub(super) expected: watch::Sender<Option<super::drift::Expected>>,
     /// Changes with every SIGHUP.
     pub(super) reloads: watch::Receiver<u64>,
     /// Notified by the control command `update`.
@@ -158,6 +159,7 @@ impl Agent {
                 }
             }
             wait = wait.min(driver.agent().pause(Instant::now()).unwrap_or(wait));
+            wait = wait.min(driver.effects.managed.retry_pause.unwrap_or(wait));
             // Concurrently with the wait: work that is done now does not delay the next update.
             let maintenance = driver.effects.tree.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
             let event = self.wait(wait, &mut driver).await;
@@ -209,6 +211,7 @@ impl Agent {
         let subcluster = self.identity.current().peer().subcluster.clone();
         let (mut effects, files) = Effects::new(wc, &self.node, &subcluster, stored, self.reporter.clone(), stop);
         effects.commands.turns = self.watcher.turns();
+        effects.expected = self.expected.clone();
         effects.managed.machine = Some(Machine {
             config: self.options.config.clone(),
             client: self.cluster.client.api().clone(),

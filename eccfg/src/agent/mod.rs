@@ -12,6 +12,7 @@
 mod condition;
 mod config;
 mod control;
+mod drift;
 mod epoch;
 mod event_loop;
 mod facts;
@@ -20,6 +21,7 @@ mod follow;
 mod held;
 pub(crate) mod install;
 mod mask;
+mod os;
 pub(crate) mod recipe_steps;
 mod renewal;
 mod report;
@@ -214,13 +216,17 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     };
     let (commands, reverts) = revert::add_commands(commands.router(), Arc::clone(&installer));
     let (commands, trials) = trial::add_command(commands);
+    let (expected, expectations) = watch::channel(None);
+    let commands = control::maintenance::add_commands(commands, &data, expectations.clone(), watcher.prober());
+    let drifts = Arc::default();
+    tokio::spawn(stop.clone().run_until_cancelled_owned(drift::observe(expectations, Arc::clone(&drifts))));
     let delegate = Delegate::new(PROGRAM, commands.clone(), ApiUplink::new(client.clone(), &node), stop.clone());
     shutdown.spawn(async move {
         while let Some(command) = delegated.recv().await {
             delegate.receive(&command);
         }
     });
-    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone());
+    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), drifts);
     tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
     shutdown.spawn(socket.serve(commands, stop));
     let restored = CancellationToken::new();
@@ -245,6 +251,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         reporter,
         watcher,
         facts,
+        expected,
         reloads: shutdown.reloads(),
         updates,
         reverts,

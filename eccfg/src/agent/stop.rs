@@ -53,6 +53,7 @@ impl Stop {
     }
 
     /// One that no signal reaches.
+    #[cfg(test)]
     pub(crate) fn never() -> Stop {
         Stop { requested: CancellationToken::new(), expired: CancellationToken::new(), signal_delay: Duration::ZERO }
     }

@@ -36,6 +36,7 @@ mod last_heard;
 mod leadership;
 mod lifecycle;
 mod maintenance;
+mod maintenance_lock;
 mod members;
 mod metrics;
 mod nodes;

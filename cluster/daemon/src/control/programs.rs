@@ -55,6 +55,9 @@ pub static COMMON: &[&Declaration] = &[&VERSION, &INFO, &CONFIG_SHOW, &CONFIG_LO
 /// documents.
 pub static NODE: &[&Declaration] = COMMON;
 
+/// Servers send these only for a client with `control`, and only to the node whose turn it is in a maintenance.
+pub static MAINTENANCE_STEPS: &[&Declaration] = &[&agent::MAINTAIN, &agent::REBOOT, &ecconfigd::STEP_DOWN];
+
 pub static VERSION: Declaration = read("version", "the version", &[]);
 pub static INFO: Declaration =
     read("info", "the version, the process, and the configuration in use with what is wrong with it", &[]);
@@ -88,7 +91,14 @@ pub mod agent {
     pub static DISCARD: Declaration =
         change("discard", "save and drop edits by hand, or those of one service", &[optional("service", Text)]);
     pub static FACTS: Declaration = read("facts", "the facts of the machine, for templates", &[]);
-    pub(super) static ALL: &[&Declaration] = &[&STATUS, &UPDATE, &RETRY, &TRY, &DISCARD, &FACTS];
+    pub static PROBE: Declaration = read("probe", "the services that fail their probes now", &[]);
+    pub static MACHINE: Declaration = read("machine", "the boot, and the last run of the maintenance command", &[]);
+    pub static MAINTAIN: Declaration =
+        change("maintain", "start the maintenance command, once for each name", &[required("run", Text)]);
+    pub static REBOOT: Declaration =
+        change("reboot", "reboot, unless this boot has ended already", &[required("boot", Text)]);
+    pub(super) static ALL: &[&Declaration] =
+        &[&STATUS, &UPDATE, &RETRY, &TRY, &DISCARD, &FACTS, &PROBE, &MACHINE, &MAINTAIN, &REBOOT];
 }
 
 pub mod cidr {
@@ -154,7 +164,8 @@ pub mod ecconfigd {
     use super::*;
 
     pub static STATUS: Declaration = read("status", "addresses, leader and readiness", &[]);
-    pub(super) static ALL: &[&Declaration] = &[&STATUS];
+    pub static STEP_DOWN: Declaration = change("step-down", "hand the leadership over to another voter", &[]);
+    pub(super) static ALL: &[&Declaration] = &[&STATUS, &STEP_DOWN];
 }
 
 pub mod logd {

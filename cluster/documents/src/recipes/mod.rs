@@ -10,7 +10,9 @@
 //! Invariants: `agent.toml` never uses a recipe of the repository, nor `services.toml` one of the machine. Values keep
 //! the location that they were written at, so every error about them names the recipe's file and line.
 //!
-//! Non-goals: variables, conditions and recipes that use others. A service that needs them sets its own keys.
+//! In its strings, `<service>` stands for the name of the service.
+//!
+//! Non-goals: other variables, conditions and recipes that use others. A service that needs them sets its own keys.
 
 pub mod system;
 
@@ -31,6 +33,9 @@ const SYSTEMS: &str = "on";
 
 /// The key of a service whose files can run commands: changing them needs the right `control`.
 const RUNS_COMMANDS: &str = "runs_commands";
+
+/// Stands for the name of the service that uses a recipe.
+const SERVICE: &str = "<service>";
 
 /// Names and texts, in the order of the names.
 const BUILT_IN: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/recipes.rs"));
@@ -240,7 +245,14 @@ fn unknown(name: &str, recipes: &Recipes, at: &Location) -> Finding {
 
 /// Adds what the service does not set, its name included. An entry of `install` that has the same `from` as
 /// one of the recipe is completed by that one, so that a mode can be changed without repeating the rest.
-fn add_missing(service: &mut Table, keys: Table, name: &str, used: &Item) {
+fn add_missing(service: &mut Table, mut keys: Table, name: &str, used: &Item) {
+    let own_name = match service.entries.get("name").map(|item| &item.value) {
+        Some(Value::String(own)) => own.as_str(),
+        _ => name,
+    };
+    for item in keys.entries.values_mut() {
+        insert_name(&mut item.value, own_name);
+    }
     if let (Some(own), Some(given)) = (service.entries.get_mut("install"), keys.entries.get("install"))
         && let (Value::Array(own), Value::Array(given)) = (&mut own.value, &given.value)
     {
@@ -254,6 +266,15 @@ fn add_missing(service: &mut Table, keys: Table, name: &str, used: &Item) {
     insert_missing(service, keys);
     let name = Item { value: Value::String(name.to_owned()), ..used.clone() };
     service.entries.entry("name".to_owned()).or_insert(name);
+}
+
+fn insert_name(value: &mut Value, name: &str) {
+    match value {
+        Value::String(text) => *text = text.replace(SERVICE, name),
+        Value::Array(items) => items.iter_mut().for_each(|item| insert_name(&mut item.value, name)),
+        Value::Table(table) => table.entries.values_mut().for_each(|item| insert_name(&mut item.value, name)),
+        _ => {}
+    }
 }
 
 fn table_of(item: &Item) -> Option<&Table> {

@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::prerequisites::{self, OnRemoval, Prerequisites, RawDirectory, RawSetup, RawUser};
 use super::values::{FileMode, PathGlob};
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
@@ -44,6 +45,13 @@ pub struct RawService {
     pub packages: Option<Vec<String>>,
     pub units: Option<Vec<String>>,
     pub after: Option<Vec<String>>,
+    pub sources: Option<String>,
+    pub replaces: Option<Vec<String>>,
+    pub users: Option<Vec<RawUser>>,
+    pub groups: Option<Vec<String>>,
+    pub directories: Option<Vec<RawDirectory>>,
+    pub setup: Option<Vec<RawSetup>>,
+    pub on_removal: Option<OnRemoval>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -99,6 +107,10 @@ pub struct Service {
     pub units: Option<Vec<String>>,
     /// The services that reload before it.
     pub after: Vec<String>,
+    /// For a service of `services.toml`: what its files need beside packages, …
+    pub prerequisites: Prerequisites,
+    /// … and what happens when it is no longer declared.
+    pub on_removal: OnRemoval,
 }
 
 /// How a service is watched between changes. The units that its `reload` names count, too.
@@ -204,9 +216,10 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         }
     }
     let watch = resolve_watch(&raw, path, check);
-    check_words(raw.packages.as_deref(), "package", "+-._", &path.key("packages"), check);
+    let prerequisites = prerequisites::resolve(&raw, path, check);
     check_words(raw.units.as_deref(), "unit", ":-._@\\", &path.key("units"), check);
-    let has_software = raw.packages.iter().chain(&raw.units).any(|names| !names.is_empty());
+    let has_software =
+        !prerequisites.is_empty() || raw.packages.iter().chain(&raw.units).any(|names| !names.is_empty());
     let entries = raw.install.unwrap_or_default().into_iter().enumerate();
     let install: Vec<_> =
         entries.map(|(index, raw)| resolve_install(raw, &path.key("install").index(index), check)).collect();
@@ -256,11 +269,13 @@ fn resolve_service(raw: RawService, path: &KeyPath, check: &mut Checker<'_>) -> 
         packages: raw.packages.unwrap_or_default(),
         units: raw.units,
         after: raw.after.unwrap_or_default(),
+        prerequisites,
+        on_removal: raw.on_removal.unwrap_or_default(),
     }
 }
 
 /// These names become arguments of apt and systemctl. To apt, a `-` at the end means removal.
-fn check_words(names: Option<&[String]>, what: &str, marks: &str, path: &KeyPath, check: &mut Checker<'_>) {
+pub(super) fn check_words(names: Option<&[String]>, what: &str, marks: &str, path: &KeyPath, check: &mut Checker<'_>) {
     for (index, name) in names.unwrap_or_default().iter().enumerate() {
         let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || marks.contains(c));
         if !is_plain || !name.starts_with(char::is_alphanumeric) || name.ends_with('-') {
@@ -303,19 +318,9 @@ fn resolve_watch(raw: &RawService, path: &KeyPath, check: &mut Checker<'_>) -> O
 }
 
 fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> Install {
-    let from = raw.from.map(|from| from.trim_end_matches('/').to_owned());
-    // Alone, "default" may be meant for /etc/default.
-    let has_layer = |from: &str| matches!(from.split_once('/'), Some(("default" | "global", _)));
-    match &from {
-        None => check.missing(path, "from"),
-        Some(from) if !has_plain_names(from) || from.split('/').any(|name| name == ".git") || has_layer(from) => {
-            check.refuse_with_hint(
-                &path.key("from"),
-                format!("\"{from}\" is not a directory of the layers"),
-                "write \"nginx\" for default/nginx, global/nginx and those of the node and its groups",
-            );
-        }
-        Some(_) => {}
+    let from = raw.from.map(|from| resolve_layer_directory(&from, &path.key("from"), check));
+    if from.is_none() {
+        check.missing(path, "from");
     }
     let to = raw.to.map(|to| if to == "/" { to } else { to.trim_end_matches('/').to_owned() });
     match to.as_deref().map(|to| (to, to.strip_prefix('/'))) {
@@ -334,13 +339,7 @@ fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> 
             "write it from the root, without . and ..: \"/etc/nginx\"",
         ),
     }
-    if let Some(owner) = &raw.owner {
-        let is_name = |name: &str| !name.contains(|c: char| c == ':' || c.is_whitespace() || c.is_control());
-        let (user, group) = owner.split_once(':').unwrap_or((owner, ""));
-        if (user.is_empty() && group.is_empty()) || !is_name(user) || !is_name(group) {
-            check.refuse(&path.key("owner"), "USER, USER:GROUP or :GROUP is expected");
-        }
-    }
+    check_owner(raw.owner.as_deref(), &path.key("owner"), check);
     if raw.files.as_ref().is_some_and(Vec::is_empty) {
         check.refuse_with_hint(&path.key("files"), "this installs nothing", "[\"**\"] stands for all files");
     }
@@ -363,8 +362,31 @@ fn resolve_install(raw: RawInstall, path: &KeyPath, check: &mut Checker<'_>) -> 
     }
 }
 
+pub(super) fn resolve_layer_directory(from: &str, path: &KeyPath, check: &mut Checker<'_>) -> String {
+    let from = from.trim_end_matches('/');
+    // Alone, "default" may be meant for /etc/default.
+    let has_layer = matches!(from.split_once('/'), Some(("default" | "global", _)));
+    if !has_plain_names(from) || from.split('/').any(|name| name == ".git") || has_layer {
+        check.refuse_with_hint(
+            path,
+            format!("\"{from}\" is not a directory of the layers"),
+            "write \"nginx\" for default/nginx, global/nginx and those of the node and its groups",
+        );
+    }
+    from.to_owned()
+}
+
+pub(super) fn check_owner(owner: Option<&str>, path: &KeyPath, check: &mut Checker<'_>) {
+    let Some(owner) = owner else { return };
+    let is_name = |name: &str| !name.contains(|c: char| c == ':' || c.is_whitespace() || c.is_control());
+    let (user, group) = owner.split_once(':').unwrap_or((owner, ""));
+    if (user.is_empty() && group.is_empty()) || !is_name(user) || !is_name(group) {
+        check.refuse(path, "USER, USER:GROUP or :GROUP is expected");
+    }
+}
+
 /// True for a relative path without `.`, `..` and empty names.
-fn has_plain_names(path: &str) -> bool {
+pub(super) fn has_plain_names(path: &str) -> bool {
     !path.contains('\0') && path.split('/').all(|name| !matches!(name, "" | "." | ".."))
 }
 
@@ -395,7 +417,7 @@ fn is_within(path: &str, directory: &str) -> bool {
 }
 
 /// An argv must name a program.
-pub(super) fn check_argv(argv: Option<&[String]>, path: &KeyPath, check: &mut Checker<'_>) {
+pub(crate) fn check_argv(argv: Option<&[String]>, path: &KeyPath, check: &mut Checker<'_>) {
     let Some(argv) = argv else { return };
     if argv.first().is_none_or(String::is_empty) {
         check.refuse_with_hint(

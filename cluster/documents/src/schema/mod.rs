@@ -19,6 +19,7 @@ pub mod logd_notes;
 pub mod outbound;
 pub mod path_pattern;
 mod patterns;
+pub mod prerequisites;
 pub mod rollout_policy;
 pub mod service_order;
 pub mod since;

@@ -81,7 +81,7 @@ pub fn declarations_stay(judge: &Judge<'_>, case: &Case<'_, '_>) -> Result<Verdi
     let redeclared = case.diff.services().into_iter().find(ServiceDiff::is_redeclared);
     let service = match redeclared {
         Some(service) => service.service().name(),
-        None if case.diff.has_other_metrics() => services::FILE,
+        None if case.diff.has_other_settings() => services::FILE,
         None => return Ok(Verdict::Free),
     };
     // If no declaration has changed, the node's groups have.

@@ -11,8 +11,9 @@ use super::{Collector, Files, FilesError, Finding, GLOBAL, Proposal, ProposedRep
 use crate::CLUSTER_FILE;
 use crate::services::Catalog;
 use cluster_api::version::Feature;
-use cluster_documents::services::{check_source, is_source};
-use cluster_documents::{ConfError, Document, FileKind, MemoryFiles, Mounted, conf};
+use cluster_documents::schema::since;
+use cluster_documents::services::{RECIPES, check_source, is_source};
+use cluster_documents::{ConfError, Document, FileKind, Findings, MemoryFiles, Mounted, conf};
 
 /// The gate does not know a node's system. A document passes if it is complete on one of these.
 const SYSTEMS: [&str; 2] = ["debian", "fedora"];
@@ -66,6 +67,7 @@ impl Checker<'_> {
         }
         let former = read(self.former, path)?;
         let mut findings = check_source(path, &data).err().unwrap_or_default();
+        findings.extend(self.too_new(path, &data)?);
         let is_empty = |data: &[u8]| Document::parse(path, data).is_ok_and(|parsed| parsed.root == Default::default());
         if is_empty(&data) && former.as_ref().is_some_and(|former| !is_empty(former)) {
             let finding = Finding::whole(path, "the document has no entries left");
@@ -76,6 +78,17 @@ impl Checker<'_> {
             if is_foreign { self.note(finding) } else { self.collector.add(in_repo(self.subcluster, finding)) }
         }
         Ok(())
+    }
+
+    fn too_new(&self, path: &str, data: &[u8]) -> Result<Findings, FilesError> {
+        let reached = &self.proposal.version;
+        if reached.version >= Feature::Prerequisites.version() {
+            return Ok(Findings::new());
+        }
+        let Ok(document) = Document::parse(path, data) else { return Ok(Findings::new()) };
+        let paths = self.files.list("")?;
+        let is_own_recipe = |name: &str| paths.iter().any(|path| path.ends_with(&format!("/{RECIPES}/{name}.toml")));
+        Ok(since::check_services(&document, reached, &is_own_recipe))
     }
 
     /// `unused` begins as the layers with changed declarations.

@@ -2,11 +2,12 @@
 //! Only files that differ get here, so a field has to follow from the `source` or the `destination` of its file.
 
 use cluster_documents::schema::agent::{self, Install};
+use cluster_documents::schema::prerequisites::OnRemoval;
 use cluster_documents::services::Metrics;
 use toml::{Table, Value};
 
 use crate::service::texts;
-use crate::{PlanError, PlannedFile, ServicePlan};
+use crate::{PlanError, PlannedFile, ServicePlan, Settings};
 
 /// A property of a file on the machine.
 #[derive(PartialEq, Eq)]
@@ -64,8 +65,11 @@ fn service_keys(service: &agent::Service) -> Table {
         packages,
         units,
         after,
+        prerequisites,
+        on_removal,
     } = service;
-    let mut keys = Table::new();
+    let mut keys = Table::try_from(prerequisites).expect("they have only strings, numbers and lists");
+    put(&mut keys, "on_removal", (*on_removal == OnRemoval::Retire).then_some("retire"));
     put_list(&mut keys, "packages", packages.clone());
     put(&mut keys, "units", units.clone());
     put_list(&mut keys, "after", after.clone());
@@ -126,13 +130,21 @@ pub(super) fn settings_text<'p, 'a: 'p>(services: impl Iterator<Item = &'p Servi
     text
 }
 
-pub(super) fn metrics_text(metrics: Metrics) -> String {
-    let Metrics { agent, duravip } = metrics;
-    let mut text = "[metrics]\n".to_owned();
+/// Returns the other tables of `services.toml`, as far as they are set.
+pub(super) fn tables_text(settings: &Settings) -> String {
+    let Settings { metrics: Metrics { agent, duravip }, maintenance } = settings;
+    let mut text = String::new();
+    if agent.or(*duravip).is_some() {
+        text.push_str("[metrics]\n");
+    }
     for (key, address) in [("agent", agent), ("duravip", duravip)] {
         if let Some(address) = address {
             text.push_str(&format!("{key} = \"{address}\"\n"));
         }
+    }
+    if let Some(command) = maintenance {
+        let run = Value::from(command.run.clone());
+        text.push_str(&format!("[maintenance]\nrun = {run}\ntimeout = \"{}\"\n", command.timeout));
     }
     text
 }

@@ -3,6 +3,7 @@
 //! What is shown beside contents is listed in [`fields`], and nowhere else.
 
 mod fields;
+mod lasting;
 
 use cluster_documents::{FileKind, Files, FilesError, Finding, Findings, services};
 
@@ -85,12 +86,12 @@ impl Preview {
             preview.add_mistakes(comparison, error, diff.before.mistake.as_ref())?;
         }
         for service in diff.services() {
-            preview.add_service(comparison, service)?;
+            preview.add_service(diff, comparison, service)?;
         }
         preview.add_settings(diff);
         for daemon in diff.daemons() {
             let before = daemon.before.and_then(|plan| plan.text());
-            if preview.add_document(daemon.after.kind.file_name(), before, daemon.after.text()) {
+            if preview.add_document(daemon.after.kind.file_name(), before, daemon.after.text(), Vec::new()) {
                 preview.services.push(daemon.after.kind.file_name().to_owned());
             }
         }
@@ -101,13 +102,21 @@ impl Preview {
         Ok(preview)
     }
 
-    fn add_service(&mut self, comparison: Comparison<'_>, service: ServiceDiff<'_, '_>) -> Result<(), FilesError> {
+    fn add_service(
+        &mut self,
+        diff: &PlanDiff<'_>,
+        comparison: Comparison<'_>,
+        service: ServiceDiff<'_, '_>,
+    ) -> Result<(), FilesError> {
         let known = self.items.len() + self.mistakes.len();
         match (service.after, service.error()) {
             (_, Some(error)) => self.add_mistakes(comparison, error, service.known_error())?,
             (None, None) => {
-                // The other files of a service that is no longer declared stay on the machine.
-                for file in service.files().iter().filter(|file| has_secret(file.file())) {
+                // Otherwise only the files with secrets leave the machine.
+                let loses_all = lasting::takes_files_along(diff, service.service());
+                let leaves =
+                    |file: &PlannedFile<'_>| (loses_all && file.key.usage == Usage::Installed) || has_secret(file);
+                for file in service.files().iter().filter(|file| leaves(file.file())) {
                     self.add_file(comparison, file)?;
                 }
             }
@@ -127,7 +136,8 @@ impl Preview {
         plan: &ServicePlan<'_>,
     ) -> Result<(), FilesError> {
         for file in files.iter().filter(|file| file.file().key.usage != Usage::LeftOut) {
-            if file.after.is_none() && !is_still_covered(file.file(), &plan.service) && !has_secret(file.file()) {
+            let is_covered = plan.service.is_sources() || is_still_covered(file.file(), &plan.service);
+            if file.after.is_none() && !is_covered && !has_secret(file.file()) {
                 self.add_abandoned(file.file());
             } else {
                 self.add_file(comparison, file)?;
@@ -174,22 +184,29 @@ impl Preview {
         services.retain(ServiceDiff::is_redeclared);
         let mut before = settings_text(services.iter().filter_map(|service| service.before));
         let mut after = settings_text(services.iter().filter_map(|service| service.after));
-        if diff.has_other_metrics() {
-            before.push_str(&fields::metrics_text(diff.before.metrics));
-            after.push_str(&fields::metrics_text(diff.after.metrics));
+        if diff.has_other_settings() {
+            before.push_str(&fields::tables_text(&diff.before.settings));
+            after.push_str(&fields::tables_text(&diff.after.settings));
             self.services.push(services::FILE.to_owned());
         }
         let unless_empty = |text: String| Some(text).filter(|text| !text.is_empty());
-        self.add_document(services::FILE, unless_empty(before), unless_empty(after));
+        let remarks = services.into_iter().filter_map(lasting::remark).collect();
+        self.add_document(services::FILE, unless_empty(before), unless_empty(after), remarks);
     }
 
     /// Returns whether the texts differ.
-    fn add_document(&mut self, name: &str, before: Option<String>, after: Option<String>) -> bool {
+    fn add_document(
+        &mut self,
+        name: &str,
+        before: Option<String>,
+        after: Option<String>,
+        remarks: Vec<String>,
+    ) -> bool {
         if before == after {
             return false;
         }
         let before = before.map(Content::text);
-        self.items.push(Item { name: name.to_owned(), before, after: after.map(Content::text), remarks: Vec::new() });
+        self.items.push(Item { name: name.to_owned(), before, after: after.map(Content::text), remarks });
         true
     }
 

@@ -57,6 +57,11 @@ struct Attempt {
     /// The services of the update that is being rolled back.
     tried: Vec<Affected>,
     has_recovered: bool,
+    /// The commits that the running try leaves out.
+    held_commits: Vec<CommitEffect>,
+    /// The steps and remarks of the stages so far, for the report about the last one.
+    staged_steps: Vec<StepReport>,
+    staged_remarks: Vec<String>,
 }
 
 /// The action whose result comes next.
@@ -312,6 +317,8 @@ impl Agent {
         for entry in entries.iter().rev().filter(|_| timers.hold_ms.is_some()) {
             let Some((service, reason)) = entry.broken_service(&seen.failing) else { continue };
             let why = format!("health of {service} failed: {reason}");
+            // What has come after a stage goes back before it.
+            let entry = entries.last().filter(|_| entry.after().is_stage()).unwrap_or(entry);
             self.fail_in_hold(entry.clone(), target, &why, failed_health(service, &reason), seen);
             return Some(self.decide(seen));
         }
@@ -435,7 +442,10 @@ impl Agent {
                 self.awaited = Awaited::Survey;
                 Action::Survey(request, target.repos)
             }
-            Next::Try(plan, held_commits) => self.update(target.serial, plan, &held_commits, seen),
+            Next::Try(plan, held_commits) => {
+                self.attempt.held_commits = held_commits;
+                self.update(target.serial, plan, seen)
+            }
             Next::Accept(plan) => {
                 self.accept(target.serial, plan, Vec::new(), Vec::new());
                 // Only the servers' list of commits has said that no other file changes.
@@ -459,11 +469,11 @@ impl Agent {
         })
     }
 
-    fn update(&mut self, serial: u64, to: NodePlan, held_commits: &[CommitEffect], seen: &Observed) -> Action {
+    fn update(&mut self, serial: u64, to: NodePlan, seen: &Observed) -> Action {
         let mut running = Running::new(self.transition(Course::Update, serial, to));
         if let Some(mut newest) = self.followed().cloned() {
             // The deadline of a commit that stays out must not take back others.
-            for part in held_commits.iter().flat_map(|commit| &commit.parts) {
+            for part in self.attempt.held_commits.iter().flat_map(|commit| &commit.parts) {
                 newest.timers.unconfirmed.retain(|one| one.repo != part.repo || one.revision != part.revision);
             }
             let from = self.ledger.way_back.running(self.ledger.accepted());
@@ -538,7 +548,9 @@ impl Agent {
     }
 
     fn settle(&mut self, ending: Ending) -> Action {
-        self.awaited = Awaited::Settle;
+        // After a stage, the recorded report is still that of an earlier try.
+        let is_stage = ending != Ending::Rejected && self.ledger.accepted().is_stage();
+        self.awaited = if is_stage { Awaited::Chore } else { Awaited::Settle };
         Action::Settle(ending)
     }
 

@@ -70,6 +70,12 @@ impl Holds<'_> {
         if let Some(cause) = tree_cause.filter(|_| self.running.tree() != self.target) {
             causes.insert(WORKING_COPY.to_owned(), cause);
         }
+        // Nothing waits for a service that moves. Such a plan would be a stage, and no stage follows a refusal.
+        for (name, refusal) in self.refusals {
+            if let Some(giver) = refusal.behind.as_ref().filter(|giver| !causes.contains_key(*giver)) {
+                causes.values_mut().filter(|cause| *cause == giver).for_each(|cause| cause.clone_from(name));
+            }
+        }
         let held = causes.into_iter().map(|(name, cause)| (name.clone(), self.held(&name, cause))).collect();
         let plan = NodePlan { revisions: self.target.clone(), held };
         Some(Split { plan, has_gain, held_commits: held_commits.into_iter().cloned().collect() })

@@ -37,6 +37,11 @@ impl NodePlan {
         self.revisions.is_empty()
     }
 
+    /// Whether it is a stage on the way to its revisions: services wait for one that has not failed.
+    pub fn is_stage(&self) -> bool {
+        self.held.values().filter_map(|held| held.behind.as_ref()).any(|cause| !self.held.contains_key(cause))
+    }
+
     /// Returns the revisions of a service. They are empty if it was never installed.
     pub fn of(&self, service: &str) -> &Heads {
         self.held.get(service).map_or(&self.revisions, |held| &held.runs)
@@ -71,9 +76,10 @@ impl NodePlan {
         self.moves_to(other).iter().all(|(before, after)| before == after)
     }
 
-    /// Returns what a report says about a plan that is not whole.
+    /// Returns what a report says about a plan that is not whole. Nothing has failed in a stage.
     pub fn partial(&self) -> Option<Partial> {
-        (!self.is_whole()).then(|| Partial { revisions: self.revisions.clone(), held: self.held.clone() })
+        (!self.is_whole() && !self.is_stage())
+            .then(|| Partial { revisions: self.revisions.clone(), held: self.held.clone() })
     }
 }
 

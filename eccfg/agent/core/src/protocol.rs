@@ -22,8 +22,8 @@ pub enum Action {
     /// Lets the next plans replace the edited files of a service. Answer: [`Event::EditsDropped`].
     DropEdits(String),
 
-    /// Begins a transition: chooses its services, and gets their clearance and packages. It may be
-    /// [refused](Event::Refused) or [postponed](Event::Postponed).
+    /// Begins a transition: chooses its services, and gets their clearance and prerequisites. It may be
+    /// [refused](Event::Refused) or [postponed](Event::Postponed), or need a [stage](Event::NeedsStage).
     Prepare(Box<Transition>),
     /// Compares the desired files with the machine. Answer: [`Event::Planned`] or [`Event::Refused`].
     Plan,
@@ -99,6 +99,8 @@ pub enum Event {
     },
     /// With what an operator should know about the installed files.
     Finished(Vec<String>),
+    /// A first installation waits for the services in its `after`, so the node has to accept this plan first.
+    NeedsStage(NodePlan),
     Refused(Refusal),
     Postponed(Duration),
     Interrupted,

@@ -168,6 +168,11 @@ impl Pursuit {
         self.is_rejected = true;
     }
 
+    /// After a stage, services run later revisions than those that the servers were asked about. The rest follows at once.
+    pub(crate) fn after_stage(self) -> Self {
+        Self { survey: None, has_tried: true, ..self }
+    }
+
     /// After a return, services run earlier revisions than those that the servers were asked about.
     pub(crate) fn note_return(&mut self) {
         self.is_rejected = true;

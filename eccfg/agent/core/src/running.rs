@@ -16,8 +16,8 @@ use cluster_api::{ReportState, StepReport};
 
 use crate::failed_plans::FailedPlans;
 use crate::{
-    Action, Course, Ending, Entry, Event, Failure, Heads, Ledger, Observed, PendingUpdate, Planned, Refusal, Switched,
-    Transition,
+    Action, Course, Ending, Entry, Event, Failure, Heads, Ledger, NodePlan, Observed, PendingUpdate, Planned, Refusal,
+    Switched, Transition,
 };
 
 /// What earlier transitions have left that keeps a later one from loading a plan.
@@ -72,6 +72,8 @@ pub(crate) enum End {
     Refused(Refusal),
     /// Files have changed, and have to be rolled back.
     Failed(Failure),
+    /// This plan comes first.
+    NeedsStage(NodePlan),
     Postponed(Duration),
     Interrupted,
 }
@@ -109,6 +111,7 @@ impl Running {
             }
             (Step::Prepare | Step::Plan | Step::Stage, Event::Refused(why)) => self.abandon(End::Refused(why)),
             (Step::Prepare, Event::Postponed(wait)) => self.abandon(End::Postponed(wait)),
+            (Step::Prepare, Event::NeedsStage(plan)) => self.abandon(End::NeedsStage(plan)),
             (_, Event::Interrupted) => Progress::End(End::Interrupted),
             (Step::Prepare, Event::Done) => self.act(Step::Plan, Action::Plan),
             (Step::Plan, Event::Planned(planned)) => self.after_plan(planned, seen, restraints),

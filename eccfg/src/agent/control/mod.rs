@@ -1,6 +1,7 @@
 //! The commands of the agent's control socket, which `eccfg` on the same machine uses, and the servers as far
 //! as they are declared in [`cluster_daemon::delegation`].
 
+pub(super) mod maintenance;
 pub(super) mod metrics;
 pub(super) mod revert;
 pub(super) mod trial;

@@ -184,6 +184,17 @@ impl Installer {
         self.inventory.files.is_empty() && self.inventory.absent.is_empty()
     }
 
+    /// Returns the installed files below a directory.
+    pub(crate) fn files_below(&self, directory: &str) -> Vec<String> {
+        below(&self.inventory.files, directory).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Whether an installed file of these entries has a secret.
+    pub(crate) fn has_secrets(&self, targets: &[Target]) -> bool {
+        let mut paths = targets.iter().flat_map(|target| self.inventory.paths_of(target));
+        paths.any(|path| self.inventory.files.get(path).is_some_and(|file| !file.secrets.is_empty()))
+    }
+
     pub(crate) fn was_left_unbegun(&self) -> bool {
         self.was_left_unbegun
     }

@@ -107,6 +107,10 @@ pub(crate) struct WantedFile {
 }
 
 impl WantedFile {
+    pub(crate) fn is_link(&self) -> bool {
+        matches!(self.state.kind, Kind::Link { .. })
+    }
+
     /// Its entry in the inventory, once it is installed with this state.
     pub(super) fn installed(&self, state: FileState) -> InstalledFile {
         InstalledFile {

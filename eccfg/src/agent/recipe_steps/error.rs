@@ -13,6 +13,8 @@ pub(crate) enum Error {
     Start { program: String, source: io::Error },
     #[error("cannot {action} {path}")]
     File { action: &'static str, path: String, source: io::Error },
+    #[error(transparent)]
+    Write(#[from] cluster_daemon::os::files::FileError),
     #[error("no answer at {address}")]
     Silent { address: String, source: io::Error },
     /// What is wrong with the service or its files, if possible in the words of its own programs.

@@ -9,12 +9,14 @@
 mod bind;
 mod chrony;
 mod error;
+mod logins;
 mod machine;
 mod mail;
 mod nftables;
 mod opendkim;
 mod openssh;
 mod postfix;
+mod postgresql;
 mod probe;
 mod rsyslog;
 mod smtp;
@@ -29,10 +31,14 @@ use std::ffi::{OsStr, OsString};
 
 use cluster_api::error::Chain;
 
+pub(crate) use error::Error as StepError;
 use error::{Error, Result};
 pub(crate) use machine::note::notes_directory;
 use machine::program::print;
+pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
+pub(crate) use nftables::declared_tables;
 use step::{Kind, Step};
+pub(crate) use sysctl::overridden_parameters;
 
 /// The hidden command of `eccfg`.
 pub(crate) const NAME: &str = "recipe-step";
@@ -74,6 +80,9 @@ fn dispatch(step: &Step) -> Result {
         ("exim", Reload) => mail::reload_exim(step),
         ("exim", Verify | Health) => mail::probe_exim(step),
         ("haproxy", Verify | Health) => web::probe_haproxy(step),
+        ("logins", Check) => logins::check(),
+        ("logins", Reload) => logins::reload(step),
+        ("logins", Verify | Health) => logins::probe(step),
         ("nftables", Verify | Health) => nftables::probe(),
         ("nginx", Verify | Health) => web::probe_nginx(step),
         ("opendkim", Check) => opendkim::check(step),
@@ -84,6 +93,9 @@ fn dispatch(step: &Step) -> Result {
         ("postfix", Check) => postfix::check(step),
         ("postfix", Reload | Restart | Build) => postfix::reload(step),
         ("postfix", Verify | Health) => postfix::probe(step),
+        ("postgresql", Check) => postgresql::check(step),
+        ("postgresql", Reload) => postgresql::reload(step),
+        ("postgresql", Verify | Health) => postgresql::probe(step),
         ("rsyslog", Verify | Health) => rsyslog::probe(step),
         ("sysctl", Check) => sysctl::check(step),
         ("sysctl", Reload) => sysctl::reload(step),

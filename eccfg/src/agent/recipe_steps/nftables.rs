@@ -10,10 +10,16 @@ use super::machine::program::run;
 /// As deep as nft follows `include`.
 const DEPTH: u8 = 16;
 
-pub(super) fn probe() -> Result {
+/// Returns the tables of the installed files, as `nft list tables` prints them.
+pub(crate) fn declared_tables() -> BTreeSet<String> {
     let of_fedora = Path::new("/etc/sysconfig/nftables.conf");
     let mut tables = BTreeSet::new();
     read(if of_fedora.exists() { of_fedora } else { Path::new("/etc/nftables.conf") }, DEPTH, &mut tables);
+    tables
+}
+
+pub(super) fn probe() -> Result {
+    let mut tables = declared_tables();
     for loaded in run(&["nft", "list", "tables"])?.stdout.lines() {
         tables.remove(loaded);
     }

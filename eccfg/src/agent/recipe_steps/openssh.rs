@@ -1,14 +1,30 @@
 //! OpenSSH's server. Sessions outlive both a reload and a restart.
 
-use super::error::Result;
+use std::net::SocketAddr;
+
+use super::error::{Result, fail};
 use super::machine::processes;
-use super::machine::program::run;
+use super::machine::program::{run, systemctl};
 use super::probe::{Daemon, exchange};
 use super::step::{Kind, Step};
 
+const DEFAULT_PORT: u16 = 22;
+
 pub(super) fn reload(step: &Step) -> Result {
+    if !step.is_socket_activated() {
+        return step.load(false);
+    }
+    // Ubuntu generates the addresses of the socket from sshd's files.
+    let sockets: Vec<String> = step.units.iter().map(|unit| format!("{unit}.socket")).collect();
+    let addresses = || run(&["systemctl", "show", "--property=Listen", "--", &sockets[0]]).map(|shown| shown.stdout);
+    let before = addresses()?;
+    run(&["systemctl", "daemon-reload"])?;
+    if addresses()? != before {
+        systemctl(&["stop"], &step.units)?;
+        systemctl(&["restart"], &sockets)?;
+    }
     // After SIGHUP, sshd would try to bind the port that systemd holds, and end.
-    step.load(step.is_socket_activated())
+    step.load(true)
 }
 
 pub(super) fn probe(step: &Step) -> Result {
@@ -21,17 +37,37 @@ pub(super) fn probe(step: &Step) -> Result {
     let daemon = Daemon::of("sshd", listeners)?;
     daemon.must_listen()?;
     daemon.when_due(step, || {
+        let configured = configured_addresses();
         if step.kind == Kind::Verify {
-            // sshd goes on without a port that is taken, and ignores its ports if it gets a socket from systemd.
-            chosen_ports().into_iter().try_for_each(|port| daemon.must_listen_on(port))?;
+            // sshd goes on without a port that is taken. The unit or its socket may replace the default port.
+            let mut chosen = configured.iter().map(SocketAddr::port).filter(|port| *port != DEFAULT_PORT);
+            chosen.try_for_each(|port| daemon.must_listen_on(port))?;
         }
+        must_listen_only_on(&daemon, &configured)?;
         daemon.address(|_| true).map_or(Ok(()), |address| exchange(address, b"SSH-2.0-eccluster\r\n"))
     })
 }
 
-/// Without the default port, which the unit or its socket may replace.
-fn chosen_ports() -> Vec<u16> {
+/// sshd ignores `Port` and `ListenAddress` if it gets a socket from systemd.
+fn must_listen_only_on(daemon: &Daemon, configured: &[SocketAddr]) -> Result {
+    let is_default = configured.iter().all(|address| address.ip().is_unspecified() && address.port() == DEFAULT_PORT);
+    let allows = |listener: SocketAddr, address: &SocketAddr| {
+        address.port() == listener.port() && (address.ip().is_unspecified() || address.ip() == listener.ip())
+    };
+    let mut listeners = daemon.listeners.iter().map(|listener| listener.address);
+    let stray = listeners.find(|listener| !configured.iter().any(|address| allows(*listener, address)));
+    let Some(stray) = stray.filter(|_| !is_default) else { return Ok(()) };
+    match ["ssh.socket", "sshd.socket"].into_iter().find(|socket| run(&["systemctl", "is-active", socket]).is_ok()) {
+        Some(socket) => fail(format!(
+            "sshd listens on {stray} against its files, because {socket} decides that; change ListenStream there first"
+        )),
+        // The command line of the unit can name addresses too.
+        None => Ok(()),
+    }
+}
+
+fn configured_addresses() -> Vec<SocketAddr> {
     let settings = run(&["sshd", "-T"]).map(|output| output.stdout).unwrap_or_default();
-    let addresses = settings.lines().filter_map(|line| line.strip_prefix("listenaddress "));
-    addresses.filter_map(|address| address.rsplit_once(':')?.1.parse::<u16>().ok()).filter(|port| *port != 22).collect()
+    let addresses = settings.lines().filter_map(|line| line.strip_prefix("listenaddress ")?.split(' ').next());
+    addresses.filter_map(|address| address.parse().ok()).collect()
 }

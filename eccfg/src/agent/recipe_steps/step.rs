@@ -31,6 +31,10 @@ pub(super) struct Step {
     pub(super) changed: Option<BTreeSet<PathBuf>>,
     /// For `verify`: the uptime at which the reload began, if that is known.
     pub(super) reloaded: Option<Duration>,
+    /// That of the subcluster's repository.
+    pub(super) revision: u64,
+    /// For a reload that takes changes back: the revision after which they were made.
+    pub(super) undoes: Option<u64>,
     service: String,
 }
 
@@ -54,6 +58,8 @@ impl Step {
             units: units.to_vec(),
             changed: list.map(|list| list.lines().map(PathBuf::from).collect()),
             reloaded: variable("EC_RELOADED").and_then(|ticks| from_ticks(&ticks)).filter(|time| !time.is_zero()),
+            revision: variable("EC_REVISION").and_then(|number| number.parse().ok()).unwrap_or_default(),
+            undoes: variable("EC_UNDOES").and_then(|number| number.parse().ok()),
             service: variable("EC_SERVICE").unwrap_or_else(|| recipe.clone()),
         })
     }

@@ -101,6 +101,25 @@ pub(super) fn probe(step: &Step) -> Result {
     fail_on(settings.iter().filter(|setting| setting.is_of(step) && !setting.is_optional).filter_map(differs))
 }
 
+/// Returns the parameters of these files to which another file gives another value, each with a message.
+pub(crate) fn overridden_parameters(own: &BTreeSet<PathBuf>) -> Vec<(String, String)> {
+    if own.is_empty() {
+        return Vec::new();
+    }
+    let all = all_settings();
+    let in_force = effective(all.clone());
+    let mut found = Vec::new();
+    for setting in effective(all.into_iter().filter(|setting| own.contains(&setting.file)).collect()) {
+        let Some(other) = in_force.iter().find(|other| other.key == setting.key) else { continue };
+        let values = [&setting, other].map(|one| one.value.as_deref().unwrap_or_default());
+        if !own.contains(&other.file) && !is_same(values[0], values[1]) {
+            let message = setting.message(&format!("{}:{} overrides it", other.file.display(), other.line));
+            found.push((swap_separators(&setting.key), message));
+        }
+    }
+    found
+}
+
 impl Setting {
     fn is_of(&self, step: &Step) -> bool {
         self.file.starts_with(INSTALLED) && step.changes(&self.file)

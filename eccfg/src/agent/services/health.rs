@@ -8,9 +8,11 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cluster_api::sync::blocking;
+use cluster_api::maintenance::FailingServices;
+use cluster_api::sync::{blocking, locked};
 use cluster_api::{ServiceHealth, ServiceState, StepReport};
 use cluster_documents::schema::agent::Watch;
 use tokio::task::JoinSet;
@@ -51,13 +53,42 @@ pub(crate) struct Environment {
 /// The tasks that watch. Dropping it ends them, and their commands.
 pub(crate) struct Watcher {
     environment: Environment,
-    probes: BTreeMap<String, Probe>,
+    probes: Arc<Mutex<BTreeMap<String, Probe>>>,
     tasks: JoinSet<()>,
+}
+
+/// Probes the watched services on request.
+#[derive(Clone)]
+pub(crate) struct Prober {
+    environment: Environment,
+    probes: Arc<Mutex<BTreeMap<String, Probe>>>,
+}
+
+impl Prober {
+    /// Probes each service once. That changes no state.
+    pub(crate) async fn failing(&self) -> FailingServices {
+        let probes = locked(&self.probes).clone();
+        let mut running = JoinSet::new();
+        for (name, probe) in probes {
+            let environment = self.environment.clone();
+            running.spawn(async move {
+                let by_update = environment.stop.child();
+                let _turn = environment.turns.of(&name).for_probe(&by_update).await;
+                let found = probe.run(&name, &environment, &by_update).await;
+                (found.state == ServiceHealth::Failing).then(|| (name, found.reason.unwrap_or_default()))
+            });
+        }
+        running.join_all().await.into_iter().flatten().collect()
+    }
 }
 
 impl Watcher {
     pub(crate) fn new(environment: Environment) -> Watcher {
-        Watcher { environment, probes: BTreeMap::new(), tasks: JoinSet::new() }
+        Watcher { environment, probes: Arc::default(), tasks: JoinSet::new() }
+    }
+
+    pub(crate) fn prober(&self) -> Prober {
+        Prober { environment: self.environment.clone(), probes: Arc::clone(&self.probes) }
     }
 
     pub(crate) fn turns(&self) -> Turns {
@@ -68,7 +99,7 @@ impl Watcher {
     pub(crate) fn watch(&mut self, services: &Services) {
         let probe = |service: &Service| Some((service.name.clone(), Probe::of(service).filter(|_| !service.is_idle)?));
         let probes: BTreeMap<String, Probe> = services.0.iter().filter_map(probe).collect();
-        let has_changed = probes != self.probes;
+        let has_changed = probes != *locked(&self.probes);
         if has_changed {
             self.tasks = JoinSet::new();
         }
@@ -90,7 +121,7 @@ impl Watcher {
         for (name, probe) in probes.iter().filter(|_| has_changed) {
             self.tasks.spawn(probe.clone().repeat(name.clone(), self.environment.clone()));
         }
-        self.probes = probes;
+        *locked(&self.probes) = probes;
     }
 }
 

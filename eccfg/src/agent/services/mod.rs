@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use cluster_api::spec::{DeclaredBy, DeclaredService};
 use cluster_documents::schema::agent;
+use cluster_documents::schema::prerequisites::Prerequisites;
 use globset::{GlobSet, GlobSetBuilder};
 
 use super::install::{OwnKeys, Target};
@@ -53,6 +54,9 @@ pub(crate) struct Service {
     /// Only a service of `services.toml` has these.
     pub(crate) packages: Vec<String>,
     pub(crate) units: Vec<String>,
+    pub(crate) prerequisites: Prerequisites,
+    /// `on_removal = "retire"`.
+    pub(crate) retires: bool,
     /// It is one of `services.toml` that has no file, and so must not be started.
     pub(crate) is_idle: bool,
 }
@@ -95,7 +99,8 @@ impl Service {
     /// True if the service has steps after the exchange. They must run even if the agent is restarted in
     /// between.
     pub(crate) fn is_active(&self) -> bool {
-        !self.reload.is_empty() || !self.verify.is_empty() || !self.units.is_empty()
+        let starts_units = !self.units.is_empty() || !self.packages.is_empty();
+        !self.reload.is_empty() || !self.verify.is_empty() || starts_units || !self.prerequisites.is_empty()
     }
 }
 
@@ -157,6 +162,8 @@ mod tests {
             packages: Vec::new(),
             units: None,
             after: Vec::new(),
+            prerequisites: Default::default(),
+            on_removal: Default::default(),
             install: Vec::new(),
             check: None,
             reload: None,

@@ -34,6 +34,8 @@ pub(super) const NOT_HELD: &str = "did not hold";
 /// When a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StepKind {
+    /// Before the checks, or after the reload.
+    Setup,
     /// Before the exchange, on the staged tree.
     Check,
     /// After the exchange.
@@ -48,6 +50,7 @@ impl StepKind {
     /// The name in reports, and in `EC_STEP`.
     pub(crate) fn name(self) -> &'static str {
         match self {
+            StepKind::Setup => "setup",
             StepKind::Check => "check",
             StepKind::Reload => "reload",
             StepKind::Verify => "verify",
@@ -188,6 +191,13 @@ pub(super) fn cannot_start(program: &str, cause: &io::Error) -> String {
         _ => "; the program is not installed, or not on the agent's PATH".to_owned(),
     };
     format!("cannot start {program}: {cause}{hint}")
+}
+
+/// Returns what a report shows of a command's output: its end, without secrets.
+pub(crate) fn shown_output(output: &[u8]) -> String {
+    let mut tail = Tail::default();
+    tail.push(output);
+    tail.into_text()
 }
 
 /// Why a command has failed, in one line. `None` if it has not.

@@ -8,6 +8,8 @@
 //! Every other command runs as it is written: one that does not begin with `systemctl`, one with options that
 //! this module does not know, and all of them where systemd does not answer.
 
+mod wrappers;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
@@ -15,12 +17,12 @@ use std::time::Duration;
 
 use cluster_api::{ServiceHealth, ServiceState};
 
-use crate::agent::recipe_steps;
+use crate::agent::{os, recipe_steps};
 
-/// systemd answers from memory, in some milliseconds.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// Exists where systemd is the service manager (`sd_booted(3)`).
-const BOOTED: &str = "/run/systemd/system";
+/// systemd answers from memory, in some milliseconds. During a boot or a `daemon-reload` it can take many seconds.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// An answer after this time is slow.
+const PROMPT: Duration = Duration::from_secs(3);
 /// The verbs that make a running unit load its configuration.
 const VERBS: &[&str] = &["reload", "restart", "try-restart", "reload-or-restart", "try-reload-or-restart"];
 /// Options without a value. One that is unknown here may have its value in the next argument.
@@ -61,7 +63,13 @@ pub(crate) async fn plan(reload: &[String], past: Past) -> Plan {
 /// True while the machine shuts down, which stops services before, after or with the agent.
 pub(crate) async fn is_stopping() -> bool {
     let argv = ["systemctl", "is-system-running"].map(str::to_owned);
-    Path::new(BOOTED).exists() && output(&argv).await.is_some_and(|state| state.trim() == "stopping")
+    os::has_systemd() && output(&argv).await.is_some_and(|state| state.trim() == "stopping")
+}
+
+/// Whether systemd is the service manager, and does not answer promptly.
+pub(crate) async fn is_slow() -> bool {
+    let argv = ["systemctl", "show", "--property=Version"].map(str::to_owned);
+    os::has_systemd() && tokio::time::timeout(PROMPT, output(&argv)).await.is_err()
 }
 
 /// The output of a command that answers; its status is ignored, because `is-system-running` fails for most
@@ -154,6 +162,22 @@ impl UnitCommand {
 
     /// The present state of each unit. `None` where systemd does not answer.
     pub(crate) async fn show(&self) -> Option<Vec<Unit>> {
+        let mut units = self.show_own().await?;
+        for unit in &mut units {
+            self.unwrap_unit(unit).await;
+        }
+        Some(units)
+    }
+
+    /// Names a member of one of these units that has failed. The start of a [wrapper](wrappers) succeeds all the same.
+    pub(crate) async fn failed_member(&self) -> Option<String> {
+        let has_failed = |unit: &Unit| unit.has_failed() || unit.get("SubState").starts_with("auto-restart");
+        let units = self.show().await?;
+        let failed = units.iter().find(|unit| !unit.get(wrappers::MEMBER).is_empty() && has_failed(unit))?;
+        Some(failed.get(wrappers::MEMBER).to_owned())
+    }
+
+    async fn show_own(&self) -> Option<Vec<Unit>> {
         let mut show = self.with_verb("show", &self.units);
         show.push(format!("--property={}", PROPERTIES.join(",")));
         let units: Vec<Unit> = output(&show).await?.split("\n\n").map(Unit::parse).collect();
@@ -225,6 +249,16 @@ const PROPERTIES: &[&str] = &[
     "InvocationID",
     "MainPID",
     "TriggeredBy",
+    "Id",
+    "ExecStart",
+    "Wants",
+    "Requires",
+    "BindsTo",
+    "ConsistsOf",
+    "Conflicts",
+    "ConflictedBy",
+    "ConditionResult",
+    "ConditionTimestampMonotonic",
 ];
 
 /// The properties of a unit.
@@ -283,6 +317,9 @@ impl Unit {
         if self.get("LoadState") != "loaded" || self.is_oneshot() {
             return Action::AsWritten;
         }
+        if self.0.contains_key(wrappers::HAS_RUNNING) {
+            return Action::AsWritten;
+        }
         // At boot the agent may be faster than the service, whose start is queued.
         if self.get("ActiveState") == "inactive" && !matches!(self.get("Job"), "" | "0") {
             return Action::AsWritten;
@@ -308,6 +345,8 @@ impl Unit {
 
     /// `None` for a oneshot unit during or between its runs.
     fn condition(&self, name: &str) -> Option<ServiceState> {
+        let is_down = self.get("ActiveState") != "active";
+        let name = self.0.get(wrappers::MEMBER).filter(|_| is_down).map_or(name, String::as_str);
         let found = |state, what: Option<&str>| ServiceState {
             state,
             reason: what.map(|what| format!("the unit {name} {what}")),

@@ -8,11 +8,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster_api::sync::locked;
-use cluster_api::{ReportState, ServiceState, StepReport, Target};
+use cluster_api::{ReportState, StepReport, Target};
 use cluster_daemon::os::service_manager;
-use eccfg_agent_core::{Ledger, Transition};
+use eccfg_agent_core::{Course, Ledger, Transition};
 
+use super::loading::Loaded;
 use super::managed::Managed;
+use super::setup::Moment;
 use super::tree::Tree;
 use super::uplink::{Reached, Uplink};
 use crate::agent::fault;
@@ -22,7 +24,7 @@ use crate::agent::services::isolate::{self, View};
 use crate::agent::services::leftover::since_boot;
 use crate::agent::services::running::Units;
 use crate::agent::services::step::{Step, StepKind, why_failed};
-use crate::agent::services::systemd::{self, Past, UnitCommand};
+use crate::agent::services::systemd;
 use crate::agent::services::turns::Turns;
 use crate::agent::services::{Service, verify};
 use crate::agent::stop::Stop;
@@ -58,6 +60,18 @@ impl<'a> Progress<'a> {
     pub(super) fn new(ledger: &'a Ledger, transition: &Transition) -> Self {
         Self { ledger, target: transition.shows_progress().then(|| transition.target()) }
     }
+}
+
+/// The circumstances in which one service loads its files.
+#[derive(Clone, Copy)]
+pub(super) struct Activation<'a> {
+    pub(super) target: &'a Target,
+    /// The servers that the node has to reach afterwards.
+    pub(super) reached: Option<&'a Reached>,
+    /// A failure would be rolled back.
+    pub(super) is_forward: bool,
+    /// See `EC_UNDOES`.
+    pub(super) undoes: Option<u64>,
 }
 
 /// The agent stops, so the commands say nothing about the revision. The next start runs them again.
@@ -142,7 +156,9 @@ impl Commands {
         for service in services {
             let target = transition.target_of(&service.name);
             let reached = reached.as_ref().filter(|_| stays_connected(service, transition));
-            let Some(why) = self.activate_service(service, &target, reached, managed, steps).await? else { continue };
+            let undoes = self.undoes(service, transition);
+            let activation = Activation { target: &target, reached, is_forward: transition.course.can_fail(), undoes };
+            let Some(why) = self.activate_service(service, activation, managed, steps).await? else { continue };
             // It may be unable to run without a file, as before its first one.
             let is_empty = service.is_idle || emptied.contains(&service.name);
             match (transition.course.can_fail(), is_empty) {
@@ -154,6 +170,16 @@ impl Commands {
             failures.push(why);
         }
         Ok((!failures.is_empty()).then(|| failures.join("; ")))
+    }
+
+    /// Returns the revision after which a transition takes changes of a service back, or 0 for all that it changes.
+    fn undoes(&self, service: &Service, transition: &Transition) -> Option<u64> {
+        if service.is_idle || matches!(transition.course, Course::Rollback | Course::Return) {
+            return Some(0);
+        }
+        let reverted = &transition.reverted;
+        let after = reverted.after.get(&self.tree.subcluster).copied().unwrap_or_default();
+        reverted.services.contains_key(&service.name).then_some(after)
     }
 
     /// Finds the servers that the node reaches, if one of these services may cut it off. A rollback has to end in any case.
@@ -203,11 +229,11 @@ impl Commands {
     pub(super) async fn activate_service(
         &self,
         service: &Service,
-        target: &Target,
-        reached: Option<&Reached>,
+        activation: Activation<'_>,
         managed: &Managed,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
+        let Activation { target, reached, is_forward, .. } = activation;
         if managed.is_dormant(service).await {
             return Ok(None);
         }
@@ -219,33 +245,17 @@ impl Commands {
         {
             locked(&self.reloaded).insert(service.name.clone(), since_boot());
         }
-        // The first installation starts a service's units. Its `reload` does that for those that it names.
-        let named = UnitCommand::for_watching(&service.reload).map(|command| command.units).unwrap_or_default();
-        let (by_reload, others): (Vec<_>, Vec<_>) =
-            managed.claim_units(service).await.into_iter().partition(|unit| named.contains(unit));
-        if named.is_empty()
-            && let Some(why) = self.start(service, &others, target, steps).await?
-        {
-            return Ok(Some(why));
-        }
-        let mut units = Units::default();
-        if !service.reload.is_empty() {
-            let is_loaded = self.reload(service, !by_reload.is_empty(), target, steps).await?;
-            fault::point("agent.reloaded");
-            match is_loaded {
-                Reloaded::Done(acted_on) => units = acted_on,
-                // There is nothing to verify.
-                Reloaded::LeftAlone => return Ok(None),
-                Reloaded::Failed(why) => return Ok(Some(why)),
-            }
-        }
-        if !named.is_empty()
-            && let Some(why) = self.start(service, &others, target, steps).await?
-        {
-            return Ok(Some(why));
-        }
+        let units = match self.load(service, activation, managed, steps).await? {
+            Loaded::Done(units) => units,
+            // There is nothing to verify.
+            Loaded::LeftAlone => return Ok(None),
+            Loaded::Failed(why) => return Ok(Some(why)),
+        };
         let mut failure = None;
-        if !service.verify.is_empty() && !service.is_idle {
+        if is_forward {
+            failure = self.set_up(service, Moment::AfterReload, target, steps).await?;
+        }
+        if failure.is_none() && !service.verify.is_empty() && !service.is_idle {
             let report = verify::hold(&self.verify_step(service, target), service.settle, units, &self.stop).await;
             failure = self.record_step(report, steps).await?;
         }
@@ -259,86 +269,6 @@ impl Commands {
         }
         fault::point("agent.verified");
         Ok(failure)
-    }
-
-    async fn start(
-        &self,
-        service: &Service,
-        units: &[String],
-        target: &Target,
-        steps: &mut Vec<StepReport>,
-    ) -> Result<Option<String>, Interrupted> {
-        if units.is_empty() {
-            return Ok(None);
-        }
-        let command = [["systemctl", "start"].map(str::to_owned).as_slice(), units].concat();
-        let report = self.step(service, StepKind::Reload, &command, target).run(&self.stop).await;
-        self.record_step(report, steps).await
-    }
-
-    /// With `starts`, it also starts units that are disabled.
-    async fn reload(
-        &self,
-        service: &Service,
-        starts: bool,
-        target: &Target,
-        steps: &mut Vec<StepReport>,
-    ) -> Result<Reloaded, Interrupted> {
-        let step = |command: &[String]| self.step(service, StepKind::Reload, command, target);
-        let mut earlier =
-            steps.iter().filter(|earlier| earlier.service == service.name && is_reload(earlier)).peekable();
-        let was_reloaded = earlier.peek().is_some() && earlier.all(|earlier| remark(earlier).is_none());
-        let past = Past { is_new: !self.activated.contains(&service.name), was_reloaded: was_reloaded || starts };
-        let plan = systemd::plan(&service.reload, past).await;
-        if !plan.left_alone.is_empty() {
-            // A shutdown stops services before the agent, which no operator has chosen.
-            if systemd::is_stopping().await {
-                return Err(Interrupted);
-            }
-            let why = plan.left_alone.join(", ");
-            tracing::warn!(service = service.name, why, "not reloaded");
-            steps.push(left_alone(&service.name, why));
-        }
-        self.note_skipped(service, &plan).await;
-        if let Some(command) = &plan.prepare {
-            tracing::info!(service = service.name, "preparing a service that does not run");
-            let _ = step(command).run(&self.stop).await;
-        }
-        for command in &plan.commands {
-            let report = step(command).run(&self.stop).await;
-            if let Some(why) = self.record_step(report, steps).await? {
-                return Ok(Reloaded::Failed(why));
-            }
-        }
-        Ok(if plan.commands.is_empty() { Reloaded::LeftAlone } else { Reloaded::Done(Units::new(plan.acted_on)) })
-    }
-
-    /// Records which steps of a service are skipped. Its state is known at once then, so that a client which waits for
-    /// the update learns it.
-    async fn note_skipped(&self, service: &Service, plan: &systemd::Plan) {
-        let skips_verify = plan.commands.is_empty() && !service.verify.is_empty();
-        let steps = [(StepKind::Reload, !plan.left_alone.is_empty()), (StepKind::Verify, skips_verify)];
-        let skipped: Vec<String> = steps.iter().filter(|(_, is)| *is).map(|(kind, _)| kind.name().to_owned()).collect();
-        let found = match UnitCommand::for_watching(&service.reload) {
-            _ if skipped.is_empty() => None,
-            Some(mut left) if service.watch.is_some() => {
-                // The others may be about to start.
-                left.units.retain(|unit| plan.acted_on.as_ref().is_none_or(|command| !command.units.contains(unit)));
-                left.condition().await
-            }
-            _ => Some(ServiceState { reason: Some(plan.left_alone.join(", ")), ..ServiceState::default() }),
-        };
-        self.reporter.change_states(|states| {
-            // A service that this update declares is not watched yet.
-            if !skipped.is_empty() {
-                states.services.entry(service.name.clone()).or_default();
-            }
-            if let Some(known) = states.services.get_mut(&service.name) {
-                // What was said about skipped steps of an earlier update is outdated.
-                let kept = if known.skipped.is_empty() { known.clone() } else { ServiceState::default() };
-                *known = ServiceState { skipped, ..found.unwrap_or(kept) };
-            }
-        });
     }
 
     pub(super) fn step(&self, service: &Service, kind: StepKind, command: &[String], target: &Target) -> Step {
@@ -366,7 +296,7 @@ impl Commands {
 
     /// Adds the report of a step to `steps`. Returns why the step failed, if it did. A failure does not count
     /// while the agent or the machine stops.
-    async fn record_step(
+    pub(super) async fn record_step(
         &self,
         report: StepReport,
         steps: &mut Vec<StepReport>,
@@ -394,31 +324,6 @@ impl Commands {
 
 fn stays_connected(service: &Service, transition: &Transition) -> bool {
     service.stay_connected || transition.guards_all
-}
-
-enum Reloaded {
-    Done(Units),
-    /// No unit of the service runs, on purpose.
-    LeftAlone,
-    Failed(String),
-}
-
-/// The report of a `reload` that was not run. It has no exit status, as a command that was killed, but it is
-/// no failure.
-fn left_alone(service: &str, why: String) -> StepReport {
-    StepReport {
-        service: service.to_owned(),
-        step: StepKind::Reload.name().to_owned(),
-        ok: true,
-        exit: None,
-        duration_ms: 0,
-        output: why,
-    }
-}
-
-/// Why a `reload` was not run, if it was not.
-fn remark(step: &StepReport) -> Option<&str> {
-    (is_reload(step) && step.is_skipped()).then_some(step.output.as_str())
 }
 
 pub(super) fn is_reload(step: &StepReport) -> bool {

@@ -12,16 +12,20 @@ use cluster_api::sync::{blocking, locked};
 use cluster_api::{ReportState, SecretFetch, StepReport, Target};
 use eccfg_agent_core::{Action, Agent, Course, Ending, Event, Heads, Ledger, NodePlan, Survey, Transition};
 use repos::worktree::{Settled, Staged, WorkingCopy};
+use tokio::sync::watch;
 
 use super::activation::{self, Commands, Interrupted, Progress};
 use super::driver::{Servers, Stored};
 use super::edits::Writes;
 use super::error::UpdaterError;
-use super::managed::Managed;
+use super::managed::{self, Managed};
+use super::setup::Moment;
 use super::stored::LedgerFiles;
 use super::tree::{Tree, log_settled};
+use crate::agent::drift::Expected;
 use crate::agent::fault;
 use crate::agent::install::{Installer, Planned};
+use crate::agent::os::enabled;
 use crate::agent::report::Reporter;
 use crate::agent::services::Service;
 use crate::agent::services::isolate::View;
@@ -38,6 +42,7 @@ pub(crate) struct Effects {
     pub(crate) installer: Arc<Mutex<Installer>>,
     /// True when local edits block every update (`autoupdate = "ifunchanged"`).
     pub(crate) only_unchanged: bool,
+    pub(crate) expected: watch::Sender<Option<Expected>>,
     pub(super) writes: Writes,
     pub(super) work: Work,
     /// The value that the servers have refused last.
@@ -86,6 +91,7 @@ impl Effects {
             tree,
             installer,
             only_unchanged: false,
+            expected: watch::Sender::new(None),
             writes: Writes::new(),
             work: Work::default(),
             refused_secret: None,
@@ -106,7 +112,7 @@ impl Effects {
             Action::Fetch { from, to } => self.fetch(&from, &to, ledger, servers).await,
             Action::Survey(request, target) => Ok(self.survey(&request, &target, ledger, servers).await),
             Action::DropEdits(service) => self.drop_edits(&service).await,
-            Action::Prepare(transition) => self.prepare(*transition, agent).await,
+            Action::Prepare(transition) => self.prepare(*transition, agent, servers).await,
             Action::Plan => self.plan(servers).await,
             Action::Stage => self.stage().await,
             Action::Check => Ok(self.check(ledger).await),
@@ -147,6 +153,11 @@ impl Effects {
         self.managed.use_accepted(&agent.ledger.accepted());
         if agent.ledger.is_between_updates() {
             self.managed.settle(&agent.ledger.accepted(), agent.is_complete()).await;
+            let mut expected = self.managed.expected(&agent.ledger.accepted());
+            expected
+                .sysctl_files
+                .extend(locked(&self.installer).files_below("/etc/sysctl.d").into_iter().map(PathBuf::from));
+            self.expected.send_if_modified(|known| known.replace(expected.clone()) != Some(expected));
         }
     }
 
@@ -258,14 +269,19 @@ impl Effects {
         Event::Surveyed(Some(Survey { changes, services: self.managed.ties(&ledger.accepted(), target) }))
     }
 
-    async fn prepare(&mut self, transition: Transition, agent: &Agent) -> Result<Event, UpdaterError> {
+    async fn prepare(
+        &mut self,
+        transition: Transition,
+        agent: &Agent,
+        servers: &impl Servers,
+    ) -> Result<Event, UpdaterError> {
         self.work = Work::of(transition);
         let transition = &self.work.transition;
         if agent.ledger.record().pending.as_ref().is_some_and(|pending| pending.failure.is_some()) {
             fault::point("agent.failed");
         }
         let progress = Progress::new(&agent.ledger, transition);
-        self.managed.prepare(transition, agent, &self.commands, &progress).await
+        self.managed.prepare(transition, agent, &self.commands, &progress, servers).await
     }
 
     async fn check(&mut self, ledger: &Ledger) -> Event {
@@ -280,6 +296,14 @@ impl Effects {
         let staged = staged.as_ref().expect("the tree is staged before the checks").path().to_owned();
         let view = View { staged: &staged, over: self.tree.wc.root(), preview: planned.preview.as_ref(), sealed: None };
         let mut steps = Vec::new();
+        for service in &checked {
+            let target = transition.target_of(&service.name);
+            match self.commands.set_up(service, Moment::BeforeCheck, &target, &mut steps).await {
+                Ok(None) => {}
+                Ok(failure) => return Event::Ran { steps, failure },
+                Err(Interrupted) => return Event::Interrupted,
+            }
+        }
         match self.commands.check(&checked, view, transition, &self.commands.stop, &mut steps).await {
             Ok(failure) => {
                 if failure.is_none() {
@@ -296,6 +320,7 @@ impl Effects {
         if can_fail {
             fault::point("agent.begun");
         }
+        self.managed.note_abandoned(|service| locked(&self.installer).has_secrets(&service.install));
         self.with_installer(Installer::begin).await??;
         if can_fail {
             fault::point("agent.install-begun");
@@ -305,6 +330,10 @@ impl Effects {
 
     async fn activate(&mut self, mut steps: Vec<StepReport>) -> Result<Event, UpdaterError> {
         let emptied = locked(&self.installer).emptied();
+        let changed = locked(&self.installer).changed_paths();
+        if self.commands.reload && changed.values().flatten().any(|path| enabled::is_unit_file(path)) {
+            managed::load_units().await;
+        }
         let Work { transition, affected, .. } = &self.work;
         let failure = self.commands.activate(affected, transition, emptied, &self.managed, &mut steps).await;
         self.await_settling().await?;
@@ -323,13 +352,15 @@ impl Effects {
             self.with_installer(Installer::forget).await??;
             return Ok(Event::Finished(Vec::new()));
         }
-        let (remarks, finished) = self.with_installer(|installer| (installer.remarks(), installer.finish())).await?;
+        let (mut remarks, finished) =
+            self.with_installer(|installer| (installer.remarks(), installer.finish())).await?;
         if let Err(error) = finished {
             // The files are in place and accepted. Before the next update it is tried again.
             tracing::warn!(error = %Chain(&error), "what was installed is not recorded yet");
         }
         if ending == Ending::Accepted {
             fault::point("agent.install-recorded");
+            remarks.append(&mut self.managed.remarks);
         }
         Ok(Event::Finished(remarks))
     }
@@ -349,6 +380,14 @@ impl Effects {
         }
         if ending != Ending::Rejected {
             self.managed.accept(&agent.ledger.accepted());
+        }
+        let accepted = agent.ledger.accepted();
+        self.managed.use_accepted(&accepted);
+        if ending == Ending::Rejected || !accepted.is_whole() {
+            self.managed.restore_directories().await;
+        }
+        if ending == Ending::Rejected || !accepted.is_stage() {
+            self.managed.clean_up(&accepted).await;
         }
         self.settle_services(agent).await;
         self.remove_unused_journals(&agent.ledger).await?;

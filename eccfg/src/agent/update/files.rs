@@ -216,6 +216,7 @@ impl Effects {
     fn fingerprint(&self, service: &Service, reads: Option<&BTreeSet<String>>) -> Result<u64, UpdaterError> {
         let mut hasher = DefaultHasher::new();
         [&service.check, &service.reload, &service.verify, &service.packages, &service.units].hash(&mut hasher);
+        service.prerequisites.hash(&mut hasher);
         (service.timeout, service.settle, service.stay_connected).hash(&mut hasher);
         format!("{:?}", service.watch).hash(&mut hasher);
         locked(&self.installer).hash_changes(&service.name, &mut hasher);

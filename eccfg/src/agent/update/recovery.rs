@@ -5,7 +5,7 @@
 
 use cluster_api::{StepReport, Target};
 
-use super::activation::{Commands, Interrupted, is_reload};
+use super::activation::{Activation, Commands, Interrupted, is_reload};
 use super::managed::Managed;
 use crate::agent::services::Service;
 use crate::agent::services::states::Unverified;
@@ -38,7 +38,8 @@ impl Commands {
             let reload = if known.needs_reload && self.reload { service.reload.clone() } else { Vec::new() };
             let service = Service { reload, ..service.clone() };
             let mut steps = Vec::new();
-            let failure = self.activate_service(&service, target, None, managed, &mut steps).await?;
+            let activation = Activation { target, reached: None, is_forward: false, undoes: None };
+            let failure = self.activate_service(&service, activation, managed, &mut steps).await?;
             if self.reporter.states().unverified.contains_key(&service.name) {
                 // Without a failure, its steps were skipped.
                 let why = failure.or_else(|| steps.last().map(|step| step.output.clone())).unwrap_or_default();

@@ -8,8 +8,6 @@
 use std::collections::BTreeSet;
 
 use cluster_api::changes::WORKING_COPY;
-use cluster_api::spec::NodeSpec;
-use cluster_api::sync::blocking;
 use cluster_api::{Head, Revert};
 use eccfg_agent_core::{Heads, NodePlan, Reverted, WayBack};
 
@@ -17,14 +15,11 @@ use super::driver::Servers;
 use super::effects::Effects;
 use super::error::UpdaterError;
 use super::tree::{Tree, commit_of};
-use crate::agent::install::{ChangedFiles, changed_files};
-use crate::update::UpdateError;
 
 /// With more new commits than this, asking takes less time than reading their messages.
 const READ_COMMITS: usize = 64;
 
 /// One revert, as a step between two trees of the node.
-#[derive(Clone)]
 struct Undoing {
     repo: String,
     /// It undoes changes after this revision.
@@ -47,7 +42,7 @@ impl Effects {
         for runs in accepted.distinct() {
             for undoing in undoings(&self.tree, runs, target, servers).await? {
                 let paths = self.tree.changed_paths(&undoing.before, &undoing.after)?;
-                for (name, files) in self.files_changed_by(&undoing, &paths).await? {
+                for (name, files) in self.managed.files_changed(&undoing.before, &undoing.after, paths.clone()).await? {
                     if accepted.of(&name) == runs {
                         let revert = reverted.services.entry(name.clone()).or_default();
                         revert.files.extend(files);
@@ -71,23 +66,6 @@ impl Effects {
             }
         }
         Ok(reverted)
-    }
-
-    async fn files_changed_by(
-        &mut self,
-        undoing: &Undoing,
-        paths: &BTreeSet<String>,
-    ) -> Result<ChangedFiles, UpdaterError> {
-        let spec = NodeSpec::new(&self.tree.node, &self.tree.subcluster, self.managed.own_declarations());
-        let tree = self.tree.clone();
-        let undoing = undoing.clone();
-        let paths = paths.clone();
-        let compare = move || {
-            // The objects of the former revisions may be missing, as after the store was made anew.
-            let Ok(before) = tree.files_at(&undoing.before) else { return Ok(ChangedFiles::new()) };
-            Ok(changed_files(&before, &tree.files_at(&undoing.after)?, &paths, &spec)?)
-        };
-        blocking(compare).await.map_err(UpdateError::Died)?
     }
 }
 

@@ -68,6 +68,15 @@ impl Tree {
         Ok(changed)
     }
 
+    /// Whether each repository of `to` has the commit of `from` in its history.
+    pub(super) fn continues(&self, from: &Heads, to: &Heads) -> bool {
+        let is_ancestor = |repo: &str, old: &Head, new: &Head| {
+            let reader = self.wc.objects(repo).ok()?.reader().ok()?;
+            reader.is_ancestor(commit_of(old).ok()?, commit_of(new).ok()?).ok()
+        };
+        from.iter().all(|(repo, old)| to.get(repo).is_some_and(|new| is_ancestor(repo, old, new) == Some(true)))
+    }
+
     /// Writes the tree of these revisions beside the working copy, and holds the working copy's lock.
     pub(super) async fn stage(
         &self,

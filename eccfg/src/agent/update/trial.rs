@@ -38,8 +38,8 @@ impl Effects {
             Tried::Refused(why) => return Ok(refused(why)),
         };
         self.work = Work::of(transition);
-        for (service, packages) in unchecked {
-            let output = format!("not checked: a trial run does not install {packages}");
+        for (service, missing) in unchecked {
+            let output = format!("not checked: a trial run does not install {missing}");
             let step = StepReport { service, step: "check".into(), ok: true, exit: None, duration_ms: 0, output };
             // If the receiver is gone, no client waits for the answer.
             let _ = parts.send(step).await;

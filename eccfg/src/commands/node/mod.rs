@@ -6,6 +6,7 @@ pub mod discard;
 pub mod enroll;
 pub mod facts;
 pub mod list;
+pub mod maintain;
 pub mod promote;
 pub mod remove;
 pub mod replace;
@@ -83,6 +84,7 @@ enum NodeCommand {
     Retry(retry::Args),
     Discard(discard::Args),
     Facts(facts::Args),
+    Maintain(maintain::Args),
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -97,6 +99,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         NodeCommand::Replace(args) => replace::run(args, cx).await,
         NodeCommand::Retry(args) => retry::run(args, cx).await,
         NodeCommand::Facts(args) => facts::run(args, cx).await,
+        NodeCommand::Maintain(args) => maintain::run(args, cx).await,
         NodeCommand::Discard(args) => discard::run(args, cx).await,
     }
 }

@@ -85,6 +85,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(effective::routes())
         .merge(rendered::routes())
         .merge(nodes::managed::routes())
+        .merge(nodes::maintenance::routes())
         .merge(nodes::routes())
         .merge(trust::routes())
         .merge(secrets::routes())

@@ -95,8 +95,9 @@ impl Case<'_> {
         let mut layers = sources.iter().filter_map(|path| path.split('/').next());
         let depends_on_groups = layers.any(|layer| ![node, "default", "global"].contains(&layer));
         let inputs = Inputs::new(files, self.node.subcluster.as_str())?;
-        for entry in catalog.services(node, systems)?.entries.values() {
-            let service = Service::of_entry(entry).declared;
+        for Service { declared: service, .. } in
+            catalog.services(node, systems)?.entries.values().flat_map(Service::all_of)
+        {
             let unjudged = self.unjudged(VettingRecord::fingerprint(&service));
             let mut used = BTreeSet::new();
             if service.runs_commands && !unjudged.is_empty() {

@@ -281,6 +281,14 @@ pub enum Op {
     },
     /// Changes the versions of secrets, or approves a node.
     Secret(SecretChange),
+    /// Replaces the lock for the maintenance of machines. Refused if it has changed meanwhile.
+    SetMaintenance {
+        expected: u64,
+        /// See [`super::MaintenanceRecord`].
+        progress: Option<String>,
+        /// What the audit log says about it. A renewal has no entry there.
+        event: Option<String>,
+    },
 }
 
 impl Op {
@@ -291,6 +299,7 @@ impl Op {
             Op::RaiseVersion { version, .. } => *version,
             Op::Trust(_) => Feature::Trust.version(),
             Op::Secret(_) => Feature::Secrets.version(),
+            Op::SetMaintenance { .. } => Feature::Maintenance.version(),
             Op::Alerts(_) => Feature::Alerts.version(),
             Op::RecordCommand(_) => Feature::Commands.version(),
             Op::SetRollout { .. } | Op::SetReverts { .. } => Feature::Rollouts.version(),

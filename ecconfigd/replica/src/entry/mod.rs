@@ -10,6 +10,7 @@ mod backup;
 mod command;
 mod delegation;
 mod diagnosis;
+mod maintenance;
 mod model;
 mod names;
 mod paths;
@@ -29,6 +30,7 @@ pub use command::{
 };
 pub use delegation::CommandRecord;
 pub use diagnosis::{DiagnosisChange, FindingRecord, Selector, SilenceRecord, VettingRecord};
+pub use maintenance::MaintenanceRecord;
 pub use model::{
     Author, CertificateRecord, Head, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord, ReportRecord,
     RevisionRecord, Role, TargetRecord, TokenRecord, UserRecord, rfc3339,

@@ -63,7 +63,7 @@ pub(crate) fn changed_services(view: &View, node: &NodeRecord, from: &Heads, to:
     for service in diff.services().into_iter().filter(ServiceDiff::differs) {
         services.insert(service.service().name().to_owned());
     }
-    if diff.has_other_metrics() || diff.daemons().iter().any(DaemonDiff::differs) {
+    if diff.has_other_settings() || diff.daemons().iter().any(DaemonDiff::differs) {
         services.insert(WORKING_COPY.to_owned());
     }
     Ok(services)

@@ -16,6 +16,7 @@ mod backup;
 mod continuity;
 mod delegation;
 mod diagnosis;
+mod maintenance;
 mod nodes;
 mod rollouts;
 mod secrets;
@@ -322,6 +323,7 @@ impl Applying<'_, '_> {
             Op::RebuildMember { node, former, run, lost } => self.rebuild_member(node, *former, *run, lost),
             Op::BeginEpoch { after, renumbers } => self.begin_epoch(*after, *renumbers),
             Op::RaiseVersion { version, members, global } => self.raise_version(*version, members, *global),
+            Op::SetMaintenance { expected, progress, .. } => self.set_maintenance(*expected, progress.clone()),
             Op::Diagnosis(change) => self.change_diagnosis(change),
             Op::Alerts(changes) => self.change_alerts(changes),
             Op::RecordCommand(command) => self.record_command(command),

@@ -70,6 +70,9 @@ pub(super) const RAFT_IDS: &[u8] = b"m/raft-ids";
 /// What the cluster has to revert, and the commits that wait for their confirmation.
 pub(super) const REVERTS: &[u8] = b"m/reverts";
 
+/// The lock for the maintenance of machines.
+pub(super) const MAINTENANCE: &[u8] = b"m/maintenance";
+
 /// The newest entry of the audit log, and the oldest one that is in the table.
 pub(super) const AUDIT: &[u8] = b"m/audit";
 

@@ -12,8 +12,8 @@ use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
     AccountRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingRecord, GrantRecord, Head,
-    NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SecretId, SecretRecord, SilenceRecord,
-    TokenRecord, UploadId, UserRecord, VettingRecord,
+    MaintenanceRecord, NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SecretId, SecretRecord,
+    SilenceRecord, TokenRecord, UploadId, UserRecord, VettingRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -224,6 +224,10 @@ impl State {
 
     pub(crate) fn vetting(&self, repo: &RepoName, commit: Oid) -> Result<Option<VettingRecord>, StateError> {
         self.get(&keys::vetting(repo, commit))
+    }
+
+    pub(crate) fn maintenance(&self) -> Result<MaintenanceRecord, StateError> {
+        Ok(self.get(keys::MAINTENANCE)?.unwrap_or_default())
     }
 
     pub(crate) fn backup_taken_ms(&self) -> Result<Option<u64>, StateError> {

@@ -10,7 +10,7 @@
 //!   and serials instead, [`GAP`] above those of the backup.
 //! * One-time tokens are removed: some may have been used since the backup.
 //! * The cluster clock advances by the time since the backup, so that tokens expire when they should.
-//! * Rollouts and confirmations are paused.
+//! * Rollouts and confirmations are paused, and a maintenance is forgotten.
 //! * The audit log continues with an entry about the restore.
 
 use std::collections::BTreeMap;
@@ -187,7 +187,8 @@ impl OldState {
     ) -> Result<Change, StateError> {
         let written_anew =
             [keys::APPLIED, keys::MEMBERS, keys::RAFT_IDS, keys::CLOCK, keys::RESTORES, keys::PIN, keys::AUDIT];
-        let dropped = [keys::DESIRED_MEMBERS, keys::NODE_TOKENS, keys::UPLOADS, keys::BACKUP, keys::REBUILDS];
+        let dropped =
+            [keys::DESIRED_MEMBERS, keys::NODE_TOKENS, keys::UPLOADS, keys::BACKUP, keys::REBUILDS, keys::MAINTENANCE];
         if written_anew.contains(&key) || dropped.iter().any(|prefix| key.starts_with(prefix)) {
             return Ok(Change::Drop);
         }

@@ -204,6 +204,14 @@ impl Machines {
         names.iter().for_each(|name| self.wait(name, "systemctl is-active --quiet multi-user.target"));
     }
 
+    /// Finds machines again that have rebooted by themselves.
+    pub fn follow_reboots(&mut self) {
+        for machine in &mut self.booted {
+            machine.leader = 0;
+            machine.wait_for_boot();
+        }
+    }
+
     fn leader(&self, machine: &str) -> u32 {
         self.booted.iter().find(|booted| booted.name == machine).expect("a machine of this name").leader
     }

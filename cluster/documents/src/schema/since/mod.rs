@@ -6,7 +6,9 @@
 mod cidr;
 mod duravip;
 mod logd;
+mod services;
 
+pub use self::services::check_services;
 use super::DocumentKind;
 use crate::location::{KeyPath, Location};
 use crate::tree::{Table, Value};
@@ -33,18 +35,22 @@ pub fn check(kind: DocumentKind, document: &Document, reached: &Reached) -> Find
     };
     let new_keys = NEW_KEYS.iter().chain(cidr::NEW_KEYS).chain(duravip::NEW_KEYS).chain(logd::NEW_KEYS);
     for new in new_keys.filter(|new| new.document == kind && new.feature.version() > reached.version) {
-        let (needed, now) = (new.feature.version(), reached.version);
         visit(&document.root, &KeyPath::ROOT, new.path, &mut |path, location| {
             let key = new.path.last().copied().unwrap_or_default();
-            let message = format!("\"{key}\" needs cluster version {needed}, and the cluster is at {now}");
-            let hint = match &reached.obstacle {
-                Some(obstacle) => obstacle.to_string(),
-                None => "the cluster version rises by itself within seconds".to_owned(),
-            };
-            findings.push(Finding::at_location(location, message).with_key(path).with_hint(hint));
+            findings.push(too_new(key, new.feature, reached, location).with_key(path));
         });
     }
     findings
+}
+
+fn too_new(name: &str, feature: Feature, reached: &Reached, location: &Location) -> Finding {
+    let (needed, now) = (feature.version(), reached.version);
+    let message = format!("\"{name}\" needs cluster version {needed}, and the cluster is at {now}");
+    let hint = match &reached.obstacle {
+        Some(obstacle) => obstacle.to_string(),
+        None => "the cluster version rises by itself within seconds".to_owned(),
+    };
+    Finding::at_location(location, message).with_hint(hint)
 }
 
 /// Calls `found` with every key that the pattern matches, whether it is set or removed.

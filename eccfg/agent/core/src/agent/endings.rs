@@ -13,6 +13,7 @@ impl Agent {
         match (running.transition.course, end) {
             (_, End::Postponed(wait)) => self.rest(Rest::Postponed(wait)),
             (_, End::Interrupted) => self.rest(Rest::Interrupted),
+            (_, End::NeedsStage(plan)) => self.update(running.transition.serial, plan, seen),
             (Course::Rollback, _) => self.end_rollback(running, seen),
             (Course::Return, _) => self.end_return(running, seen),
             (Course::Restore, end) => self.end_restore(&running, end),
@@ -42,6 +43,15 @@ impl Agent {
     pub(super) fn accept(&mut self, serial: u64, plan: NodePlan, steps: Vec<StepReport>, remarks: Vec<String>) {
         let target = target_at(serial, &plan.revisions);
         let pursuit = self.record_plan(&plan);
+        self.attempt.staged_steps.extend(steps);
+        self.attempt.staged_remarks.extend(remarks);
+        if plan.is_stage() {
+            self.pursuit = pursuit.map(Pursuit::after_stage);
+            return;
+        }
+
+        let steps = std::mem::take(&mut self.attempt.staged_steps);
+        let remarks = std::mem::take(&mut self.attempt.staged_remarks);
         if plan.is_whole() {
             tracing::info!(serial, repos = ?target.repos, "at target");
             self.ledger.record.applied_serial = serial;

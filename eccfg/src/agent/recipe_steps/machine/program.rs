@@ -1,6 +1,6 @@
 //! Runs the programs of a service and of systemd.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _, Seek as _, Write as _};
 use std::process::{Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -22,22 +22,22 @@ pub(crate) fn print(text: &str) {
 
 /// Runs a program, which may fail.
 pub(crate) fn attempt(argv: &[&str]) -> Result<Output> {
-    let output = command(argv).output().map_err(|source| Error::Start { program: argv[0].to_owned(), source })?;
-    Ok(Output {
-        is_success: output.status.success(),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-    })
+    collect(argv, command(argv))
 }
 
 /// Runs a program. If it fails, its messages are the error.
 pub(crate) fn run(argv: &[&str]) -> Result<Output> {
-    let output = attempt(argv)?;
-    match (output.is_success, output.stderr.is_empty()) {
-        (true, _) => Ok(output),
-        (false, true) => failed(argv, &output.stdout),
-        (false, false) => failed(argv, &output.stderr),
-    }
+    succeeded(argv, attempt(argv)?)
+}
+
+/// The same with this standard input.
+pub(crate) fn run_with_input(argv: &[&str], input: &str) -> Result<Output> {
+    let cannot_write = |error| Error::file("write to", &std::env::temp_dir(), error);
+    let mut file = tempfile::tempfile().map_err(cannot_write)?;
+    file.write_all(input.as_bytes()).and_then(|()| file.rewind()).map_err(cannot_write)?;
+    let mut command = command(argv);
+    command.stdin(file);
+    succeeded(argv, collect(argv, command)?)
 }
 
 /// Runs a program that prints its messages only to a terminal, and returns them.
@@ -79,6 +79,23 @@ fn command(argv: &[&str]) -> Command {
     let mut command = Command::new(argv[0]);
     command.args(&argv[1..]).stdin(Stdio::null()).current_dir("/").env("LC_ALL", "C");
     command
+}
+
+fn collect(argv: &[&str], mut command: Command) -> Result<Output> {
+    let output = command.output().map_err(|source| Error::Start { program: argv[0].to_owned(), source })?;
+    Ok(Output {
+        is_success: output.status.success(),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    })
+}
+
+fn succeeded(argv: &[&str], output: Output) -> Result<Output> {
+    match (output.is_success, output.stderr.is_empty()) {
+        (true, _) => Ok(output),
+        (false, true) => failed(argv, &output.stdout),
+        (false, false) => failed(argv, &output.stderr),
+    }
 }
 
 fn failed<T>(argv: &[&str], messages: &str) -> Result<T> {

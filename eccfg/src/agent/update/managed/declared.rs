@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::spec::DeclaredBy;
 use cluster_documents::recipes::system;
+use cluster_documents::schema::prerequisites::OnRemoval;
 use cluster_documents::services::{Entry, FILE, NodeServices};
 use cluster_documents::{ConfError, Files, Finding};
 use cluster_plan::services::Catalog;
@@ -43,6 +44,7 @@ impl Declared {
     pub(super) fn take_from(&mut self, other: &Self, name: &str) {
         if name == WORKING_COPY {
             self.document.metrics = other.document.metrics;
+            self.document.maintenance.clone_from(&other.document.maintenance);
             return;
         }
         self.document.entries.remove(name);
@@ -54,13 +56,13 @@ impl Declared {
         }
     }
 
-    /// The services that have other places, commands or packages in another tree, or get their first or lose their last
+    /// The services that have other places, commands or prerequisites in another tree, or get their first or lose their last
     /// file. Keys such as `health` need no reload.
     pub(super) fn changed_plans(&self, other: &Declared) -> BTreeSet<String> {
         let plan = |declared: &Declared, name: &str| {
             let service = declared.get(name)?.clone();
             let lists = [service.check, service.reload, service.verify, service.packages, service.units];
-            Some((lists, service.install, service.declaration.paths, service.is_idle))
+            Some((lists, service.prerequisites, service.install, service.declaration.paths, service.is_idle))
         };
         let mut names: BTreeSet<String> =
             self.services.iter().chain(&other.services).map(|one| one.name.clone()).collect();
@@ -80,6 +82,8 @@ fn service_of(Entry { service: document, written }: &Entry) -> Result<Service, C
         .map_err(|error| ConfError::Refused(Finding::whole(FILE, error.to_string()).into()))?;
     service.declaration.origin = DeclaredBy::Repository;
     service.packages.clone_from(&document.packages);
+    service.prerequisites.clone_from(&document.prerequisites);
+    service.retires = document.on_removal == OnRemoval::Retire;
     let is_of_system = !service.reload.iter().any(|word| word == "--user");
     let reloaded = UnitCommand::for_watching(&service.reload).filter(|_| is_of_system).map(|command| command.units);
     service.units = document.units.clone().or(reloaded).unwrap_or_default();

@@ -1,5 +1,5 @@
 //! When a node must own no virtual address: while it is new and its services are not ready, while it lacks services of
-//! the machine that it replaces, and around a revert that stops a service.
+//! the machine that it replaces, and around a revert or a retirement that stops a service.
 //!
 //! The agent only writes the [order](Order::hold). DuraVIP follows it, and removes it for `undrain`.
 
@@ -55,7 +55,7 @@ impl Managed {
         let Some(order) = self.hold_order() else { return };
         if order.get().is_none() {
             self.state.change(|state| state.hold = Hold::Withdrawn(service.to_owned()));
-            write(&order, Some(&format!("a revert stops {service}")));
+            write(&order, Some(&format!("the agent stops {service}")));
         }
         let handed_over = async {
             while control::call("duravip", "owned", ()).await.is_ok_and(|count| count.as_u64() != Some(0)) {
@@ -73,7 +73,7 @@ impl Managed {
             // The revert of one further service must not drain a whole fleet for good.
             Hold::Withdrawn(name) => {
                 let is_empty = services.iter().all(|service| service.is_idle);
-                return is_empty.then(|| format!("a revert has stopped {name}, and the node has no other service"));
+                return is_empty.then(|| format!("the agent has stopped {name}, and the node has no other service"));
             }
             Hold::Replaced(former) => former,
             Hold::New => Vec::new(),

@@ -5,14 +5,20 @@
 //!   to, also on the way back. The trees of both are in the working copy's stores, so going back needs no server.
 //! * No command of a tree runs before the servers have cleared its declarations ([`prepare`]).
 //! * No unit is started before its files are in place, nor enabled before they are accepted ([`units`]).
+//! * What the agent has done to the machine is in its [`state`] before it does it, and it undoes nothing else.
 //!
-//! Non-goals: removing or upgrading packages, and stopping a service that a plain commit no longer declares.
+//! Non-goals: deleting users, directories or data, and changing packages that no service names.
 
 mod daemons;
 mod declared;
+mod displace;
 mod hold;
 mod packages;
 mod prepare;
+mod provide;
+mod removal;
+mod sources;
+mod stage;
 mod state;
 mod units;
 
@@ -21,7 +27,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::spec::Declarations;
+use cluster_api::spec::{Declarations, NodeSpec};
+use cluster_api::sync::blocking;
 use cluster_daemon::client::ApiClient;
 use cluster_documents::recipes::system;
 use cluster_documents::{ConfError, FilesError, services};
@@ -31,12 +38,16 @@ use self::declared::Declared;
 pub(crate) use self::hold::hold_new_machine;
 pub(super) use self::prepare::Tried;
 use self::state::StateFile;
+pub(super) use self::units::load_units;
+use super::error::UpdaterError;
 use super::tree::Tree;
+use crate::agent::drift::Expected;
 use crate::agent::facts::Gatherer;
-use crate::agent::install::Target;
+use crate::agent::install::{ChangedFiles, Target, changed_files};
 use crate::agent::report::Reporter;
 use crate::agent::services::{Service, Services};
 use crate::trees::CommittedFiles;
+use crate::update::UpdateError;
 
 /// Trees whose declarations are kept in memory: the accepted one, a target, and those of a few held services.
 const REMEMBERED: usize = 8;
@@ -53,8 +64,18 @@ pub(crate) struct Managed {
     pub(super) is_redeclared: bool,
     /// The directories whose declarations it reverts. Their files leave, where those of other former entries stay.
     pub(super) withdrawn: Vec<Target>,
+    /// The services that it retires, and those that it only forgets.
+    retired: Vec<String>,
+    forgotten: Vec<Service>,
+    /// The services for which it has installed packages.
+    got_packages: BTreeSet<String>,
+    /// What an operator should know about the prerequisites, until a report has it.
+    pub(super) remarks: Vec<String>,
+    /// How soon prerequisites are tried again, after an obstacle that is no fault of a commit.
+    pub(crate) retry_pause: Option<Duration>,
     /// The running transition has the services of a target. A repair has not.
     is_prepared: bool,
+    data: PathBuf,
     tree: Tree,
     reporter: Reporter,
     state: StateFile,
@@ -113,7 +134,13 @@ impl Managed {
             changed: BTreeSet::new(),
             is_redeclared: false,
             withdrawn: Vec::new(),
+            retired: Vec::new(),
+            forgotten: Vec::new(),
+            got_packages: BTreeSet::new(),
+            remarks: Vec::new(),
+            retry_pause: None,
             is_prepared: false,
+            data: data.to_owned(),
             tree,
             reporter,
             state: StateFile::open(data),
@@ -160,9 +187,47 @@ impl Managed {
         self.review_hold(is_complete);
     }
 
-    /// Returns the node's declarations without those of the repository, which a plan reads from its own tree.
-    pub(super) fn own_declarations(&self) -> Declarations {
-        declarations(&self.settings.local, self.is_on())
+    /// Returns what the accepted services expect of the machine.
+    pub(super) fn expected(&mut self, accepted: &NodePlan) -> Expected {
+        if !self.is_on() {
+            return Expected::default();
+        }
+        let mut state = self.state.get();
+        state.replacements.retain(|service, _| self.owes(service));
+        state.abandoned.retain(|service, _| self.is_kept(service, &self.services.0));
+        state.abandoned.values_mut().for_each(|units| units.retain(|name| !self.needs_unit(name)));
+        let running = self.services.0.iter().filter(|service| !service.is_idle);
+        let versions =
+            running.flat_map(|service| &service.packages).filter(|entry| entry.contains('=')).cloned().collect();
+        Expected {
+            is_managed: true,
+            maintenance: self.accepted_services(accepted).document.maintenance.clone(),
+            versions,
+            owed: state.replacements.into_values().flat_map(|replacement| replacement.removed).collect(),
+            broken: state.broken,
+            abandoned: state.abandoned,
+            sysctl_files: BTreeSet::new(),
+        }
+    }
+
+    /// Compares the node's plans in two trees, which differ at these paths.
+    pub(super) async fn files_changed(
+        &self,
+        before: &Heads,
+        after: &Heads,
+        paths: BTreeSet<String>,
+    ) -> Result<ChangedFiles, UpdaterError> {
+        // A plan reads the services of the repository from its own tree.
+        let spec =
+            NodeSpec::new(&self.tree.node, &self.tree.subcluster, declarations(&self.settings.local, self.is_on()));
+        let tree = self.tree.clone();
+        let [before, after] = [before, after].map(Heads::clone);
+        let compare = move || {
+            // The objects of the former revisions may be missing, as after the store was made anew.
+            let Ok(before) = tree.files_at(&before) else { return Ok(ChangedFiles::new()) };
+            Ok(changed_files(&before, &tree.files_at(&after)?, &paths, &spec)?)
+        };
+        blocking(compare).await.map_err(UpdateError::Died)?
     }
 
     /// Returns what ties the services of the accepted plan and of a target.
@@ -263,6 +328,9 @@ impl Managed {
                 services.push(Service { is_idle: true, install: Vec::new(), ..old.clone() });
             }
         }
+        self.retired.clear();
+        self.forgotten.clone_from(&from.services);
+        self.forgotten.retain(|old| services.iter().all(|service| service.name != old.name));
         let mut changed = from.changed_plans(to);
         changed.retain(|name| !self.is_replaced(name));
         self.is_redeclared = !changed.is_empty() || !from.document.differing(&to.document).is_empty();

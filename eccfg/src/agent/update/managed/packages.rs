@@ -1,162 +1,281 @@
-//! Installs missing packages with apt.
+//! The packages of a service, and what they bring.
 //!
-//! Maintainer scripts start services through `systemctl`, which ignores that under `SYSTEMD_OFFLINE`. Unlike a
-//! `policy-rc.d`, the variable concerns no other installation, and a crash leaves nothing behind.
+//! Invariant: the machine that has passed `verify` is the machine that boots. So each unit that an installation enables
+//! is either started or disabled. The state before an installation is durable, so that holds after a power cut, too.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_api::{NOT_FOUND_STATUS, ReportState, StepReport, Target};
+use cluster_documents::schema::prerequisites::Package;
 
 use super::Managed;
-use super::units;
+use super::state::{Displaced, Installation, State};
+use super::units::{is_running, load_units, show, systemctl};
+use crate::agent::os::packages::{self, Order};
+use crate::agent::os::{self, Obstacle, enabled};
 use crate::agent::services::Service;
-use crate::agent::services::step::{StepKind, why_failed};
-use crate::agent::stop::Stop;
-use crate::agent::update::activation::{Commands, Progress};
+use crate::agent::services::systemd::Unit;
 
-/// The name of the step in reports.
-const STEP: &str = "packages";
-const INSTALL: &str = "apt-get install --quiet --yes --no-upgrade -oAPT::Cmd::Pattern-Only=true \
-    -oAPT::Get::AutomaticRemove=false -oAcquire::Retries=3 -oDPkg::Lock::Timeout=10 -oDpkg::Use-Pty=0 \
-    -oDpkg::Options::=--force-confdef -oDpkg::Options::=--force-confold";
-const UPDATE: &str = "apt-get update --quiet -oAcquire::Retries=3";
-const REPAIR: &str = "dpkg --configure --pending --force-confdef --force-confold";
-const ENVIRONMENT: [(&str, &str); 6] = [
-    ("SYSTEMD_OFFLINE", "1"),
-    ("DEBIAN_FRONTEND", "noninteractive"),
-    ("UCF_FORCE_CONFFOLD", "1"),
-    ("APT_LISTCHANGES_FRONTEND", "none"),
-    ("NEEDRESTART_SUSPEND", "1"),
-    ("LC_ALL", "C"),
-];
-
-pub(super) enum Installation {
-    Done,
-    /// Another program has the package manager's lock.
-    Busy,
-    Failed(String, Option<StepReport>),
-}
-
-/// Those of the packages that are neither installed nor provided by an installed one.
-pub(super) async fn missing(packages: &[String]) -> Vec<String> {
-    if packages.is_empty() {
-        return Vec::new();
-    }
-    let of_dpkg = output("dpkg-query", &["--show", "--showformat=${db:Status-Status} ${Package}, ${Provides}\n"]).await;
-    let of_rpm = output("rpm", &["--query", "--all", "--queryformat=installed [%{PROVIDENAME}, ]\n"]).await;
-    let mut installed: BTreeSet<&str> = BTreeSet::new();
-    for (status, names) in of_dpkg.lines().chain(of_rpm.lines()).filter_map(|line| line.split_once(' ')) {
-        if status == "installed" || status.starts_with("triggers") {
-            installed.extend(names.split(',').filter_map(|name| name.split_whitespace().next()));
-        }
-    }
-    packages.iter().filter(|name| !installed.contains(name.as_str())).cloned().collect()
-}
-
-/// Empty if the machine lacks the program.
-async fn output(program: &str, arguments: &[&str]) -> String {
-    let output = tokio::process::Command::new(program).args(arguments).output().await;
-    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+/// What an update knows about the packages of one service.
+pub(super) struct Need<'a> {
+    pub(super) service: &'a Service,
+    /// The entries of the accepted plan.
+    pub(super) former: &'a [String],
+    pub(super) is_revert: bool,
+    pub(super) has_new_sources: bool,
 }
 
 impl Managed {
-    /// `declared` are the packages of all services, none of which may be upgraded.
-    pub(super) async fn install_packages(
-        &self,
-        service: &Service,
-        declared: &[&String],
-        target: &Target,
-        commands: &Commands,
-        progress: &Progress<'_>,
-    ) -> Installation {
-        let names = missing(&service.packages).await.join(" ");
-        if names.is_empty() {
-            return Installation::Done;
+    /// `all` are the services after the update. Returns true if a package was installed.
+    pub(super) async fn provide_packages(&mut self, need: &Need<'_>, all: &[Service]) -> Result<bool, Obstacle> {
+        let service = need.service;
+        let order = Order {
+            packages: need.due().await?,
+            removable: service.prerequisites.replaces.iter().cloned().collect(),
+            fixed: named_by(all),
+            refreshes: service.prerequisites.sources.is_some(),
+            timeout: self.settings.package_time,
+        };
+        if order.packages.is_empty() && !need.has_new_sources {
+            return Ok(false);
         }
-        tracing::info!(service = service.name, packages = names, "installing packages");
-        commands.say(progress, ReportState::Fetched, format!("installs the packages {names}"));
-        let mut new_units = units::not_found(&service.units).await;
-        new_units.retain(|unit| !self.state.get().units.contains_key(unit));
-        let apt = Apt { commands, timeout: self.settings.package_time, service, target, names: &names, declared };
-        let installation = apt.install().await;
-        if !matches!(installation, Installation::Busy) {
-            units::keep_from_boot(&new_units).await;
+        let order = Order { removable: &order.removable - &order.fixed, ..order };
+        self.begin_installation(&service.name).await?;
+        let installed = self.install(service, order).await;
+        // While another program installs, what changes is not ours.
+        if matches!(installed, Err(Obstacle::Busy)) {
+            self.state.change(|state| state.installation = None);
         }
-        installation
-    }
-}
-
-struct Apt<'a> {
-    commands: &'a Commands,
-    timeout: Duration,
-    service: &'a Service,
-    target: &'a Target,
-    /// Separated by spaces.
-    names: &'a str,
-    declared: &'a [&'a String],
-}
-
-impl Apt<'_> {
-    async fn install(&self) -> Installation {
-        let first = self.attempt().await;
-        let Installation::Failed(_, Some(step)) = &first else { return first };
-        // A new machine has no lists of packages, and old lists name files that have left the mirror.
-        let remedy = if step.output.contains("dpkg was interrupted") { REPAIR } else { UPDATE };
-        if is_busy(&self.run(remedy).await) {
-            return Installation::Busy;
-        }
-        self.attempt().await
+        self.end_installation(all).await?;
+        installed
     }
 
-    async fn attempt(&self) -> Installation {
-        let mut step = self.run(&format!("{INSTALL} --simulate -- {}", self.names)).await;
-        if step.exit == Some(NOT_FOUND_STATUS) {
-            return Installation::Failed(format!("this system has no apt; install {} on it", self.names), None);
+    /// Completes an installation during which the machine or the agent has ended.
+    pub(super) async fn resume_installation(&mut self, all: &[Service]) -> Result<(), Obstacle> {
+        if self.state.get().installation.is_some() {
+            let timeout = self.settings.package_time;
+            os::perform(move || packages::must_be_idle(timeout).and_then(|()| packages::repair(timeout))).await?;
+            self.end_installation(all).await?;
         }
-        if let Some(harm) = harm(&step.output, self.declared) {
-            return Installation::Failed(format!("installing {} would {harm}", self.names), None);
-        }
-        if step.ok {
-            step = self.run(&format!("{INSTALL} --no-remove -- {}", self.names)).await;
-        }
-        let Some(why) = why_failed(&step) else { return Installation::Done };
-        if is_busy(&step) {
-            return Installation::Busy;
-        }
-        let error = step.output.lines().find_map(|line| line.strip_prefix("E: ")).map(str::to_owned);
-        Installation::Failed(error.unwrap_or(why), Some(step))
+        Ok(())
     }
 
-    /// Neither a stop of the agent nor its successor ends the command: that would leave packages half installed.
-    async fn run(&self, line: &str) -> StepReport {
-        let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let mut step = self.commands.step(self.service, StepKind::Check, &argv, self.target);
-        step.env = ENVIRONMENT.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())).collect();
-        (step.cwd, step.timeout, step.data) = ("/".into(), self.timeout, None);
-        StepReport { step: STEP.to_owned(), ..step.run(&Stop::never()).await }
+    /// Brings back the packages that a service has replaced.
+    pub(super) async fn restore_packages(&mut self, service: &str) -> Result<(), Obstacle> {
+        let Some(replacement) = self.state.get().replacements.remove(service) else { return Ok(()) };
+        let fixed = named_by(&self.services.0);
+        let order = Order { removable: &replacement.added - &fixed, fixed, ..Order::default() };
+        let timeout = self.settings.package_time;
+        let restore = move || {
+            let packages = packages::missing(&Vec::from_iter(replacement.removed));
+            let order = Order { packages, timeout, ..order };
+            if order.packages.is_empty() { Ok(()) } else { order.install(&order.simulate()?) }
+        };
+        self.begin_installation(service).await?;
+        let restored = os::perform(restore).await;
+        self.end_installation(&self.services.0.clone()).await?;
+        restored?;
+        self.state.change(|state| drop(state.replacements.remove(service)));
+        Ok(())
     }
-}
 
-fn is_busy(step: &StepReport) -> bool {
-    let is_locked =
-        |line: &str| line.starts_with("E: Could not get lock") || line.contains("locked by another process");
-    !step.ok && (step.output.lines().any(is_locked) || step.output.contains("is another process using it?"))
-}
+    async fn begin_installation(&self, service: &str) -> Result<(), Obstacle> {
+        let (enabled, database) = os::perform(|| Ok((enabled::units(), packages::manager().database()))).await?;
+        let begun = Installation { service: service.to_owned(), enabled, versions: database.versions };
+        self.state.change(|state| state.installation = Some(begun));
+        Ok(())
+    }
 
-/// What a simulated installation does that it must not.
-fn harm(simulation: &str, declared: &[&String]) -> Option<String> {
-    let mut harms = Vec::new();
-    for line in simulation.lines() {
-        match line.split(' ').collect::<Vec<_>>()[..] {
-            ["Remv" | "Purg", name, ..] => harms.push(format!("remove {name}")),
-            // The installed version stands in brackets, the new one in parentheses.
-            ["Inst", name, old, new, ..] if old.starts_with('[') && declared.iter().any(|known| *known == name) => {
-                let is_other = old.trim_matches(['[', ']']) != new.trim_start_matches('(');
-                harms.extend(is_other.then(|| format!("upgrade {name}")));
+    async fn install(&self, service: &Service, order: Order) -> Result<bool, Obstacle> {
+        let simulated = order.clone();
+        let simulate = move || packages::repair(simulated.timeout).and_then(|()| simulated.simulate());
+        let effects = os::perform(simulate).await?;
+        // A service without files does not start, so it must not remove what does its work so far.
+        if order.packages.is_empty() || (service.is_idle && !effects.removed.is_empty()) {
+            return Ok(false);
+        }
+        self.note_replaced(service, effects.removed.clone()).await?;
+        tracing::info!(service = service.name, packages = order.packages.join(" "), "installing packages");
+        os::perform(move || order.install(&effects)).await?;
+        Ok(true)
+    }
+
+    /// Their units run on until the service starts, because no maintainer script can stop them.
+    async fn note_replaced(&self, service: &Service, removed: BTreeSet<String>) -> Result<(), Obstacle> {
+        if removed.is_empty() {
+            return Ok(());
+        }
+        let owners = owners_of_units(removed.clone()).await?;
+        let names: Vec<String> = owners.into_keys().filter(|name| !name.contains("@.")).collect();
+        let units = show(&names).await;
+        self.state.change(|state| {
+            state.replacements.entry(service.name.clone()).or_default().removed.extend(removed);
+            for (name, unit) in units {
+                let displaced = Displaced::of(&service.name, &unit);
+                if displaced.was_running || displaced.was_enabled {
+                    state.displaced.entry(name).or_insert(displaced);
+                }
             }
-            _ => {}
+        });
+        Ok(())
+    }
+
+    /// Compares packages and units with those before the installation.
+    async fn end_installation(&mut self, all: &[Service]) -> Result<(), Obstacle> {
+        let Some(before) = self.state.get().installation else { return Ok(()) };
+        let (enabled, after) = os::perform(|| Ok((enabled::units(), packages::manager().database()))).await?;
+        let is_changed = |name: &&String| before.versions.get(*name) != after.versions.get(*name);
+        let changed: BTreeSet<String> = after.versions.keys().filter(is_changed).cloned().collect();
+        let mut new_units = &enabled - &before.enabled;
+        let State { units: known, displaced, .. } = self.state.get();
+        new_units.retain(|name| !displaced.contains_key(name));
+        new_units.retain(|name| !known.iter().any(|(known, unit)| unit.is_settled && is_same_unit(known, name)));
+        if !changed.is_empty() || !new_units.is_empty() {
+            load_units().await;
+        }
+        if !new_units.is_empty() {
+            let owners = owners_of_units(&changed | &after.unfinished).await?;
+            // Another program may have enabled a unit meanwhile.
+            new_units.retain(|name| owners.contains_key(&enabled::file_of(name)));
+            self.sort_units(&before.service, new_units, &owners, all).await;
+        }
+
+        let is_upgraded = |name: &String| changed.contains(name) && before.versions.contains_key(name);
+        let upgraded = all.iter().filter(|service| named_by(std::slice::from_ref(service)).iter().any(is_upgraded));
+        let added = changed.iter().filter(|name| !before.versions.contains_key(*name));
+        self.state.change(|state| {
+            state.upgraded.extend(upgraded.map(|service| service.name.clone()));
+            if let Some(replacement) = state.replacements.get_mut(&before.service) {
+                replacement.added.extend(added.cloned());
+            }
+            state.broken.clone_from(&after.unfinished);
+            state.installation = None;
+        });
+        Ok(())
+    }
+
+    /// Decides about the units that an installation has enabled. `owners` has the package of each unit file.
+    async fn sort_units(
+        &mut self,
+        service: &str,
+        new: BTreeSet<String>,
+        owners: &BTreeMap<String, String>,
+        all: &[Service],
+    ) {
+        let named = named_by(all);
+        let owner = |unit: &str| owners.get(&enabled::file_of(unit));
+        let is_declared = |unit: &str| all.iter().flat_map(|one| &one.units).any(|name| is_same_unit(name, unit));
+        let mut started: BTreeSet<String> = new.clone();
+        started.retain(|unit| is_declared(unit) || owner(unit).is_some_and(|package| named.contains(package)));
+        let declared = all.iter().filter(|one| one.name == service).flat_map(|one| one.units.clone());
+        let needed = needed_by(started.iter().cloned().chain(declared).collect(), &(&new - &started)).await;
+        let own_package = all.iter().find(|one| one.name == service).and_then(|one| one.packages.first());
+
+        let mut disabled = Vec::new();
+        for unit in &new {
+            let is_needed = needed.contains(unit);
+            // The timer of a dependency, such as logrotate's, belongs to the machine.
+            if unit.ends_with(".timer") && !started.contains(unit) {
+                systemctl(&["start", "--", unit]).await;
+                started.insert(unit.clone());
+                continue;
+            }
+            let package = if is_needed { own_package.map(|entry| Package::of(entry).name) } else { None };
+            if let Some(package) = package.or(owner(unit).map(String::as_str)) {
+                self.state.change(|state| state.brought.entry(package.to_owned()).or_default().extend([unit.clone()]));
+            }
+            // A reboot must not start it before the files of its service are accepted.
+            systemctl(&["disable", "--", unit]).await;
+            if is_needed {
+                started.insert(unit.clone());
+            } else if !started.contains(unit) {
+                disabled.push(unit.as_str());
+            }
+        }
+        let started: Vec<&str> = started.iter().map(String::as_str).filter(|unit| !is_declared(unit)).collect();
+        for (units, fate) in [(started, "also started"), (disabled, "disabled, because no service needs them")] {
+            if !units.is_empty() {
+                self.remarks.push(format!("units from the packages of {service}, {fate}: {}", units.join(", ")));
+            }
         }
     }
-    (!harms.is_empty()).then(|| harms.join(", "))
+}
+
+impl Need<'_> {
+    /// Returns the entries to install. An installed package gets another version only from a commit that names it anew,
+    /// and no lower one from a revert.
+    async fn due(&self) -> Result<Vec<String>, Obstacle> {
+        let mut entries = self.service.packages.clone();
+        if entries.is_empty() {
+            return Ok(entries);
+        }
+        let former = self.former.to_vec();
+        let is_revert = self.is_revert;
+        os::perform(move || {
+            let manager = packages::manager();
+            let database = manager.database();
+            entries.retain(|entry| !database.has(entry, manager));
+            entries.retain(|entry| {
+                let Package { name, version, .. } = Package::of(entry);
+                let Some((installed, named)) = database.versions.get(name).zip(version) else { return true };
+                let is_way_back = is_revert && manager.is_lower(named, installed);
+                !former.contains(entry) && !is_way_back
+            });
+            Ok(entries)
+        })
+        .await
+    }
+}
+
+fn named_by(services: &[Service]) -> BTreeSet<String> {
+    services.iter().flat_map(|service| &service.packages).map(|entry| Package::of(entry).name.to_owned()).collect()
+}
+
+/// A name without a type is that of a service.
+pub(super) fn is_same_unit(one: &str, other: &str) -> bool {
+    one.strip_suffix(".service").unwrap_or(one) == other.strip_suffix(".service").unwrap_or(other)
+}
+
+/// Returns the unit files of installed packages, each with its package.
+async fn owners_of_units(names: BTreeSet<String>) -> Result<BTreeMap<String, String>, Obstacle> {
+    os::perform(move || {
+        let manager = packages::manager();
+        let mut owners = BTreeMap::new();
+        for package in names {
+            for path in manager.files_of(&package).into_iter().filter(|path| enabled::is_unit_file(path)) {
+                let name = path.rsplit_once("/systemd/system/").map_or("", |(_, name)| name);
+                if !name.contains('/') && !name.ends_with(".d") && !name.ends_with(".wants") {
+                    owners.insert(name.to_owned(), package.clone());
+                }
+            }
+        }
+        Ok(owners)
+    })
+    .await
+}
+
+/// Returns those of `candidates` that some units depend on, or that start them, also through further candidates.
+async fn needed_by(mut open: Vec<String>, candidates: &BTreeSet<String>) -> BTreeSet<String> {
+    let mut needed = BTreeSet::new();
+    while !open.is_empty() {
+        for (_, unit) in show(&std::mem::take(&mut open)).await {
+            let others = ["Wants", "Requires", "BindsTo", "TriggeredBy"].map(|property| unit.get(property)).join(" ");
+            for name in others.split_whitespace().filter(|name| candidates.contains(*name)) {
+                if needed.insert(name.to_owned()) {
+                    open.push(name.to_owned());
+                }
+            }
+        }
+    }
+    needed
+}
+
+impl Displaced {
+    pub(super) fn of(service: &str, unit: &Unit) -> Self {
+        Self {
+            service: service.to_owned(),
+            was_running: is_running(unit),
+            was_enabled: unit.get("UnitFileState") == "enabled",
+            is_stopped: false,
+        }
+    }
 }

@@ -1,5 +1,5 @@
-//! What a managed node does before it plans an update: it has the servers clear new declarations, installs packages,
-//! and sends its first facts. Packages come before the plan, because they bring the owners of files.
+//! What a managed node does before it plans an update: it has the servers clear new declarations, provides
+//! prerequisites, and sends its first facts. Prerequisites come before the plan, because they bring the owners of files.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use eccfg_agent_core::{Agent, Course, Event, Heads, Refusal, Reverted, Transitio
 use repos::worktree::OnOverlap;
 
 use super::declared::Declared;
-use super::packages::{self, Installation};
+use super::removal::Removals;
 use super::{Managed, Withdrawal};
 use crate::agent::install::InstallError;
-use crate::agent::services::Service;
+use crate::agent::os::packages;
 use crate::agent::update::activation::{Commands, Progress};
+use crate::agent::update::driver::Servers;
 use crate::agent::update::error::UpdaterError;
 use crate::client::random_key;
 use crate::update::UpdateError;
@@ -32,7 +33,7 @@ const NAMED: usize = 5;
 
 /// Whether a trial run can go on.
 pub(in crate::agent::update) enum Tried {
-    /// With the services that cannot be checked, and the packages that each of them lacks.
+    /// With the services that cannot be checked, and what each of them lacks.
     Ready(Vec<(String, String)>),
     Refused(String),
 }
@@ -49,17 +50,18 @@ enum Cleared {
 
 /// What the steps of one update share.
 #[derive(Clone, Copy)]
-struct Update<'a> {
-    transition: &'a Transition,
-    /// The packages of unchanged services may be missing, too.
-    is_install_due: bool,
-    commands: &'a Commands,
-    progress: &'a Progress<'a>,
+pub(super) struct Update<'a> {
+    pub(super) transition: &'a Transition,
+    /// The prerequisites of unchanged services may be missing, too.
+    pub(super) is_install_due: bool,
+    applied_serial: u64,
+    pub(super) commands: &'a Commands,
+    pub(super) progress: &'a Progress<'a>,
 }
 
 impl Update<'_> {
     /// The agent stays free for newer targets, and to go back.
-    fn wait(self, why: String) -> Event {
+    pub(super) fn wait(self, why: String) -> Event {
         self.commands.say(self.progress, ReportState::Fetched, why);
         Event::Postponed(PAUSE)
     }
@@ -73,6 +75,7 @@ impl Managed {
         agent: &Agent,
         commands: &Commands,
         progress: &Progress<'_>,
+        servers: &impl Servers,
     ) -> Result<Event, UpdaterError> {
         self.is_prepared = false;
         if !self.is_on() {
@@ -82,8 +85,10 @@ impl Managed {
         match transition.course {
             Course::Trial => unreachable!("a trial run installs no packages, and has its own steps"),
             Course::Update => {
-                let update = Update { transition, is_install_due: agent.is_install_due(), commands, progress };
-                return self.prepare_update(update, &accepted).await;
+                let is_install_due = agent.is_install_due();
+                let applied_serial = agent.ledger.record().applied_serial;
+                let update = Update { transition, is_install_due, applied_serial, commands, progress };
+                return self.prepare_update(update, &accepted, servers).await;
             }
             Course::Repair | Course::Restore => self.switch(&accepted, &accepted, Withdrawal::None),
             Course::Resume => {
@@ -102,10 +107,11 @@ impl Managed {
                 self.switch(&accepted, &earlier, Withdrawal::Of(&transition.services));
             }
         }
+        self.restore_directories().await;
         Ok(Event::Done)
     }
 
-    /// Makes the services of a trial run the node's. Those that lack packages cannot be checked, and are left out.
+    /// Makes the services of a trial run the node's. Those that lack prerequisites cannot be checked, and are left out.
     pub(in crate::agent::update) async fn try_services(&mut self, trial: &Transition) -> Result<Tried, UpdaterError> {
         if !self.is_on() {
             return Ok(Tried::Ready(Vec::new()));
@@ -124,14 +130,24 @@ impl Managed {
         self.combine(&accepted, &desired, Withdrawal::None);
         let mut unchecked: Vec<(String, String)> = Vec::new();
         for service in self.services.0.iter().filter(|service| self.changed.contains(&service.name)) {
-            let missing = packages::missing(&service.packages).await;
+            let entries = service.packages.clone();
+            let mut missing = blocking(move || packages::missing(&entries)).await.map_err(UpdateError::Died)?;
+            let former = accepted.get(&service.name).map(|former| &former.prerequisites);
+            if !service.prerequisites.is_empty() && former != Some(&service.prerequisites) {
+                missing.push("its new prerequisites".to_owned());
+            }
             unchecked.extend((!missing.is_empty()).then(|| (service.name.clone(), missing.join(", "))));
         }
         self.services.0.retain(|service| unchecked.iter().all(|(name, _)| *name != service.name));
         Ok(Tried::Ready(unchecked))
     }
 
-    async fn prepare_update(&mut self, update: Update<'_>, accepted: &Declared) -> Result<Event, UpdaterError> {
+    async fn prepare_update(
+        &mut self,
+        update: Update<'_>,
+        accepted: &Declared,
+        servers: &impl Servers,
+    ) -> Result<Event, UpdaterError> {
         let Transition { from, to, reverted, in_rings, .. } = update.transition;
         if from.is_empty() {
             self.check_out_early(&to.revisions).await?;
@@ -160,7 +176,10 @@ impl Managed {
             );
             return Ok(Event::Refused(Refusal::new(why, change_of(&name))));
         }
-        if let Some(obstacle) = self.provide_packages(update, accepted, &desired).await {
+        if let Some(earlier) = self.stage_before(update.transition, accepted, &desired, servers).await? {
+            return Ok(earlier);
+        }
+        if let Some(obstacle) = self.provide(update, accepted, &desired).await {
             return Ok(obstacle);
         }
         if self.send_facts().await? {
@@ -168,8 +187,8 @@ impl Managed {
             return Ok(Event::Postponed(PAUSE));
         }
 
-        let reverts = reverted.services.iter().filter(|(_, revert)| revert.withdraws);
-        let withdrawn: Vec<String> = reverts.map(|(name, _)| name.clone()).collect();
+        let Removals { withdrawn, retired } =
+            self.removals(update.transition, update.applied_serial, accepted, &desired);
         self.state.change(|state| {
             state.withdraws = false;
             state.withdrawn.clone_from(&withdrawn);
@@ -179,6 +198,12 @@ impl Managed {
             }
         });
         self.switch(accepted, &desired, Withdrawal::Of(&withdrawn));
+        self.retired = retired;
+        // The units of new packages have to start, also where no declaration has changed.
+        let got_packages = std::mem::take(&mut self.got_packages);
+        let is_running =
+            |name: &String| desired.get(name).is_some_and(|one| !one.is_idle) && !to.held.contains_key(name);
+        self.changed.extend(got_packages.into_iter().filter(is_running));
         self.is_prepared = true;
         Ok(Event::Done)
     }
@@ -224,7 +249,8 @@ impl Managed {
         let clearance: Clearance =
             machine.client.post_json_idempotent(&path, &request, &random_key()).await.map_err(UpdateError::Server)?;
         let is_new = |name: &String| {
-            let [was, is] = [accepted, desired].map(|declared| declared.get(name).map(|service| &service.declaration));
+            let [was, is] = [accepted, desired]
+                .map(|declared| declared.get(name).map(|one| (&one.declaration, &one.prerequisites.sources)));
             (is_all_new || was != is) && !self.is_replaced(name)
         };
         let files = clearance.unreviewed.iter().filter(|file| file.service.as_ref().is_none_or(is_new));
@@ -239,31 +265,6 @@ impl Managed {
              control: {named}{more}",
             self.tree.node
         )))
-    }
-
-    /// Returns what keeps the update from going on, if anything does.
-    async fn provide_packages(&self, update: Update<'_>, accepted: &Declared, desired: &Declared) -> Option<Event> {
-        let Update { transition, commands, progress, .. } = update;
-        let all: Vec<&String> = desired.services.iter().flat_map(|service| &service.packages).collect();
-        let target = transition.target();
-        for service in desired.services.iter().filter(|service| !self.is_replaced(&service.name)) {
-            let is_due = update.is_install_due || has_other_packages(service, accepted);
-            if !is_due || transition.to.held.contains_key(&service.name) {
-                continue;
-            }
-            match self.install_packages(service, &all, &target, commands, progress).await {
-                Installation::Done => {}
-                Installation::Busy => return Some(update.wait("waits for the package manager".to_owned())),
-                Installation::Failed(..) if commands.stop.is_requested() => return Some(Event::Interrupted),
-                Installation::Failed(why, step) => {
-                    let why = format!("the packages of {} are not installed: {why}", service.name);
-                    let mut refusal = Refusal::new(why, change_of(&service.name));
-                    refusal.failure.steps.extend(step);
-                    return Some(Event::Refused(refusal));
-                }
-            }
-        }
-        None
     }
 
     /// Returns true if the servers have made a revision of them.
@@ -289,10 +290,6 @@ impl Managed {
     }
 }
 
-fn has_other_packages(service: &Service, accepted: &Declared) -> bool {
-    accepted.get(&service.name).is_none_or(|known| known.packages != service.packages)
-}
-
-fn change_of(service: &str) -> NodeFailure {
+pub(super) fn change_of(service: &str) -> NodeFailure {
     NodeFailure { service: Some(service.to_owned()), ..FailureCause::Change.into() }
 }

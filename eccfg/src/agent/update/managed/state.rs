@@ -32,6 +32,64 @@ pub(super) struct State {
     pub(super) daemons: BTreeSet<String>,
     /// Why addresses were last held back.
     pub(super) hold: Hold,
+    /// The services whose first installation was accepted, and not taken back since. Also those that were only forgotten.
+    pub(super) settled: BTreeSet<String>,
+    /// By path.
+    pub(super) sources: BTreeMap<String, Source>,
+    /// An installation of packages that has begun.
+    pub(super) installation: Option<Installation>,
+    /// By package: the units that its installation has enabled. They start with a service that names the package.
+    pub(super) brought: BTreeMap<String, BTreeSet<String>>,
+    /// The services whose units may still run a former version of their packages.
+    pub(super) upgraded: BTreeSet<String>,
+    /// The packages that the last installation has left unfinished.
+    pub(super) broken: BTreeSet<String>,
+    /// By service.
+    pub(super) replacements: BTreeMap<String, Replacement>,
+    /// By unit.
+    pub(super) displaced: BTreeMap<String, Displaced>,
+    /// By service: those that the agent has added.
+    pub(super) memberships: BTreeMap<String, BTreeSet<Membership>>,
+    /// The units of forgotten services that had files with secrets.
+    pub(super) abandoned: BTreeMap<String, Vec<String>>,
+}
+
+/// A file of `sources` as the agent has written it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Source {
+    pub(super) service: String,
+    pub(super) sha256: String,
+}
+
+/// The machine before an installation of packages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Installation {
+    pub(super) service: String,
+    pub(super) enabled: BTreeSet<String>,
+    pub(super) versions: BTreeMap<String, String>,
+}
+
+/// The packages that have given way to a service, and those that have come instead.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Replacement {
+    pub(super) removed: BTreeSet<String>,
+    pub(super) added: BTreeSet<String>,
+}
+
+/// A unit of the machine that a service replaces.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Displaced {
+    pub(super) service: String,
+    pub(super) was_running: bool,
+    pub(super) was_enabled: bool,
+    /// From then on the unit is the operator's.
+    pub(super) is_stopped: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Membership {
+    pub(super) user: String,
+    pub(super) group: String,
 }
 
 /// What the agent has done to a unit, from its service's first installation on.
@@ -70,6 +128,10 @@ impl StateFile {
 
     pub(super) fn get(&self) -> State {
         locked(&self.state).clone()
+    }
+
+    pub(super) fn brought_by(&self, package: &str) -> BTreeSet<String> {
+        locked(&self.state).brought.get(package).cloned().unwrap_or_default()
     }
 
     /// Changes the state at once, and on disk if that is possible.

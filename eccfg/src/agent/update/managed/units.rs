@@ -1,17 +1,21 @@
 //! The units of managed services: started with their first files, enabled once these are accepted, and stopped and
-//! disabled if that first installation is taken back.
+//! disabled if that first installation is taken back, or the service is retired.
 //!
-//! Invariants: the agent undoes only what it has done itself, and records that before it does it. It never touches a
-//! masked unit.
+//! Invariants: the agent undoes only what it has done itself, unless it retires a service. It records that before it
+//! does it. It never starts a masked unit.
 
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::Duration;
 
 use cluster_daemon::os::program_error::{ProgramError, succeeded};
+use cluster_documents::schema::prerequisites::Package;
 
 use super::Managed;
+use super::packages::is_same_unit;
 use super::state;
+use crate::agent::os::firewall::{self, FormerRules};
+use crate::agent::os::{self, Obstacle};
 use crate::agent::services::Service;
 use crate::agent::services::systemd::{Unit, UnitCommand};
 
@@ -22,7 +26,7 @@ impl Managed {
     /// Records a service's units before their first start. Returns those that are to be started.
     pub(in crate::agent::update) async fn claim_units(&self, service: &Service) -> Vec<String> {
         let known = self.state.get().units;
-        let mut names = service.units.clone();
+        let mut names = self.units_of(service);
         names.retain(|name| !service.is_idle && known.get(name).is_none_or(|unit| !unit.is_settled));
         let mut stopped = Vec::new();
         for (name, unit) in show(&names).await {
@@ -31,10 +35,25 @@ impl Managed {
             stopped.extend((!was_running).then(|| name.clone()));
             let claim = state::Unit { service: service.name.clone(), was_running, ..state::Unit::default() };
             if !known.contains_key(&name) {
+                self.keep_rules(&name, FormerRules::save).await;
                 self.state.change(|state| drop(state.units.insert(name, claim)));
             }
         }
         stopped
+    }
+
+    /// Returns the running units of a service whose packages have got other versions.
+    pub(in crate::agent::update) async fn upgraded_units(&self, service: &Service) -> Vec<String> {
+        if service.is_idle || !self.state.get().upgraded.contains(&service.name) {
+            return Vec::new();
+        }
+        // Stopping a firewall would remove the rules of all programs.
+        let has_process = |(name, unit): &(String, Unit)| is_running(unit) && !firewall::is_its_unit(name);
+        show(&self.units_of(service)).await.into_iter().filter(has_process).map(|(name, _)| name).collect()
+    }
+
+    pub(in crate::agent::update) fn note_restarted(&self, service: &Service) {
+        self.state.change(|state| state.upgraded.retain(|name| *name != service.name));
     }
 
     /// Whether a service without files has units, none of which runs. A reload must not start it.
@@ -51,18 +70,52 @@ impl Managed {
             let is_taken = |service: &Service| service.name == unit.service && (service.is_idle || !unit.is_settled);
             self.is_on() && self.services.0.iter().any(is_taken) && !self.needs_unit(name)
         });
+        leaving.extend(self.retired_units().await);
+        let idle = self.services.0.iter().filter(|service| service.is_idle);
+        self.state.change(|state| idle.for_each(|service| state.settled.retain(|name| *name != service.name)));
         if let Some(serving) = leaving.values().find(|unit| unit.is_settled && !unit.was_running) {
             self.give_up_addresses(&serving.service).await;
         }
+        // A socket or a timer would start its service again.
+        let mut leaving = Vec::from_iter(leaving);
+        leaving.sort_by_key(|(name, _)| !name.ends_with(".socket") && !name.ends_with(".timer"));
         for (name, unit) in leaving {
             tracing::info!(service = unit.service, unit = name, "taking back the first installation");
+            self.keep_rules(&name, FormerRules::add_others).await;
             if !unit.was_running {
                 systemctl(&["stop", &name]).await;
             }
             if unit.enables {
                 systemctl(&["disable", &name]).await;
             }
+            self.keep_rules(&name, FormerRules::restore).await;
             self.state.change(|state| drop(state.units.remove(&name)));
+        }
+    }
+
+    /// A retired service ends even if it ran before the agent came.
+    async fn retired_units(&self) -> BTreeMap<String, state::Unit> {
+        let mut units = BTreeMap::new();
+        for service in self.services.0.iter().filter(|service| self.retired.contains(&service.name)) {
+            let ending =
+                state::Unit { service: service.name.clone(), was_running: false, enables: true, is_settled: true };
+            for (name, unit) in
+                show(&self.units_of(service)).await.into_iter().filter(|(name, _)| !self.needs_unit(name))
+            {
+                let triggers = unit.get("TriggeredBy").split_whitespace().filter(|trigger| !self.needs_unit(trigger));
+                units.extend(triggers.map(|trigger| (trigger.to_owned(), ending.clone())));
+                units.insert(name, ending.clone());
+            }
+        }
+        units
+    }
+
+    /// Does nothing for other units than the firewall's. No failure here may keep a unit from starting or leaving.
+    async fn keep_rules(&self, unit: &str, work: fn(&FormerRules) -> Result<(), Obstacle>) {
+        if firewall::is_its_unit(unit)
+            && let Err(error) = self.with_firewall(work).await
+        {
+            tracing::warn!(%error, "the rules from before the firewall may not come back");
         }
     }
 
@@ -70,7 +123,16 @@ impl Managed {
     pub(super) async fn enable_units(&self) {
         let file = &self.state;
         if file.get().is_active {
-            file.change(|state| state.units.retain(|name, _| self.needs_unit(name)));
+            let mut units = file.get().units;
+            units.retain(|name, _| self.needs_unit(name));
+            // After a rename, a unit belongs to the new service.
+            for (name, unit) in &mut units {
+                let users = self.users_of(name);
+                if !users.contains(&&unit.service) {
+                    unit.service.clone_from(users[0]);
+                }
+            }
+            file.change(|state| state.units = units);
         }
         let mut new = file.get().units;
         new.retain(|name, unit| !unit.is_settled && self.needs_unit(name));
@@ -80,37 +142,56 @@ impl Managed {
             if shown.get("LoadState") == "masked" {
                 continue;
             }
-            unit.enables |= needs_enabling(&name, &shown).await;
+            let was_brought = file.get().brought.values().flatten().any(|brought| is_same_unit(brought, &name));
+            unit.enables |=
+                (was_brought && shown.get("UnitFileState") == "disabled") || needs_enabling(&name, &shown).await;
             file.change(|state| drop(state.units.insert(name.clone(), unit.clone())));
             unit.is_settled = !unit.enables || systemctl(&["enable", &name]).await;
             file.change(|state| drop(state.units.insert(name, unit)));
         }
     }
 
-    fn needs_unit(&self, name: &String) -> bool {
-        self.services.0.iter().any(|service| !service.is_idle && service.units.contains(name))
-    }
-}
-
-pub(super) async fn not_found(names: &[String]) -> Vec<String> {
-    let units = show(names).await.into_iter();
-    units.filter(|(_, unit)| unit.get("LoadState") == "not-found").map(|(name, _)| name).collect()
-}
-
-/// Makes systemd read the units of new packages. Debian has enabled them, so a reboot would start them with the
-/// package's files.
-pub(super) async fn keep_from_boot(new_units: &[String]) {
-    systemctl(&["daemon-reload"]).await;
-    for (name, unit) in show(new_units).await {
-        if unit.get("UnitFileState") == "enabled" && !is_triggered(&unit).await {
-            systemctl(&["disable", &name]).await;
+    /// Returns the units of a service, and those that the packages which it names have brought.
+    pub(super) fn units_of(&self, service: &Service) -> Vec<String> {
+        let mut units = service.units.clone();
+        for entry in &service.packages {
+            for unit in self.state.brought_by(Package::of(entry).name) {
+                if !units.iter().any(|known| is_same_unit(known, &unit)) {
+                    units.push(unit);
+                }
+            }
         }
+        units
     }
+
+    pub(super) fn needs_unit(&self, name: &str) -> bool {
+        !self.users_of(name).is_empty()
+    }
+
+    /// Returns the services with files that have a unit. An entry of `agent.toml` has those that it reloads.
+    fn users_of(&self, name: &str) -> Vec<&String> {
+        let mut users = Vec::new();
+        for service in self.services.0.iter().filter(|service| !service.is_idle) {
+            let mut units = self.units_of(service);
+            if self.is_replaced(&service.name) {
+                units.extend(UnitCommand::for_watching(&service.reload).into_iter().flat_map(|command| command.units));
+            }
+            if units.iter().any(|unit| is_same_unit(unit, name)) {
+                users.push(&service.name);
+            }
+        }
+        users
+    }
+}
+
+/// Makes systemd read changed unit files.
+pub(in crate::agent::update) async fn load_units() {
+    systemctl(&["daemon-reload"]).await;
 }
 
 /// Returns whether it has succeeded. Does nothing on a machine without systemd.
 pub(super) async fn systemctl(arguments: &[&str]) -> bool {
-    if !Path::new("/run/systemd/system").exists() {
+    if !os::has_systemd() {
         return false;
     }
     let result = run_systemctl(arguments).await;
@@ -130,7 +211,7 @@ pub(super) async fn show(names: &[String]) -> Vec<(String, Unit)> {
     names.iter().cloned().zip(command.show().await.unwrap_or_default()).collect()
 }
 
-fn is_running(unit: &Unit) -> bool {
+pub(super) fn is_running(unit: &Unit) -> bool {
     matches!(unit.get("ActiveState"), "active" | "reloading" | "refreshing")
 }
 

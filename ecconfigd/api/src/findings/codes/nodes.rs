@@ -64,6 +64,23 @@ kinds! {
     SERVICE_FAILING = bad("service-failing", topic::SERVICES,
         "A service fails its health check",
         "Read the log of {SUBJECT} on {NODE}, and start or mend the service. The agent does not restart it.");
+    SERVICE_ABANDONED = bad("service-abandoned", topic::SERVICES,
+        "A removed service is still enabled, and has lost its files with secrets",
+        "It will fail at its next start. Disable its units on {NODE}. Or declare {SUBJECT} again with `on_removal = \
+         \"retire\"`, and remove it in a second commit.")
+        .reported();
+    PACKAGE_DIFFERS = warn("package-differs", topic::SERVICES,
+        "A package is not as the services of a node declare it",
+        "Name the installed version of {SUBJECT} in `services.toml`, or install the declared one on {NODE}.")
+        .reported();
+    PACKAGE_BROKEN = warn("package-broken", topic::SERVICES,
+        "The installation of a package has not finished",
+        "`dpkg --configure --pending` on {NODE} says why. Repair or remove {SUBJECT} there.")
+        .reported();
+    SYSCTL_OVERRIDDEN = warn("sysctl-overridden", topic::SERVICES,
+        "A file of the machine overrides a kernel parameter of the repository",
+        "Give your file a name that sorts after the other one, or remove the other line on {NODE}.")
+        .reported();
     AGENT_SETTINGS_REFUSED = bad("agent-settings-refused", topic::TARGET,
         "The agent goes on with its former settings",
         "Correct the file on {NODE}. The agent then reads it by itself.")

@@ -282,6 +282,9 @@ impl App {
         if [&programs::cidr::BLOCK, &programs::cidr::UNBLOCK].contains(&command.declaration) {
             self.may_block(caller, &nodes)?;
         }
+        if programs::MAINTENANCE_STEPS.contains(&command.declaration) {
+            self.may_maintain(caller, &nodes).await?;
+        }
         if command.declaration == &programs::duravip::RECOVER {
             self.may_recover(caller, &nodes)?;
         }

@@ -2,6 +2,7 @@
 
 pub(super) mod commands;
 pub(super) mod effective;
+pub(super) mod maintenance;
 pub(super) mod managed;
 pub(super) mod rendered;
 mod reports;

@@ -191,6 +191,9 @@ fn describe(op: &Op) -> Option<Description> {
             Some(Description { action: "silence.set", on: silence.selector.to_string(), detail })
         }
         Op::Diagnosis(DiagnosisChange::EndSilence(selector)) => description("silence.end", selector),
+        Op::SetMaintenance { event, .. } => {
+            Some(Description { action: "node.maintain", on: String::new(), detail: event.clone()? })
+        }
         Op::DeleteRepo { repo } => description("repo.delete", repo),
         Op::Freeze { repo, frozen: true } => description("repo.freeze", repo),
         Op::Freeze { repo, frozen: false } => description("repo.thaw", repo),

@@ -1,0 +1,60 @@
+//! What stays on a machine after a service is removed, and what no revert can undo.
+
+use cluster_documents::schema::agent;
+use cluster_documents::schema::prerequisites::OnRemoval;
+
+use crate::{PlanDiff, Service, ServiceDiff, ServicePlan};
+
+/// Whether the files of a service that a change removes leave the machine.
+pub(super) fn takes_files_along(diff: &PlanDiff<'_>, removed: &Service) -> bool {
+    let is_named = |plan: &&ServicePlan<'_>| plan.service.name() == removed.name();
+    // A service that stays loses its `sources` with the key.
+    if diff.after.services.iter().any(|plan| is_named(&plan)) {
+        return removed.is_sources();
+    }
+    let mut declarations = diff.before.services.iter().filter(is_named).filter_map(declaration);
+    declarations.any(|service| service.on_removal == OnRemoval::Retire)
+}
+
+/// Returns a remark that continues a sentence which begins with `services.toml`.
+pub(super) fn remark(diff: ServiceDiff<'_, '_>) -> Option<String> {
+    let name = diff.service().name();
+    let before = diff.before.and_then(declaration);
+    let Some(after) = diff.after.and_then(declaration) else { return before.map(removal) };
+    let former = before.map(lasting).unwrap_or_default();
+    let mut added = lasting(after);
+    added.retain(|one| !former.contains(one));
+    (!added.is_empty()).then(|| format!("gives {name} what a revert cannot undo: {}", added.join(", ")))
+}
+
+fn removal(service: &agent::Service) -> String {
+    let name = &service.name;
+    let mut staying = lasting(service);
+    let effect = if service.on_removal == OnRemoval::Retire {
+        staying.push("its data".to_owned());
+        format!("retires {name}, which is stopped and disabled")
+    } else {
+        staying.insert(0, "its files without secrets".to_owned());
+        format!("forgets {name}, which keeps running and stays enabled unless this reverts its first installation")
+    };
+    let remark = format!("{effect}. What stays: {}", staying.join(", "));
+    let replaced = service.prerequisites.replaces.join(", ");
+    if replaced.is_empty() || service.on_removal != OnRemoval::Retire {
+        return remark;
+    }
+    format!("{remark}. What comes back, in place of packages that conflict with it: {replaced}")
+}
+
+fn lasting(service: &agent::Service) -> Vec<String> {
+    let needs = &service.prerequisites;
+    let mut all: Vec<String> = service.packages.iter().map(|package| format!("the package {package}")).collect();
+    all.extend(needs.groups.iter().map(|group| format!("the group {group}")));
+    all.extend(needs.users.iter().map(|user| format!("the user {}", user.name)));
+    all.extend(needs.directories.iter().map(|directory| format!("the directory {}", directory.path)));
+    all.extend(needs.setup.iter().map(|setup| format!("the result of {:?}", setup.run.join(" "))));
+    all
+}
+
+fn declaration<'p>(plan: &'p ServicePlan<'_>) -> Option<&'p agent::Service> {
+    plan.service.entry.as_ref().map(|entry| &entry.service)
+}

@@ -1,0 +1,95 @@
+//! Notices where the machine differs from the accepted plan in ways that no update mends, and makes symptoms of that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster_api::symptoms::Symptom;
+use cluster_api::sync::{blocking, locked};
+use cluster_documents::schema::prerequisites::Package;
+use cluster_documents::services::MaintenanceCommand;
+use tokio::sync::watch;
+
+use super::os::packages;
+use super::recipe_steps::{overridden_parameters, run_program};
+
+/// Each look may start a few programs.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the accepted plan expects of the machine, beside its files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Expected {
+    pub(crate) is_managed: bool,
+    pub(crate) maintenance: Option<MaintenanceCommand>,
+    /// The entries of `packages` that name a version.
+    pub(crate) versions: BTreeSet<String>,
+    /// The replaced packages that have to come back.
+    pub(crate) owed: BTreeSet<String>,
+    /// The packages that the last installation has left unfinished.
+    pub(crate) broken: BTreeSet<String>,
+    /// The units of the removed services that have lost files with secrets.
+    pub(crate) abandoned: BTreeMap<String, Vec<String>>,
+    /// The installed files in `/etc/sysctl.d`.
+    pub(crate) sysctl_files: BTreeSet<PathBuf>,
+}
+
+/// `None` until the agent knows its services.
+pub(crate) type Expectations = watch::Receiver<Option<Expected>>;
+
+/// Keeps `found` up to date, until it is dropped.
+pub(super) async fn observe(mut expectations: Expectations, found: Arc<Mutex<Vec<Symptom>>>) {
+    loop {
+        let expected = expectations.borrow_and_update().clone().unwrap_or_default();
+        let symptoms = blocking(move || expected.symptoms()).await.unwrap_or_default();
+        *locked(&found) = symptoms;
+        if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, expectations.changed()).await {
+            return;
+        }
+    }
+}
+
+impl Expected {
+    /// Blocks.
+    fn symptoms(&self) -> Vec<Symptom> {
+        let mut found = self.of_packages();
+        for (service, units) in &self.abandoned {
+            let is_enabled = |unit: &&String| {
+                run_program(&["systemctl", "is-enabled", "--", unit])
+                    .is_ok_and(|shown| shown.stdout.trim() == "enabled")
+            };
+            if let Some(unit) = units.iter().find(is_enabled) {
+                let message =
+                    format!("{service} was removed and has lost its files with secrets, but {unit} is enabled");
+                found.push(Symptom::new("service-abandoned", service, message));
+            }
+        }
+        for (parameter, message) in overridden_parameters(&self.sysctl_files) {
+            found.push(Symptom::new("sysctl-overridden", parameter, message));
+        }
+        found
+    }
+
+    fn of_packages(&self) -> Vec<Symptom> {
+        let mut found = Vec::new();
+        if self.versions.is_empty() && self.owed.is_empty() && self.broken.is_empty() {
+            return found;
+        }
+        let manager = packages::manager();
+        let database = manager.database();
+        for entry in self.versions.iter().filter(|entry| !database.has(entry, manager)) {
+            let name = Package::of(entry).name;
+            let installed = database.versions.get(name).map_or("none", String::as_str);
+            let message = format!("services.toml names {entry}, and the installed version is {installed}");
+            found.push(Symptom::new("package-differs", name, message));
+        }
+        for name in self.owed.iter().filter(|name| !database.has(name, manager)) {
+            let message = format!("{name} has not come back, although the service that replaced it has left");
+            found.push(Symptom::new("package-differs", name, message));
+        }
+        for name in self.broken.intersection(&database.unfinished) {
+            found.push(Symptom::new("package-broken", name, format!("the package {name} is only partly installed")));
+        }
+        found
+    }
+}

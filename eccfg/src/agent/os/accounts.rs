@@ -1,0 +1,79 @@
+//! The users and groups of services, through the tools of shadow.
+
+use std::path::Path;
+
+use cluster_documents::schema::prerequisites as declared;
+use nix::errno::Errno;
+use nix::unistd::{Gid, Group, User};
+
+use super::Obstacle;
+use crate::agent::recipe_steps::run_program;
+
+const NO_HOME: &str = "/nonexistent";
+const NO_SHELL: &str = "/usr/sbin/nologin";
+
+pub(crate) fn provide_group(name: &str) -> Result<(), Obstacle> {
+    if group(name)?.is_none() {
+        run_program(&["groupadd", "--system", "--", name])?;
+    }
+    Ok(())
+}
+
+/// Creates a user, or gives an existing one the declared home and shell. Returns a remark if it has another id.
+pub(crate) fn provide_user(wanted: &declared::User) -> Result<Option<String>, Obstacle> {
+    let name = &wanted.name;
+    let Some(present) = User::from_name(name).map_err(|cause| lookup_failed(name, cause))? else {
+        return create(wanted).map(|()| None);
+    };
+    for (option, value, actual) in [("--home", &wanted.home, &present.dir), ("--shell", &wanted.shell, &present.shell)]
+    {
+        if let Some(value) = value.as_ref().filter(|value| Path::new(value) != actual) {
+            run_program(&["usermod", option, value, "--", name])?;
+        }
+    }
+    let other = wanted.uid.filter(|uid| *uid != present.uid.as_raw());
+    Ok(other.map(|uid| format!("the user {name} keeps its id {}, and does not get {uid}", present.uid)))
+}
+
+pub(crate) fn is_member(user: &str, name: &str) -> Result<bool, Obstacle> {
+    Ok(group(name)?.is_some_and(|group| group.mem.iter().any(|member| member == user)))
+}
+
+pub(crate) fn set_member(user: &str, group: &str, is_wanted: bool) -> Result<(), Obstacle> {
+    if is_member(user, group)? != is_wanted {
+        run_program(&["gpasswd", if is_wanted { "--add" } else { "--delete" }, user, group])?;
+    }
+    Ok(())
+}
+
+fn create(user: &declared::User) -> Result<(), Obstacle> {
+    let name = user.name.as_str();
+    let id = user.uid.map(|uid| uid.to_string());
+    let is_free = |gid: u32| matches!(Group::from_gid(Gid::from_raw(gid)), Ok(None));
+    if let Some(id) = id.as_deref().filter(|_| user.uid.is_some_and(is_free))
+        && group(name)?.is_none()
+    {
+        run_program(&["groupadd", "--system", "--gid", id, "--", name])?;
+    }
+    provide_group(name)?;
+
+    let mut command = vec!["useradd", "--system", "--gid", name];
+    command.extend(["--shell", user.shell.as_deref().unwrap_or(NO_SHELL)]);
+    command.extend(["--home-dir", user.home.as_deref().unwrap_or(NO_HOME)]);
+    command.push(if user.home.is_some() { "--create-home" } else { "--no-create-home" });
+    if let Some(id) = &id {
+        command.extend(["--uid", id]);
+    }
+    command.extend(["--", name]);
+    run_program(&command)?;
+    Ok(())
+}
+
+fn group(name: &str) -> Result<Option<Group>, Obstacle> {
+    Group::from_name(name).map_err(|cause| lookup_failed(name, cause))
+}
+
+/// A directory service may be away.
+fn lookup_failed(name: &str, cause: Errno) -> Obstacle {
+    Obstacle::Temporary(format!("{name} cannot be looked up: {cause}"))
+}

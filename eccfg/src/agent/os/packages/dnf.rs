@@ -1,0 +1,117 @@
+//! dnf and rpm.
+
+use std::collections::BTreeSet;
+
+use cluster_documents::schema::prerequisites::Package;
+
+use super::run::{Ran, query};
+use super::{Database, Effects, Manager, Mode};
+
+const DNF: &str = "dnf --setopt=exit_on_lock=True --setopt=clean_requirements_on_remove=False";
+
+pub(super) struct Dnf;
+
+impl Manager for Dnf {
+    fn database(&self) -> Database {
+        let format = "--queryformat=%{NAME} %{EVR}[ %{PROVIDENAME}]\n";
+        let mut database = Database::default();
+        for line in query(&["rpm", "--query", "--all", format]).lines() {
+            let mut words = line.split(' ').map(str::to_owned);
+            database.versions.extend(words.next().zip(words.next()));
+            database.provided.extend(words);
+        }
+        database
+    }
+
+    /// The epoch and the release may be left out.
+    fn is_version(&self, installed: &str, named: &str) -> bool {
+        let without_epoch = installed.split_once(':').map_or(installed, |(_, rest)| rest);
+        let matches =
+            |form: &str| form.strip_prefix(named).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'));
+        matches(installed) || matches(without_epoch)
+    }
+
+    fn is_lower(&self, version: &str, than: &str) -> bool {
+        let comparable = if version.contains(':') { than } else { than.split_once(':').map_or(than, |(_, rest)| rest) };
+        let macro_text = format!("%{{lua:print(rpm.vercmp(\"{version}\", \"{comparable}\"))}}");
+        query(&["rpm", "--eval", &macro_text]).trim() == "-1"
+    }
+
+    fn files_of(&self, package: &str) -> Vec<String> {
+        query(&["rpm", "--query", "--list", "--", package]).lines().map(str::to_owned).collect()
+    }
+
+    fn held(&self) -> BTreeSet<String> {
+        // A line is NAME-EPOCH:VERSION-RELEASE.*, or "Package name: NAME" from dnf 5 on.
+        let name = |line: &str| {
+            let of_dnf_4 = line.split_once(':').and_then(|(head, _)| Some(head.rsplit_once('-')?.0));
+            line.strip_prefix("Package name: ").or(of_dnf_4).map(str::to_owned)
+        };
+        query(&["dnf", "--quiet", "versionlock", "list"]).lines().filter_map(name).collect()
+    }
+
+    fn holding(&self, is_held: bool) -> &'static str {
+        if is_held { "dnf versionlock add" } else { "dnf versionlock delete" }
+    }
+
+    fn refreshing(&self) -> String {
+        format!("{DNF} --assumeyes --refresh makecache")
+    }
+
+    /// rpm records a package only when it is complete.
+    fn repairing(&self, _: &Database) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn installing(&self, packages: &[String], mode: Mode) -> String {
+        let options = match mode {
+            Mode::Simulate => "--assumeno --allowerasing",
+            Mode::Install => "--assumeyes",
+            Mode::Replace => "--assumeyes --allowerasing",
+        };
+        let mut line = format!("{DNF} install {options}");
+        for Package { name, version, .. } in packages.iter().map(|entry| Package::of(entry)) {
+            line.push_str(&version.map_or_else(|| format!(" {name}"), |version| format!(" {name}-{version}")));
+        }
+        line
+    }
+
+    fn read_simulation(&self, ran: &Ran) -> Option<Effects> {
+        let mut effects = Effects::default();
+        let mut heading = "";
+        for line in ran.output.lines() {
+            let mut words = line.split_whitespace();
+            let Some(first) = words.next() else { continue };
+            if !line.starts_with(' ') {
+                heading = first.trim_end_matches(':');
+                continue;
+            }
+            // A row that is too long goes on in a line with more blanks.
+            let is_row = !line.starts_with("  ");
+            match heading {
+                "Removing" if is_row => effects.removed.extend([first.to_owned()]),
+                "Upgrading" | "Downgrading" if is_row => effects.changed.extend([first.to_owned()]),
+                // An obsolete package is named as NAME.ARCH, and from dnf 5 on as NAME.
+                "Installing" if first == "replacing" => {
+                    let name = words.next().map(|word| word.rsplit_once('.').map_or(word, |(name, _)| name));
+                    effects.removed.extend(name.map(str::to_owned));
+                }
+                _ => {}
+            }
+        }
+        (ran.is_success() || ran.output.contains("Operation aborted")).then_some(effects)
+    }
+
+    fn is_busy(&self, line: &str) -> bool {
+        line.contains("already locked by") || line.contains("Failed to obtain rpm transaction lock")
+    }
+
+    fn is_unreachable(&self, line: &str) -> bool {
+        ["Failed to download", "Error downloading packages", "Curl error"].iter().any(|mark| line.contains(mark))
+    }
+
+    fn reason<'o>(&self, output: &'o str) -> Option<&'o str> {
+        let problem = output.lines().find(|line| line.trim_start().starts_with("Problem"));
+        problem.or_else(|| output.lines().find_map(|line| line.strip_prefix("Error: ")))
+    }
+}

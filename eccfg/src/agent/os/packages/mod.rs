@@ -1,0 +1,257 @@
+//! Installs packages with apt or dnf. Each installation is simulated first, and refused if it would do harm.
+//!
+//! Invariant: the package database says what an installation has achieved, and no exit status does.
+
+mod apt;
+mod dnf;
+mod run;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cluster_api::NOT_FOUND_STATUS;
+use cluster_documents::recipes::system;
+use cluster_documents::schema::prerequisites::Package;
+
+use self::run::Ran;
+use super::{Obstacle, has_program};
+
+/// What differs between apt and dnf.
+pub(crate) trait Manager: Sync {
+    fn database(&self) -> Database;
+    /// Whether an installed version is the one that a service names.
+    fn is_version(&self, installed: &str, named: &str) -> bool;
+    fn is_lower(&self, version: &str, than: &str) -> bool;
+    fn files_of(&self, package: &str) -> Vec<String>;
+    /// The packages that an upgrade leaves alone.
+    fn held(&self) -> BTreeSet<String>;
+    /// The command that holds or releases the packages which are appended to it.
+    fn holding(&self, is_held: bool) -> &'static str;
+
+    /// The command line that reads the lists of packages anew.
+    fn refreshing(&self) -> String;
+    /// The command lines that complete an interrupted installation.
+    fn repairing(&self, database: &Database) -> Vec<String>;
+    fn installing(&self, packages: &[String], mode: Mode) -> String;
+    /// `None` if the simulation has found no way.
+    fn read_simulation(&self, ran: &Ran) -> Option<Effects>;
+    fn is_busy(&self, line: &str) -> bool;
+    /// Whether a line of output says that a source cannot be reached.
+    fn is_unreachable(&self, line: &str) -> bool;
+    /// The line of output that says why a command has failed.
+    fn reason<'o>(&self, output: &'o str) -> Option<&'o str>;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Simulate,
+    Install,
+    /// The simulation has shown only removals that are allowed.
+    Replace,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Database {
+    /// The installed packages.
+    pub(crate) versions: BTreeMap<String, String>,
+    /// The other names that they answer to.
+    provided: BTreeSet<String>,
+    /// Those whose installation has begun and not ended.
+    pub(crate) unfinished: BTreeSet<String>,
+    /// Those of them that have to be unpacked again.
+    torn: BTreeSet<String>,
+}
+
+/// What an installation does to installed packages.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Effects {
+    pub(crate) removed: BTreeSet<String>,
+    /// They get another version.
+    changed: BTreeSet<String>,
+}
+
+/// One installation.
+#[derive(Clone, Default)]
+pub(crate) struct Order {
+    /// `NAME` or `NAME=VERSION`. None of them is installed so.
+    pub(crate) packages: Vec<String>,
+    pub(crate) removable: BTreeSet<String>,
+    /// The packages that must keep their versions, unless they are among `packages`.
+    pub(crate) fixed: BTreeSet<String>,
+    /// The lists may lack a source.
+    pub(crate) refreshes: bool,
+    /// For each command.
+    pub(crate) timeout: Duration,
+}
+
+/// Returns the package manager of this machine. Debian can have both.
+pub(crate) fn manager() -> &'static dyn Manager {
+    let is_fedora = system::names().iter().any(|name| name == "fedora" || name == "rhel");
+    if (is_fedora && has_program("dnf")) || (!has_program("apt-get") && has_program("rpm")) {
+        &dnf::Dnf
+    } else {
+        &apt::Apt
+    }
+}
+
+impl Database {
+    /// Whether an entry of `packages` is met.
+    pub(crate) fn has(&self, entry: &str, manager: &dyn Manager) -> bool {
+        let Package { name, version, .. } = Package::of(entry);
+        match (self.versions.get(name), version) {
+            (Some(installed), Some(named)) => manager.is_version(installed, named),
+            (None, Some(_)) => false,
+            (installed, None) => installed.is_some() || self.provided.contains(name),
+        }
+    }
+}
+
+/// Returns the entries for which no version is installed.
+pub(crate) fn missing(entries: &[String]) -> Vec<String> {
+    if entries.is_empty() {
+        return Vec::new();
+    }
+    let manager = manager();
+    let database = manager.database();
+    entries.iter().filter(|entry| !database.has(Package::of(entry).name, manager)).cloned().collect()
+}
+
+/// Fails while an installation runs, even one that only downloads so far. It may be that of an agent which has ended.
+pub(crate) fn must_be_idle(timeout: Duration) -> Result<(), Obstacle> {
+    run_unless_busy(manager(), &manager().installing(&[], Mode::Install), timeout).map(drop)
+}
+
+/// Completes what a power cut or another program has left. A package that cannot be completed stays as it is.
+pub(crate) fn repair(timeout: Duration) -> Result<(), Obstacle> {
+    let manager = manager();
+    for line in manager.repairing(&manager.database()) {
+        tracing::info!(line, "completing an installation of packages");
+        run_unless_busy(manager, &line, timeout)?;
+    }
+    Ok(())
+}
+
+impl Order {
+    /// Returns what the installation would do, unless it must not happen.
+    pub(crate) fn simulate(&self) -> Result<Effects, Obstacle> {
+        let manager = manager();
+        let line = manager.installing(&self.packages, Mode::Simulate);
+        let mut refreshed = self.refreshes.then(|| self.run(&manager.refreshing())).transpose()?;
+        if self.packages.is_empty() {
+            return self.judge_sources(refreshed).map(|()| Effects::default());
+        }
+        let mut ran = self.run(&line)?;
+        // A new machine has no lists.
+        if manager.read_simulation(&ran).is_none() && refreshed.is_none() {
+            refreshed = Some(self.run(&manager.refreshing())?);
+            ran = self.run(&line)?;
+        }
+        match manager.read_simulation(&ran) {
+            Some(effects) => self.refuse_harm(&effects).map(|()| effects),
+            None => Err(self.explain(&ran, refreshed.as_ref(), &manager.database().unfinished)),
+        }
+    }
+
+    /// `effects` are those of the simulation.
+    pub(crate) fn install(&self, effects: &Effects) -> Result<(), Obstacle> {
+        let manager = manager();
+        let broken_before = manager.database().unfinished;
+        let mode = if effects.removed.is_empty() { Mode::Install } else { Mode::Replace };
+        let line = manager.installing(&self.packages, mode);
+        let mut ran = self.run(&line)?;
+        // Old lists name files that have left the mirror.
+        if !ran.is_success() && unreachable(manager, &ran).is_some() {
+            Order { refreshes: true, ..self.clone() }.simulate()?;
+            ran = self.run(&line)?;
+        }
+        let after = manager.database();
+        if self.packages.iter().all(|entry| after.has(entry, manager)) {
+            return Ok(());
+        }
+        let is_own = |name: &&String| !broken_before.contains(*name) || self.names().contains(name.as_str());
+        let own: Vec<&str> = after.unfinished.iter().filter(is_own).map(String::as_str).collect();
+        if own.is_empty() || ran.has_timed_out() {
+            return Err(self.explain(&ran, None, &after.unfinished));
+        }
+        let why = format!("the installation of {} has not finished: {}", own.join(", "), self.reason(&ran));
+        Err(Obstacle::Refused { why, output: ran.tail() })
+    }
+
+    /// A source that cannot be reached harms nothing while no package is needed. One that cannot be read does.
+    fn judge_sources(&self, refreshed: Option<Ran>) -> Result<(), Obstacle> {
+        let is_at_fault =
+            |ran: &Ran| !ran.is_success() && !ran.has_timed_out() && unreachable(manager(), ran).is_none();
+        match refreshed.filter(is_at_fault) {
+            Some(ran) => Err(Obstacle::Refused { why: self.reason(&ran), output: ran.tail() }),
+            None => Ok(()),
+        }
+    }
+
+    fn refuse_harm(&self, effects: &Effects) -> Result<(), Obstacle> {
+        let mut harms: Vec<String> =
+            effects.removed.difference(&self.removable).map(|name| format!("remove {name}")).collect();
+        let hint = if harms.is_empty() { "" } else { "; `replaces` can allow a removal" };
+        let upgraded = effects.changed.intersection(&self.fixed).filter(|name| !self.names().contains(name.as_str()));
+        harms.extend(upgraded.map(|name| format!("upgrade {name}")));
+        if harms.is_empty() {
+            return Ok(());
+        }
+        Err(Obstacle::refused(format!("installing {} would {}{hint}", self.packages.join(" "), harms.join(", "))))
+    }
+
+    /// Decides whose fault a failure is. `broken` are the packages that were unfinished before.
+    fn explain(&self, ran: &Ran, refreshed: Option<&Ran>, broken: &BTreeSet<String>) -> Obstacle {
+        let manager = manager();
+        if ran.status == Some(NOT_FOUND_STATUS) {
+            let names = self.packages.join(" ");
+            return Obstacle::refused(format!("this system has neither apt nor dnf; install {names} on it"));
+        }
+        let mut why = self.reason(ran);
+        if let Some(line) = unreachable(manager, ran) {
+            return Obstacle::Temporary(format!("a source of packages does not answer: {line}"));
+        }
+        if let Some(refreshed) = refreshed {
+            if let Some(line) = unreachable(manager, refreshed).or(refreshed.has_timed_out().then_some("timed out")) {
+                return Obstacle::Temporary(format!("{why}, and a source of packages does not answer: {line}"));
+            }
+            if !refreshed.is_success() && self.reason(refreshed) != why {
+                why = format!("{why}; {}", self.reason(refreshed));
+            }
+        }
+        let foreign: Vec<&str> =
+            broken.iter().map(String::as_str).filter(|name| !self.names().contains(name)).collect();
+        if !foreign.is_empty() && !ran.has_timed_out() {
+            return Obstacle::Temporary(format!("the broken package {} is in the way: {why}", foreign.join(", ")));
+        }
+        Obstacle::Refused { why, output: ran.tail() }
+    }
+
+    fn reason(&self, ran: &Ran) -> String {
+        if ran.has_timed_out() {
+            return format!("ended after its timeout of {:?}", self.timeout);
+        }
+        let last = ran.output.lines().rfind(|line| !line.trim().is_empty());
+        run::masked(manager().reason(&ran.output).or(last).unwrap_or("it has printed nothing").trim())
+    }
+
+    fn names(&self) -> BTreeSet<&str> {
+        self.packages.iter().map(|entry| Package::of(entry).name).collect()
+    }
+
+    fn run(&self, line: &str) -> Result<Ran, Obstacle> {
+        run_unless_busy(manager(), line, self.timeout)
+    }
+}
+
+fn run_unless_busy(manager: &dyn Manager, line: &str, timeout: Duration) -> Result<Ran, Obstacle> {
+    let ran = run::change(line, timeout).map_err(|error| Obstacle::Temporary(format!("cannot run {line}: {error}")))?;
+    if !ran.is_success() && ran.output.lines().any(|line| manager.is_busy(line)) {
+        Err(Obstacle::Busy)
+    } else {
+        Ok(ran)
+    }
+}
+
+fn unreachable<'r>(manager: &dyn Manager, ran: &'r Ran) -> Option<&'r str> {
+    ran.output.lines().find(|line| manager.is_unreachable(line)).map(str::trim)
+}

@@ -1,0 +1,152 @@
+//! People's accounts with their keys and sudo.
+//!
+//! Invariants: only an account that a list has named is touched, and none of the system. No account or home is deleted.
+//! One that leaves the list is locked, unless that undoes the commit which has listed it: then it is as it was before.
+
+mod account;
+mod list;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use cluster_daemon::os::files;
+use serde::{Deserialize, Serialize};
+
+use self::account::{Access, Account};
+use self::list::{People, Person};
+use super::error::{Error, Result, fail, fail_on};
+use super::machine::program::run_with_input;
+use super::step::{Kind, Step};
+
+const RECORD: &str = "/var/lib/eccluster/logins.json";
+const SUDOERS: &str = "/etc/sudoers.d/eccluster-logins";
+
+/// The accounts that a list has named, by name.
+type Record = BTreeMap<String, Given>;
+
+#[derive(Serialize, Deserialize)]
+struct Given {
+    /// What it had before it was listed.
+    former: Access,
+    /// The revision that has listed it.
+    since: u64,
+    /// It has left the list, and is locked.
+    has_left: bool,
+}
+
+pub(super) fn check() -> Result {
+    let people = list::read(Path::new(list::DIRECTORY))?;
+    for (name, person) in &people {
+        Account::find(name)?;
+        for key in &person.keys {
+            // A machine without ssh-keygen has no sshd yet.
+            if let Err(Error::Service(_)) = run_with_input(&["ssh-keygen", "-l", "-f", "-"], key.trim()) {
+                return fail(format!("{name} has an invalid public key"));
+            }
+        }
+    }
+    if !people.values().any(|person| person.sudo && !person.keys.is_empty()) {
+        return fail("the lists leave no person with a key and sudo");
+    }
+    Ok(())
+}
+
+pub(super) fn reload(step: &Step) -> Result {
+    let people = list::read(Path::new(list::DIRECTORY))?;
+    let mut record = read_record()?;
+    write_sudoers(&people)?;
+    // Departures first, so that no failure with another account delays them.
+    let leaving: Vec<String> = record.keys().filter(|name| !people.contains_key(*name)).cloned().collect();
+    for name in leaving {
+        dismiss(&name, &mut record, step)?;
+    }
+    for (name, person) in &people {
+        admit(name, person, &mut record, step)?;
+    }
+    Ok(())
+}
+
+pub(super) fn probe(step: &Step) -> Result {
+    let people = list::read(Path::new(list::DIRECTORY))?;
+    let mut differences = Vec::new();
+    for (name, given) in read_record()? {
+        let access = Account::find(&name)?.map(|account| account.access()).transpose()?;
+        match (people.get(&name), access) {
+            (Some(_), None) => differences.push(format!("{name} has no account")),
+            (Some(person), Some(access)) => {
+                let wanted = access_of(person, &given);
+                if access.expiry != wanted.expiry || access.admin_groups != wanted.admin_groups {
+                    differences.push(format!("the expiry or the groups of {name} differ from the list"));
+                } else if access.keys != wanted.keys && step.kind == Kind::Health {
+                    differences.push(format!("the keys in the home of {name} differ from the list"));
+                }
+            }
+            (None, Some(access)) if access.expiry != Access::none().expiry => {
+                differences.push(format!("{name} has left the list, and is not locked"));
+            }
+            _ => {}
+        }
+    }
+    fail_on(differences)
+}
+
+fn admit(name: &str, person: &Person, record: &mut Record, step: &Step) -> Result {
+    let account = Account::find(name)?;
+    // Undoing a departure lists nobody anew.
+    let is_known = record.get(name).is_some_and(|given| !given.has_left || step.undoes.is_some());
+    if !is_known {
+        let former = account.as_ref().map_or_else(|| Ok(Access::none()), Account::access)?;
+        record.insert(name.to_owned(), Given { former, since: step.revision, has_left: false });
+    }
+    record.entry(name.to_owned()).and_modify(|given| given.has_left = false);
+    store(record)?;
+    account.map_or_else(|| Account::create(name), Ok)?.set_access(&access_of(person, &record[name]))
+}
+
+fn dismiss(name: &str, record: &mut Record, step: &Step) -> Result {
+    let given = &record[name];
+    let is_undone = !given.has_left && step.undoes.is_some_and(|after| given.since > after);
+    let access = if is_undone { given.former.clone() } else { Access::none() };
+    if let Some(account) = Account::find(name)? {
+        account.set_access(&access)?;
+    }
+    if access == Access::none() {
+        record.entry(name.to_owned()).and_modify(|given| given.has_left = true);
+    } else {
+        record.remove(name);
+    }
+    store(record)
+}
+
+/// A person with sudo keeps the groups that gave it before.
+fn access_of(person: &Person, given: &Given) -> Access {
+    let admin_groups = if person.sudo { given.former.admin_groups.clone() } else { Vec::new() };
+    Access { keys: person.authorized_keys(), expiry: String::new(), admin_groups }
+}
+
+/// The accounts have no passwords, so sudo asks for none.
+fn write_sudoers(people: &People) -> Result {
+    let admins = people.iter().filter(|(_, person)| person.sudo);
+    let text: String = admins.map(|(name, _)| format!("{name} ALL=(ALL:ALL) NOPASSWD: ALL\n")).collect();
+    if text.is_empty() {
+        return files::remove(Path::new(SUDOERS)).map_err(Error::from);
+    }
+    write(Path::new(SUDOERS), text.as_bytes(), 0o440)
+}
+
+fn read_record() -> Result<Record> {
+    match std::fs::read(RECORD) {
+        Ok(text) => serde_json::from_slice(&text).map_err(|error| Error::file("read", Path::new(RECORD), error.into())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Record::new()),
+        Err(error) => Err(Error::file("read", Path::new(RECORD), error)),
+    }
+}
+
+fn store(record: &Record) -> Result {
+    write(Path::new(RECORD), &serde_json::to_vec_pretty(record).expect("its keys are strings"), 0o600)
+}
+
+fn write(path: &Path, data: &[u8], mode: u32) -> Result {
+    files::create_dirs(path.parent().unwrap_or(Path::new("/")), 0o755)?;
+    Ok(files::write_atomic(path, data, mode)?)
+}

@@ -1,0 +1,64 @@
+//! Units that only wrap others, such as Debian's `postgresql.service` and targets. Such a unit stays active whatever
+//! becomes of its members, so it is given the state of the member that is doing worst.
+
+use super::{Unit, UnitCommand};
+
+/// The property that names the member whose state a wrapper has.
+pub(super) const MEMBER: &str = "Member";
+/// Present if any member runs. Those have to be reloaded, whatever has become of the others.
+pub(super) const HAS_RUNNING: &str = "HasRunningMember";
+/// What stays the wrapper's own.
+const OWN: [&str; 7] =
+    ["Id", "LoadState", "UnitFileState", "UnitFilePreset", "TriggeredBy", "Conflicts", "ConflictedBy"];
+
+impl UnitCommand {
+    /// Any other unit stays as it is.
+    pub(super) async fn unwrap_unit(&self, unit: &mut Unit) {
+        let wanted = services_in(unit, &["Wants", "Requires"]);
+        let names = services_in(unit, &["Wants", "Requires", "ConsistsOf"]);
+        if !is_active_wrapper(unit) || names.is_empty() {
+            return;
+        }
+        let members = UnitCommand { units: names, ..self.clone() }.show_own().await.unwrap_or_default();
+        let has_running = members.iter().any(|member| member.get("SubState") == "running");
+        let counting = members.into_iter().filter(|member| has_to_run(member, &wanted));
+        let Some(mut worst) = counting.min_by_key(rank) else { return };
+        worst.0.insert(MEMBER.to_owned(), worst.get("Id").to_owned());
+        worst.0.extend(OWN.map(|name| (name.to_owned(), unit.get(name).to_owned())));
+        worst.0.extend(has_running.then(|| (HAS_RUNNING.to_owned(), String::new())));
+        *unit = worst;
+    }
+}
+
+fn is_active_wrapper(unit: &Unit) -> bool {
+    let runs_true = unit.get("ExecStart").split(';').next().is_some_and(|path| path.trim_end().ends_with("/bin/true"));
+    let does_nothing = unit.get("Type") == "oneshot" && (runs_true || unit.get("ExecStart").is_empty());
+    unit.get("ActiveState") == "active" && (does_nothing || unit.get("Id").ends_with(".target"))
+}
+
+fn services_in(unit: &Unit, properties: &[&str]) -> Vec<String> {
+    let all = properties.iter().flat_map(|name| unit.get(name).split_whitespace());
+    let mut names: Vec<String> = all.filter(|name| name.ends_with(".service")).map(str::to_owned).collect();
+    names.sort();
+    names.dedup();
+    names
+}
+
+/// A member that no boot starts counts only if it has been started.
+fn has_to_run(member: &Unit, wanted: &[String]) -> bool {
+    let was_skipped = member.get("ConditionResult") == "no" && member.get("ConditionTimestampMonotonic") != "0";
+    if member.get("LoadState") != "loaded" || member.is_oneshot() || was_skipped {
+        return false;
+    }
+    let is_wanted = wanted.iter().any(|name| name == member.get("Id"));
+    is_wanted || member.get("UnitFileState") == "enabled" || member.get("ActiveState") != "inactive"
+}
+
+fn rank(member: &Unit) -> u8 {
+    match member.get("ActiveState") {
+        "failed" => 0,
+        "activating" | "deactivating" => 1,
+        "inactive" => 2,
+        _ => 3,
+    }
+}

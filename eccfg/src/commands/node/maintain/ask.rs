@@ -1,0 +1,62 @@
+//! Asks one node, and waits for what is not so yet.
+
+use std::time::Duration;
+
+use cluster_api::error::Chain;
+use cluster_api::text::printable;
+use cluster_api::{ClientError, CommandRequest};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
+
+use crate::client::ConfigClient;
+
+/// Longer than a probe, and than a drain with hooks.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The codes of a node's answers that a restart or a reboot causes.
+const PASSING: [&str; 5] = ["silent", "incomplete", "not-running", "busy", "stopping"];
+
+/// Why a step has not succeeded.
+#[derive(Debug)]
+pub(super) enum Setback {
+    NotYet(String),
+    Failed(String),
+    /// The step would cause an outage, and was not taken.
+    Outage(String),
+}
+
+impl From<ClientError> for Setback {
+    fn from(error: ClientError) -> Self {
+        let why = Chain(&error).to_string();
+        // A server that has restarted has forgotten the commands that it has sent.
+        if error.is_temporary_for_node() { Self::NotYet(why) } else { Self::Failed(why) }
+    }
+}
+
+/// Sends an idempotent command to a node. One that only reads begins with a blank, which keeps it out of the servers' log.
+pub(super) async fn ask<T: DeserializeOwned>(client: &ConfigClient, node: &str, line: &str) -> Result<T, Setback> {
+    let timeout = Some(format!("{}s", ANSWER_TIMEOUT.as_secs()));
+    let request =
+        CommandRequest { command: line.to_owned(), nodes: vec![node.to_owned()], timeout, ..Default::default() };
+    let answer = client.ask_nodes(&request, ANSWER_TIMEOUT).await?.answers.remove(node).unwrap_or_default();
+    match (answer.ok, answer.error.as_deref().map(printable)) {
+        (Some(value), _) => serde_json::from_value(value).map_err(|error| Setback::Failed(error.to_string())),
+        (None, Some(why)) if PASSING.contains(&answer.code.as_str()) => Err(Setback::NotYet(why)),
+        (None, Some(why)) => Err(Setback::Failed(why)),
+        (None, None) => Err(Setback::NotYet("it does not answer".to_owned())),
+    }
+}
+
+/// Repeats an attempt until it succeeds or fails, or for this long.
+pub(super) async fn within<T, F>(patience: Duration, attempt: impl Fn() -> F) -> Result<T, Setback>
+where
+    F: Future<Output = Result<T, Setback>>,
+{
+    let deadline = Instant::now() + patience;
+    loop {
+        match attempt().await {
+            Err(Setback::NotYet(_) | Setback::Outage(_)) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            ended => return ended,
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! What the absence of one machine would cost.
+
+use cluster_api::daemons::duravip::{AddressState, Ownership};
+
+/// A member of a group that decides by majority.
+pub(super) struct Voter {
+    pub(super) name: String,
+    pub(super) is_well: bool,
+}
+
+/// Says why a group cannot do without a node. Without a reboot, a complete group is expected to stay complete.
+pub(super) fn lost_majority(group: &str, voters: &[Voter], node: &str, reboots: bool) -> Option<String> {
+    let others: Vec<&Voter> = voters.iter().filter(|voter| voter.name != node).collect();
+    let away: Vec<&str> = others.iter().filter(|voter| !voter.is_well).map(|voter| voter.name.as_str()).collect();
+    let has_majority = others.len() - away.len() > voters.len() / 2;
+    if others.len() == voters.len() || has_majority || (!reboots && away.is_empty()) {
+        return None;
+    }
+    let cause = if away.is_empty() { String::new() } else { format!(", while they lack {}", away.join(", ")) };
+    Some(format!("{group} would have no majority without {node}{cause}"))
+}
+
+/// Names an address that only this node can serve.
+pub(super) fn lost_address(ownership: &Ownership, node: &str) -> Option<String> {
+    let is_available = |name: &String| {
+        name != node && ownership.members.iter().any(|member| member.name == *name && member.present && !member.drained)
+    };
+    let mut owned = ownership.vips.iter().filter(|vip| vip.owner.as_deref() == Some(node));
+    let last = owned.find(|vip| !vip.candidates.iter().any(is_available))?;
+    Some(format!("no other node can serve the address {}", last.address))
+}
+
+/// Returns the addresses whose clients get an answer.
+pub(super) fn served(ownership: &Ownership) -> Vec<&str> {
+    let doubtful = [AddressState::Pending, AddressState::Failing, AddressState::Unreachable, AddressState::Unknown];
+    let vips = ownership.vips.iter().filter(|vip| vip.owner.is_some() && !doubtful.contains(&vip.state));
+    vips.map(|vip| vip.address.as_str()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn majority_needs_the_others_that_are_well() {
+        // The first voter is maintained. A capital is a voter that is well.
+        for (group, reboots, is_lost) in [
+            ("ABC", true, false),
+            ("ABc", true, true),
+            ("ABc", false, true),
+            ("AB", true, true),
+            ("AB", false, false),
+            ("A", true, true),
+            ("A", false, false),
+            ("ABCDe", true, false),
+            ("Bc", true, false),
+        ] {
+            let voter = |letter: char| Voter { name: letter.to_string(), is_well: letter.is_uppercase() };
+            let voters: Vec<Voter> = group.chars().map(voter).collect();
+            assert_eq!(lost_majority("they", &voters, "A", reboots).is_some(), is_lost, "{group} {reboots}");
+        }
+    }
+}

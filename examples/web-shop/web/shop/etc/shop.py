@@ -1,0 +1,28 @@
+"""Stands for your application: each page asks the database."""
+
+import os
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import psycopg2  # type: ignore
+
+DATABASE = Path(os.environ["CREDENTIALS_DIRECTORY"], "database").read_text()
+
+
+def front_page() -> str:
+    with closing(psycopg2.connect(DATABASE)) as connection, connection.cursor() as cursor:
+        cursor.execute("select current_database()")
+        return f"Welcome to the {cursor.fetchone()[0]}\n"
+
+
+class Shop(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        body = ("ok\n" if self.path == "/health" else front_page()).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+ThreadingHTTPServer(("", 8000), Shop).serve_forever()

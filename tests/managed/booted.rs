@@ -1,0 +1,41 @@
+//! Packages, accounts and units on one booted machine. Each test is a function of `booted.sh`.
+
+use lab::machines::{Machines, PACKAGES};
+
+fn play(story: &str, packages: &[&str]) {
+    let machines = Machines::boot(&["n1"], packages);
+    machines.copy("n1", &tiers::checkout().join("tests/first_steps/helpers.sh"), "/run/helpers.sh");
+    machines.copy("n1", &tiers::checkout().join("tests/managed/booted.sh"), "/run/booted.sh");
+    let newest = cluster_api::version::NEWEST;
+    machines.run("n1", &format!("NEWEST={newest}; . /run/helpers.sh; . /run/booted.sh; {story} < /dev/null"));
+}
+
+#[test]
+#[ignore = "system tier"]
+fn packages_bring_only_what_boots() {
+    play("packages_bring_only_what_boots", PACKAGES);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn units_and_rules_of_the_machine_stay() {
+    play("units_and_rules_of_the_machine_stay", PACKAGES);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn cut_installation_is_completed() {
+    play("cut_installation_is_completed", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn absent_mirror_is_waited_for() {
+    play("absent_mirror_is_waited_for", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn dnf_works_like_apt() {
+    play("dnf_works_like_apt", &["createrepo-c", "dnf", "rpm"]);
+}

@@ -1,0 +1,212 @@
+# The tests of booted.rs. They run on a booted machine n1, which is a managed server.
+set -E
+trap 'echo "${BASH_SOURCE##*/}:$LINENO failed: $BASH_COMMAND" >&2' ERR
+
+has() { local all; all=$(cat); [[ $all == *"$1"* ]] || { echo "expected '$1' in: $all" >&2; return 1; }; }
+has_finding() { eventually "{ eccfg doctor --json || :; } | grep -F '\"$1\"'"; }
+# file PATH TEXT: in the layer `default`.
+file() { mkdir -p "$(dirname ~/conf/default/"$1")"; printf '%b\n' "$2" > ~/conf/default/"$1"; }
+commit() { (cd ~/conf; eccfg commit --add-all --delete-all -m Change --wait 2>&1); }
+undo() { (cd ~/conf; eccfg revert --commit "$(revision)" --repo default --wait; eccfg pull); }
+# state UNIT: whether it runs, and whether it starts at boot.
+state() { echo "<$(systemctl is-active "$1" || :) $(systemctl is-enabled "$1" 2> /dev/null || :)>"; }
+
+start() {
+  /opt/eccluster install > /dev/null
+  ecconfigd init --managed --data /var/lib/eccluster/ecconfigd --node n1 --listen 127.0.0.1:2027
+  eventually 'eccfg cluster version --json | tr -d " " | grep "reached.:$NEWEST"'
+  eccfg bootstrap --clustername default --wc ~/conf
+}
+
+# unit DIRECTORY NAME [LINES OF ITS FIRST SECTION]
+unit() {
+  mkdir -p "$1"
+  case $2 in
+    *.timer) printf '[Timer]\nOnCalendar=yearly\n[Install]\nWantedBy=timers.target\n' ;;
+    *) printf '[Unit]\n%b\n[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=multi-user.target\n' "${3:-}" ;;
+  esac > "$1/$2"
+}
+
+# deb NAME VERSION FIELDS [UNIT…]: a package in /srv/own, which enables and starts its units as Debian's do.
+deb() {
+  local tree=/root/debs/$1$2 file=/srv/own/$1$2.deb
+  mkdir -p "$tree/DEBIAN" /srv/own
+  printf "Package: $1\nVersion: $2\nArchitecture: all\nMaintainer: none\nDescription: a test\n$3" > "$tree/DEBIAN/control"
+  printf '#!/bin/sh\n! test -e /root/hang || { touch /root/hangs; sleep infinity; }\n' > "$tree/DEBIAN/postinst"
+  for name in "${@:4}"; do
+    unit "$tree/lib/systemd/system" "$name"
+    [[ $name != *.timer ]] || unit "$tree/lib/systemd/system" "${name%.*}.service"
+    echo "test -n \"\$2\" || systemctl enable $name; systemctl start $name" >> "$tree/DEBIAN/postinst"
+  done
+  chmod +x "$tree/DEBIAN/postinst"
+  dpkg-deb --build "$tree" "$file" > /dev/null
+  cat "$tree/DEBIAN/control" >> /srv/own/Packages
+  printf 'Filename: ./%s\nSize: %s\nSHA256: %.64s\n\n' "$1$2.deb" "$(stat -c %s "$file")" "$(sha256sum "$file")" \
+    >> /srv/own/Packages
+}
+
+# shop VERSION [MORE KEYS]
+shop() {
+  file services.toml "[service.shop]\nsources = 'shop-sources'\npackages = ['shop=$1']\nsettle = '0s'
+users = [{ name = 'shop', groups = ['cards'] }]\ndirectories = [{ path = '/srv/shop', owner = 'shop:cards' }]
+install = [{ from = 'shop', to = '/etc/shop', owner = 'shop' }]\nreload = ['systemctl', 'restart', 'shop']\n${2:-}"
+}
+
+packages_bring_only_what_boots() {
+  : > /etc/apt/sources.list
+  deb clock 1 '' clock.service
+  deb rotate 1 '' rotate.timer
+  deb rival 1 '' rival.service
+  for version in 1 2; do deb shop $version 'Depends: rotate, rival\nConflicts: clock\n' shop.service; done
+  dpkg --install /srv/own/clock1.deb
+  echo 'deb [trusted=yes] file:/srv/own ./' > /etc/apt/sources.list.d/machine.list
+  start
+  file shop/conf one
+  file shop-sources/shop.pref 'Package: shop\nPin: version *\nPin-Priority: 600'
+  shop 1
+  fails commit | has 'would remove clock'
+  undo
+
+  file shop/conf one
+  file shop-sources/shop.pref 'Package: shop\nPin: version *\nPin-Priority: 600'
+  shop 1 "replaces = ['clock']\non_removal = 'retire'"
+  commit
+  eccfg status --node n1 | has 'because no service needs them: rival.service'
+  test -s /etc/apt/preferences.d/shop.pref
+  dpkg-query --show shop | has 1
+  state shop | has '<active enabled>'
+  state rotate.timer | has '<active enabled>'
+  state rival | has '<inactive disabled>'
+  state clock | has '<inactive'
+  stat -c %U:%G /srv/shop /etc/shop/conf | xargs | has 'shop:cards shop:'
+  id shop | has cards
+
+  # The revert of a first installation.
+  undo
+  state shop | has '<inactive'
+  eventually "state clock | has '<active enabled>'"
+  test ! -e /etc/apt/preferences.d/shop.pref -a -d /srv/shop
+  undo
+  state shop | has '<active enabled>'
+
+  # No revert downgrades.
+  shop 2 "replaces = ['clock']\non_removal = 'retire'"
+  commit
+  undo
+  dpkg-query --show shop | has 2
+  has_finding package-differs
+
+  rm ~/conf/default/services.toml
+  commit
+  state shop | has '<inactive'
+  eventually "state clock | has '<active enabled>'"
+  test ! -e /etc/shop/conf -a -d /srv/shop
+}
+
+units_and_rules_of_the_machine_stay() {
+  unit /etc/systemd/system old.service
+  systemctl enable --now old
+  nft 'add table inet former; add chain inet former input'
+  start
+  unit ~/conf/default/app/systemd app.service Conflicts=old.service
+  file services.toml "[service.app]\nuse = 'application'\nsettle = '0s'\ndebounce = '0s'"
+  fails commit | has 'would stop old.service'
+  state old | has '<active enabled>'
+  echo "replaces = ['old.service']" >> ~/conf/default/services.toml
+  commit
+  state old | has '<inactive disabled>'
+  sed -i 's/sleep infinity/sleep 99999/' ~/conf/default/app/systemd/app.service
+  commit
+  pgrep -f 'sleep 99999'
+
+  file nftables/nftables.conf 'flush ruleset\ntable inet ours {}'
+  echo -e "[service.nftables]\nuse = 'nftables'" >> ~/conf/default/services.toml
+  commit
+  fails nft list table inet former
+  undo
+  eventually 'nft list chain inet former input'
+
+  # A service that is only forgotten loses its secret.
+  echo password > password
+  eccfg secret set password=password --service app --node n1
+  (cd ~/conf; eccfg pull)
+  file app/etc/password.j2 '{{ secret("password") }}'
+  commit
+  rm ~/conf/default/services.toml
+  commit
+  has_finding service-abandoned
+}
+
+cut_installation_is_completed() {
+  : > /etc/apt/sources.list
+  deb shop 1 '' shop.service
+  start
+  file shop/conf one
+  file shop-sources/shop.list 'deb [trusted=yes] file:/srv/own ./'
+  shop 1
+  touch /root/hang
+  (cd ~/conf; eccfg commit --add-all -m Shop)
+  eventually 'test -e /root/hangs'
+  rm /root/hang
+  systemctl kill --signal KILL eccfg-agent
+  eventually 'eccfg wait --timeout 10s'
+  dpkg --audit | diff /dev/null -
+  state shop | has '<active enabled>'
+}
+
+absent_mirror_is_waited_for() {
+  : > /etc/apt/sources.list
+  deb shop 1 '' shop.service
+  start
+  file shop/conf one
+  file shop-sources/shop.list 'deb [trusted=yes] http://127.0.0.1:8080/ ./'
+  shop 1
+  (cd ~/conf; eccfg commit --add-all -m Shop)
+  eventually "eccfg node list | has 'the agent tries again'"
+  cat > serve <<'END'
+read -r _ path _
+while read -r line && [ "$line" != $'\r' ]; do :; done
+if [ -f "/srv/own$path" ]; then printf 'HTTP/1.0 200 OK\r\n\r\n'; cat "/srv/own$path"; else printf 'HTTP/1.0 404 No\r\n\r\n'; fi
+END
+  systemd-run --quiet systemd-socket-activate --accept --inetd --listen 127.0.0.1:8080 bash /root/serve
+  eventually "state shop | has '<active enabled>'"
+}
+
+# package_for_dnf NAME VERSION [TAGS]: a package in /srv/own, with a unit.
+package_for_dnf() {
+  unit /root/units "$1.service"
+  printf '%b\n' "Name: $1\nVersion: $2\nRelease: 1\nSummary: a test\nLicense: MIT\nBuildArch: noarch\n${3:-}" \
+    "%description\n%install\ninstall -D -m 644 -t %{buildroot}/usr/lib/systemd/system /root/units/$1.service" \
+    "%files\n/usr/lib/systemd/system/$1.service" > spec
+  rpmbuild --quiet -bb --define '_rpmdir /srv/own' spec
+}
+
+dnf_works_like_apt() {
+  printf 'ID=fedora\nVERSION_ID=40\n' > /usr/lib/os-release
+  mkdir -p /etc/dnf/vars; echo 40 > /etc/dnf/vars/releasever
+  # Debian's rpm keeps its database in the home.
+  mkdir -p /etc/rpm; echo '%_dbpath /var/lib/rpm' > /etc/rpm/macros
+  package_for_dnf clock 1
+  for version in 1 2; do package_for_dnf shop $version 'Conflicts: clock'; done
+  createrepo_c /srv/own
+  rpm --install /srv/own/noarch/clock-1-1.noarch.rpm
+  systemctl enable --now clock
+  start
+  file shop/conf one
+  file shop-sources/shop.repo '[own]\nname=own\nbaseurl=file:///srv/own\ngpgcheck=0'
+  shop 1
+  fails commit | has 'would remove clock'
+  shop 1 "replaces = ['clock']"
+  commit
+  rpm --query --all | xargs | has shop-1-1
+  fails rpm --query clock
+  state shop | has '<active enabled>'
+  state clock | has '<inactive'
+  shop 2 "replaces = ['clock']"
+  commit
+  undo
+  rpm --query shop | has shop-2-1
+  has_finding package-differs
+  shop 3 "replaces = ['clock']"
+  fails commit | has shop-3
+}

@@ -1,0 +1,125 @@
+# The tests of mod.rs about what a service needs, its end, and maintenance. site.sh has the commands.
+
+# needy NAME: a service on the node a with a directory, and a key that is generated once.
+needy() {
+  service "$1" a
+  echo "directories = [{ path = '$D/a/$1-data', mode = '0750' }]"
+  echo "setup = [{ run = ['sh', '-c', 'echo key >> $D/a/$1-data/key'], creates = '$D/a/$1-data/key' }]"
+}
+
+prerequisites_come_once_and_outlive_a_revert() {
+  web_and_mail
+  eccfg bootstrap --clustername default --wc me
+  printf '%s\n' "$(needy app)" "check = ['test', '-s', '$D/a/app-data/key']" >> me/a/services.toml
+  (cd me; eccfg diff --rendered 2>&1) | has "a revert cannot undo: the directory $D/a/app-data"
+  test ! -e a/app-data
+  eccfg commit --wc me -m App --wait
+  first=$(revision)
+  stat -c %a a/app-data | has 750
+  reloaded a app
+  put default/app/conf two --wait
+  eccfg revert --commit "$(revision)" --repo default --wait
+  revert "$first"
+  test ! -e a/app/conf
+  echo "<$(xargs < a/app-data/key)>" | has '<key>'
+}
+
+failed_setup_is_named_and_changes_nothing() {
+  web_and_mail
+  declare_app() { put a/services.toml "$(service web a)\n$(service mail a)\n$(service app a)\nsetup = [$1]" --wait; }
+  fails declare_app "{ run = ['true'] }" | has 'exactly one condition'
+  fails declare_app "{ run = ['sh', '-c', 'echo no role; exit 3'], unless = ['false'] }" | has 'setup of app failed'
+  test ! -e a/app/conf
+  declare_app "{ run = ['sh', '-c', 'echo role >> $D/a/steps'], unless = ['false'], after_reload = true }"
+  reloaded a app role
+}
+
+# The check of app needs what the reload of web makes.
+first_installation_waits_for_earlier_services() {
+  server
+  for name in web app; do put default/$name/conf one; done
+  put a/services.toml "$(service web a)\n$(service app a)\nafter = ['web']\ncheck = ['grep', 'web', '$D/a/steps']"
+  node a --managed
+  eccfg wait
+  reloaded a web app
+}
+
+retired_service_loses_its_files_and_returns() {
+  server
+  mkdir -p a/app; echo former > a/app/conf
+  for name in web app mail; do put default/$name/conf one; done
+  put a/services.toml "$(service web a)\n$(service mail a)\n$(needy app)\non_removal = 'retire'"
+  node a --managed
+  eccfg wait
+  eccfg bootstrap --clustername default --wc me
+  service web a > me/a/services.toml
+  (cd me; eccfg diff --rendered 2>&1) > preview
+  has 'retires app, which is stopped and disabled. What stays: the directory' < preview
+  has 'forgets mail, which keeps running' < preview
+  eccfg commit --wc me -m 'End two services' --wait
+  has former < a/app/conf
+  has key < a/app-data/key
+  has one < a/mail/conf
+  revert "$(revision)"
+  has one < a/app/conf
+}
+
+renamed_service_is_not_retired() {
+  web_and_mail "$(service app a)\non_removal = 'retire'"
+  put a/services.toml "$(service web a)\n$(service mail a)\n$(service app a | sed s/service.app/service.shop/)" --wait
+  has one < a/app/conf
+}
+
+sources_and_maintenance_need_control() {
+  server
+  add_dev
+  put default/services.toml "[service.app]\nruns_commands = false\ndata = ['*']\nsources = 'app-sources'"
+  enroll a --managed
+  agent a; is a healthy; stop a
+  fails as_dev put default/app-sources/app.list 'deb https://example.com/debian stable main' | has 'permission control'
+  fails as_dev eccfg node maintain a | has 'dev may not'
+}
+
+prerequisites_wait_for_their_version() {
+  export ECCLUSTER_AS_VERSION=3
+  server
+  for key in "on_removal = 'retire'" "users = [{ name = 'app' }]" "packages = ['app=1']" "use = 'logins'"; do
+    fails put default/services.toml "[service.app]\n$key" | has 'cluster version 4'
+  done
+  fails put default/services.toml "[maintenance]\nrun = ['true']" | has 'cluster version 4'
+}
+
+# Nodes a and b, whose maintenance logs its runs, waits for the file `go`, and fails while the file `broken` exists.
+two_to_maintain() {
+  web_and_mail
+  put b/services.toml "$(service web b)"
+  node b --managed
+  for name in a b; do
+    run="echo $name >> $D/runs; until test -e $D/go; do sleep 0.1; done; ! cat $D/$name/broken"
+    put $name/services.toml "$(service web $name)\n[maintenance]\nrun = ['sh', '-c', '$run']" --wait
+  done
+}
+
+maintenance_stops_at_a_failure_and_resumes() {
+  two_to_maintain
+  touch go
+  echo 'no space left' > a/broken
+  fails eccfg node maintain --all | has 'no space left'
+  eccfg node maintain --status | has 'a has stopped at the step running'
+  fails eccfg node maintain b | has 'another maintenance'
+  rm a/broken
+  eccfg node maintain --resume
+  echo "<$(xargs < runs)>" | has '<a a b>'
+  eccfg node maintain --status | has 'No maintenance'
+}
+
+maintenance_runs_once_although_its_drivers_die() {
+  two_to_maintain
+  "$E" eccfg node maintain a b & driver=$!
+  eventually 'test -s runs'
+  kill -9 $driver
+  stop a; agent a
+  touch go
+  eccfg node maintain --resume
+  echo "<$(xargs < runs)>" | has '<a b>'
+}

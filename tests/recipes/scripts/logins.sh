@@ -1,0 +1,23 @@
+. ~/helpers.sh
+
+as() { ssh -i ~/key -o BatchMode=yes -o StrictHostKeyChecking=no "$1@127.0.0.1" "${@:2}"; }
+person() { printf '[%s]\nkeys = ["%s"]\nsudo = %s\n' "$1" "$(cat ~/key.pub)" "$2"; }
+
+person bob false > logins/more.toml; accept
+as alice sudo --non-interactive true
+as bob true
+not as bob sudo --non-interactive true
+
+# A key that he has added himself does not help him.
+as bob cp .ssh/authorized_keys .ssh/authorized_keys2
+# Nor does a home of somebody else that cannot be written.
+chmod 000 /home/alice/.ssh
+rm logins/more.toml; accept
+not as bob true
+not health
+chmod 700 /home/alice/.ssh
+test -d /home/bob
+
+person daemon true > logins/more.toml; refuse 'account of the system'
+person alice false > logins/people.toml; refuse 'no person with a key and sudo'
+as alice sudo --non-interactive true
