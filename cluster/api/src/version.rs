@@ -91,6 +91,8 @@ pub enum Feature {
     Prerequisites,
     /// The lock for the maintenance of machines, and its commands to nodes.
     Maintenance,
+    /// The keys `edition` and `group_order` of `.templates.toml`.
+    TemplateEditions,
 }
 
 impl Feature {
@@ -128,6 +130,7 @@ impl Feature {
             | Self::TypedReports
             | Self::LostSecrets
             | Self::SecretForms
+            | Self::TemplateEditions
             | Self::PartialUpdates => 4,
         }
     }

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use minijinja::{ErrorKind, Value};
 use serde::de::DeserializeOwned;
 
-pub use self::ansible::yaml;
+pub use self::ansible::{ROLES_KEY, yaml};
 #[doc(hidden)]
 pub use self::file_rules::Rule;
 pub use self::file_rules::{FILE_RULES, Item};
@@ -41,7 +41,7 @@ pub use self::file_rules::{FILE_RULES, Item};
 pub use self::inputs::VARIABLES;
 pub use self::inputs::YAML_VARIABLES;
 pub use self::install::{LayerFile, install_set};
-pub use self::rules::{ANSIBLE_RULES, RULES_FILE, Rules};
+pub use self::rules::{ANSIBLE_RULES, Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
 pub use self::secrets::{PlannedContent, Revealed, RevealedBytes, SecretValues};
 pub use self::worker::{JobError, JobHandler, Limits, WORKER_ARGUMENT, run_job, use_workers, worker_main};
 
@@ -260,7 +260,7 @@ impl<'a> Renderer<'a> {
     fn parse_here(&self, path: &str) -> Result<(), ConfError> {
         self.load(path)?;
         match self.shared.rules()? {
-            Rules::Ansible => self.shared.ansible().parse(path).map_err(|finding| refused(*finding)),
+            Rules::Ansible => self.shared.ansible()?.parse(path).map_err(|finding| refused(*finding)),
             Rules::Basic => self.shared.engine.parse(path).map_err(|error| refused(self.finding(&error, path))),
         }
     }
@@ -401,7 +401,7 @@ impl<'a> Renderer<'a> {
             let scope = Scope::new(Arc::clone(inputs), Arc::clone(printer));
             let result = match self.shared.rules()? {
                 Rules::Ansible => {
-                    self.shared.ansible().evaluate(path, subject, item, &scope).map_err(|finding| *finding)
+                    self.shared.ansible()?.evaluate(path, subject, item, &scope).map_err(|finding| *finding)
                 }
                 Rules::Basic => {
                     self.shared.engine.render(path, &scope).map(Value::from).map_err(|error| self.finding(&error, path))

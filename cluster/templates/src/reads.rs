@@ -214,10 +214,11 @@ impl Renderer<'_> {
         Ok(paths)
     }
 
-    /// The names of the variables in a `vars.yml`, or why it is invalid.
+    /// The names of the variables in a `vars.yml` without those of its roles, or why it is invalid.
     #[doc(hidden)]
     pub fn variables_in(&self, path: &str) -> Result<Vec<String>, ConfError> {
-        Ok(self.scan(path, Role::Variables)?.keys().cloned().collect())
+        let scan = self.scan(path, Role::Variables)?;
+        Ok(scan.iter().filter(|(_, mentions)| !mentions.is_only_in_roles).map(|(name, _)| name.clone()).collect())
     }
 
     /// Returns the `vars.yml` of every layer, also of those that this node does not have.
@@ -243,7 +244,10 @@ impl Renderer<'_> {
         let data = self.shared.read(path)?.unwrap_or_default();
         Ok(match role {
             Role::Template => [(String::new(), Mentions::of_template(&String::from_utf8_lossy(&data)))].into(),
-            Role::Variables => Layer::parse(path.split('/').next().unwrap_or_default(), None, Some(&data))?.mentions(),
+            Role::Variables => {
+                let layer = path.split('/').next().unwrap_or_default();
+                Layer::parse(layer, None, Some(&data), self.shared.dialect()?.edition)?.mentions()
+            }
             Role::FileRules => {
                 let rules = Rule::all(&Effective::from_document(Document::parse(path, &data)?))?;
                 rules.iter().map(|rule| (rule.source().to_owned(), rule.mentions())).collect()

@@ -1,15 +1,24 @@
 //! `.templates.toml` at the root of a subcluster's repository: by which rules its templates are rendered.
 //!
-//! Invariant: without that file, a tree gives the files and bytes that it gave in earlier releases.
+//! Invariant: a tree gives the files and bytes that it gave in earlier releases. So a corrected result waits for an
+//! [`Edition`], which a commit chooses.
 
+use std::collections::BTreeMap;
+
+use indexmap::IndexMap;
 use serde::Deserialize;
 
-use cluster_documents::{ConfError, Document, Effective, FileKind, Files, Findings};
+use cluster_documents::{ConfError, Document, Effective, FileKind, Files, Finding, Findings};
 
 /// Its path in a working copy.
 pub const RULES_FILE: &str = ".templates.toml";
-/// Its content in a new repository.
+/// Its content in a repository that is created at cluster version 3.
 pub const ANSIBLE_RULES: &str = "rules = \"ansible\"\n";
+/// Its content in a new repository.
+pub const NEWEST_RULES: &str = "rules = \"ansible\"\nedition = 2\n";
+
+const EDITION: &str = "edition";
+const GROUP_ORDER: &str = "group_order";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -20,22 +29,81 @@ pub enum Rules {
     Ansible,
 }
 
+/// Which corrections of Ansible's rules apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Edition {
+    #[default]
+    First,
+    /// A value that ends with a newline can be true or false. Roles have ranks of their own, and groups an order.
+    Second,
+}
+
+/// All that the file says.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Dialect {
+    pub rules: Rules,
+    pub edition: Edition,
+    /// Groups that exist even without nodes, each with the nodes that come first in it.
+    pub group_order: IndexMap<String, Vec<String>>,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
     rules: Rules,
+    edition: Option<u32>,
+    group_order: Option<BTreeMap<String, Vec<String>>>,
 }
 
 impl Rules {
     /// A file with mistakes switches nothing. The gate refuses it when it changes.
     pub fn of(files: &dyn Files) -> Result<Self, ConfError> {
+        Ok(Dialect::of(files)?.rules)
+    }
+
+    pub fn parse(data: &[u8]) -> Result<Self, Findings> {
+        Ok(Dialect::parse(data)?.rules)
+    }
+}
+
+impl Dialect {
+    /// A file with mistakes switches nothing.
+    pub fn of(files: &dyn Files) -> Result<Self, ConfError> {
         if !matches!(files.kind(RULES_FILE)?, Some(FileKind::File { .. })) {
-            return Ok(Self::Basic);
+            return Ok(Self::default());
         }
         Ok(files.read(RULES_FILE)?.and_then(|data| Self::parse(&data).ok()).unwrap_or_default())
     }
 
     pub fn parse(data: &[u8]) -> Result<Self, Findings> {
-        Effective::from_document(Document::parse(RULES_FILE, data)?).decode().map(|raw: Raw| raw.rules)
+        let document = Effective::from_document(Document::parse(RULES_FILE, data)?);
+        let raw: Raw = document.decode()?;
+        // Agents of earlier releases know no other key than `rules`, so the first edition is never written.
+        let edition = match (raw.edition, raw.rules) {
+            (None, _) => Edition::First,
+            (Some(2), Rules::Ansible) => Edition::Second,
+            (Some(2), Rules::Basic) => return Err(refused(&document, EDITION, "only Ansible's rules have editions")),
+            (Some(_), _) => return Err(refused(&document, EDITION, "edition must be 2, or be left out")),
+        };
+        if raw.group_order.is_some() && edition == Edition::First {
+            return Err(refused(&document, GROUP_ORDER, "group_order needs edition = 2"));
+        }
+
+        let mut sorted = raw.group_order.unwrap_or_default();
+        let as_written = document.to_json();
+        let groups = as_written[GROUP_ORDER].as_object().into_iter().flatten();
+        let group_order = groups.filter_map(|(group, _)| sorted.remove_entry(group)).collect();
+        Ok(Self { rules: raw.rules, edition, group_order })
     }
+
+    /// Sorts the nodes of a group. Those that `group_order` does not name keep their order, behind the others.
+    pub fn sort_group(&self, group: &str, nodes: &mut [&str]) {
+        let Some(first) = self.group_order.get(group) else { return };
+        let positions: BTreeMap<&str, usize> = first.iter().map(String::as_str).zip(0..).collect();
+        nodes.sort_by_key(|node| positions.get(node).copied().unwrap_or(usize::MAX));
+    }
+}
+
+fn refused(document: &Effective, key: &str, message: &str) -> Findings {
+    Finding::at_location(&document.root().entries[key].location(), message).into()
 }

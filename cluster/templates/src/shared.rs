@@ -21,7 +21,7 @@ use super::reads::{Role, Scan};
 use super::references::References;
 use super::secrets::Rewriter;
 use super::worker::Session;
-use super::{FILE_RULES, Rule, Rules, VARIABLES, YAML_VARIABLES, ansible, facts, rendered_name};
+use super::{Dialect, FILE_RULES, Rule, Rules, VARIABLES, YAML_VARIABLES, ansible, facts, rendered_name};
 use cluster_documents::schema::cluster::{Cluster, Node};
 use cluster_documents::{
     ConfError, DocumentKind, EffectiveFile, FileKind, Files, FilesError, Finding, Findings, NodeConf, SearchPath,
@@ -55,7 +55,7 @@ pub(super) struct Shared<'a> {
     pub files: &'a dyn Files,
     nodes: OnceCell<Value>,
     pub engine: Engine,
-    rules: Cache<(), Rules>,
+    dialect: Cache<(), Rc<Dialect>>,
     ansible: OnceCell<ansible::Engine>,
     /// By path.
     existing: Cache<String, bool>,
@@ -88,7 +88,7 @@ impl<'a> Shared<'a> {
             files,
             nodes: OnceCell::new(),
             engine: Engine::new(),
-            rules: Cache::new(),
+            dialect: Cache::new(),
             ansible: OnceCell::new(),
             existing: Cache::new(),
             scans: Cache::new(),
@@ -121,11 +121,16 @@ impl<'a> Shared<'a> {
     }
 
     pub(super) fn rules(&self) -> Result<Rules, ConfError> {
-        self.rules.get_or_try((), || Rules::of(self.files))
+        Ok(self.dialect()?.rules)
     }
 
-    pub(super) fn ansible(&self) -> &ansible::Engine {
-        self.ansible.get_or_init(|| ansible::Engine::new(Arc::clone(&self.engine.texts)))
+    pub(super) fn dialect(&self) -> Result<Rc<Dialect>, ConfError> {
+        self.dialect.get_or_try((), || Dialect::of(self.files).map(Rc::new))
+    }
+
+    pub(super) fn ansible(&self) -> Result<&ansible::Engine, ConfError> {
+        let edition = self.dialect()?.edition;
+        Ok(self.ansible.get_or_init(|| ansible::Engine::new(Arc::clone(&self.engine.texts), edition)))
     }
 
     pub(super) fn templates_in(&self, directory: String) -> Result<Rc<[String]>, FilesError> {
@@ -140,11 +145,14 @@ impl<'a> Shared<'a> {
         self.file_rules.get_or_try(self.layers(&name, conf)?, read)
     }
 
-    pub(super) fn variables(&self, conf: &NodeConf<'_>) -> Result<Variables, FilesError> {
+    pub(super) fn variables(&self, conf: &NodeConf<'_>) -> Result<Variables, ConfError> {
+        let edition = self.dialect()?.edition;
         let layer = |directory: &String| {
             let read = |name: &str| self.read(&format!("{directory}/{name}"));
-            let parse =
-                || Ok(Layer::parse(directory, read(VARIABLES)?.as_deref(), read(YAML_VARIABLES)?.as_deref()).into());
+            let parse = || {
+                Ok(Layer::parse(directory, read(VARIABLES)?.as_deref(), read(YAML_VARIABLES)?.as_deref(), edition)
+                    .into())
+            };
             self.variables.get_or_try(directory.clone(), parse)
         };
         conf.search_path().directories().iter().map(layer).collect::<Result<_, _>>().map(Variables)
@@ -157,13 +165,18 @@ impl<'a> Shared<'a> {
 
     /// The variable `groups`.
     pub(super) fn groups(&self, conf: &NodeConf<'_>) -> Result<Value, ConfError> {
+        let dialect = self.dialect()?;
         self.groups.get_or_try(conf.subcluster().to_owned(), || {
             let mut groups: IndexMap<&str, Vec<&str>> = [("all", Vec::new()), ("ungrouped", Vec::new())].into();
+            groups.extend(dialect.group_order.keys().map(|group| (group.as_str(), Vec::new())));
             for node in inventory(conf)? {
                 let own = node.groups.iter().map(String::as_str).filter(|group| *group != "all");
                 for group in own.chain(["all"]).chain(node.groups.is_empty().then_some("ungrouped")) {
                     groups.entry(group).or_default().push(&node.name);
                 }
+            }
+            for (group, nodes) in &mut groups {
+                dialect.sort_group(group, nodes);
             }
             Ok(Value::from_pairs(groups.into_iter().map(|(group, nodes)| (group, Value::from_iter(nodes)))))
         })

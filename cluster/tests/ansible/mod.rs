@@ -8,7 +8,7 @@ use std::process::Command;
 use cluster::api::ServiceDeclaration;
 use cluster::documents::MemoryFiles;
 use cluster::plan::node::{Difference, Planner};
-use cluster::plan::templates::{ANSIBLE_RULES, RULES_FILE, Renderer};
+use cluster::plan::templates::{ANSIBLE_RULES, RULES_FILE, Renderer, Rules};
 
 const TEMPLATE: &str = "default/app/a.j2";
 const RULES: &str = "default/app/.files.toml";
@@ -138,6 +138,41 @@ fn mode_of_a_directory_is_refused() {
 #[test]
 fn nothing_changes_without_the_switch() {
     assert_eq!(installed("b.absent = true", "").unwrap(), ".files.toml=b.absent = true a=True b=b");
+}
+
+const SECOND_EDITION: &str = "rules = 'ansible'\nedition = 2\n";
+
+#[test]
+fn corrections_wait_for_the_second_edition() {
+    let variables = "open: >\n  {{ 1 == 2 }}\n.roles: {app: {defaults: {a: 1}, vars: {port: 1}}}";
+    let template = "{{ [open, a | d, vars.a | d, port, hostvars[inventory_hostname].a is defined] }}";
+    for (rules, expected) in
+        [(ANSIBLE_RULES, "['False\\n', '', '', 25, False]"), (SECOND_EDITION, "[False, 1, 1, 1, False]")]
+    {
+        let files = tree(&[(RULES_FILE, rules), ("global/vars.yml", variables), (TEMPLATE, template)]);
+        for node in ["n1", "unlisted"] {
+            assert_eq!(Renderer::new(&files, node, None).unwrap().render(TEMPLATE).unwrap(), expected);
+        }
+    }
+}
+
+#[test]
+fn variables_of_roles_lead_to_their_inputs() {
+    let roles = ".roles: {app: {defaults: {name: '{{ ansible_fqdn }}'}}}";
+    let files = tree(&[(RULES_FILE, SECOND_EDITION), ("global/vars.yml", roles), (TEMPLATE, "{{ name }}")]);
+    assert!(Planner::new(&files, "n1", None).unwrap().is_input(TEMPLATE, &["n1/facts.toml".to_owned()].into()));
+}
+
+#[test]
+fn mistakes_in_the_rules_name_their_line() {
+    for (text, words) in [
+        ("rules = 'ansible'\nedition = 3", "edition must be 2"),
+        ("rules = 'basic'\nedition = 2", "only Ansible's rules"),
+        ("rules = 'ansible'\ngroup_order.web = []", "needs edition = 2"),
+    ] {
+        let error = Rules::parse(text.as_bytes()).unwrap_err().to_string();
+        assert!(error.contains(".templates.toml:2:") && error.contains(words), "{error}");
+    }
 }
 
 #[test]

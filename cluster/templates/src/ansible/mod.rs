@@ -9,6 +9,7 @@
 mod deferred;
 mod library;
 mod python;
+mod roles;
 mod scope;
 mod source;
 mod translate;
@@ -24,13 +25,14 @@ use minijinja::value::Rest;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
 use self::deferred::{Deferred, Misuse};
+pub use self::roles::ROLES_KEY;
 pub(super) use self::scope::{Source, sources_of};
 pub(super) use self::source::Snippet;
 pub(super) use self::translate::Mentions;
 use self::translate::{Form, INTERNAL, Translation};
 use super::engine::{MAX_RECURSION, Texts, innermost, joined, message_of};
 use super::inputs::Scope;
-use super::secrets;
+use super::{Edition, secrets};
 use cluster_api::sync::locked;
 use cluster_documents::Finding;
 
@@ -39,6 +41,7 @@ use cluster_documents::Finding;
 pub(super) struct Engine {
     environment: Arc<Environment<'static>>,
     store: Arc<Store>,
+    edition: Edition,
 }
 
 /// What the engine's callbacks need, too.
@@ -142,7 +145,7 @@ pub(super) enum Subject<'a> {
 }
 
 impl Engine {
-    pub fn new(texts: Texts) -> Self {
+    pub fn new(texts: Texts, edition: Edition) -> Self {
         let store = Arc::new(Store { texts, translations: Mutex::default(), current: Mutex::default() });
         let mut environment = Environment::empty();
         environment.set_debug(false);
@@ -179,7 +182,7 @@ impl Engine {
         environment.set_path_join_callback(move |name, parent| shared.included(name, parent).into());
         let shared = Arc::clone(&store);
         environment.set_loader(move |name| Ok(locked(&shared.translations).get(name).map(|found| found.code.clone())));
-        Self { environment: Arc::new(environment), store }
+        Self { environment: Arc::new(environment), store, edition }
     }
 
     /// Checks the syntax of the template at `path`.
@@ -212,7 +215,8 @@ impl Engine {
         *locked(&self.store.current) = Some(Arc::clone(&rendering));
         let result = rendering.run(subject, None);
         *locked(&self.store.current) = None;
-        let (text, _) = result.map_err(|failure| failure.finding)?;
+        let (printed, translation) = result.map_err(|failure| failure.finding)?;
+        let text = translation.complete(printed);
         Ok(if matches!(subject, Subject::Expression(_)) { locked(&rendering.result).clone() } else { text.into() })
     }
 }
@@ -244,13 +248,13 @@ struct Failure {
 }
 
 impl Rendering {
-    /// Renders with the variables of the own node, or of another one.
+    /// Renders with the variables of the own node, or of another one. The text is not [complete](Translation::complete) yet.
     fn run(
         self: &Arc<Self>,
         subject: Subject<'_>,
         host: Option<Arc<variables::Host>>,
     ) -> Result<(String, Arc<Translation>), Failure> {
-        let Engine { environment, store } = &self.engine;
+        let Engine { environment, store, .. } = &self.engine;
         let (name, translation) = match subject {
             Subject::Template => store.translate(&self.path, &store.text(&self.path), Form::Template),
             Subject::Text(snippet) => store.translate(&snippet.text, &snippet.text, Form::Value),
@@ -258,7 +262,7 @@ impl Rendering {
         };
         let render = || environment.get_template(&name)?.render(scope::root(self, host));
         match deferred::watching(render) {
-            (Ok(text), None) => Ok((translation.complete(text), translation)),
+            (Ok(text), None) => Ok((text, translation)),
             (Ok(_), Some(misuse)) => {
                 let finding = match subject {
                     Subject::Template => Finding::whole(&self.path, misuse.message()),

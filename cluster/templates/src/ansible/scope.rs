@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Error, ErrorKind, Value};
 
-use super::super::facts;
+use super::super::secrets::MARKER;
+use super::super::{Edition, facts};
 use super::deferred::Deferred;
 use super::python::{Result, copy, copy_with, dict, error, items, list, literal, operators};
 use super::translate::INTERNAL;
@@ -154,18 +155,26 @@ impl Names {
     }
 
     fn keys(&self) -> Result<Vec<Value>> {
-        let variables = || Ok(self.valid(self.variables()?.names())?.into_iter().map(Value::from).collect());
         let facts = || self.facts()?.as_ref().map_or(Ok(Vec::new()), items);
         match self.view {
             View::Root => Ok(Vec::new()),
-            View::Vars => variables(),
+            View::Vars => self.variable_names(),
             View::Facts => facts(),
             View::Hosts => Ok(self.rendering.inputs.hosts()?.keys().map(Value::from).collect()),
             View::Host => {
                 let facts = facts()?.iter().map(|name| format!("ansible_{name}").into()).collect();
-                Ok([variables()?, facts, INVENTORY.map(Value::from).to_vec()].concat())
+                Ok([self.variable_names()?, facts, INVENTORY.map(Value::from).to_vec()].concat())
             }
         }
+    }
+
+    fn variable_names(&self) -> Result<Vec<Value>> {
+        let variables = self.variables()?;
+        let mut names = self.valid(variables.names())?;
+        if self.host.is_none() {
+            names.extend(variables.names_in_roles());
+        }
+        Ok(names.into_iter().map(Value::from).collect())
     }
 
     fn get(&self, name: &str) -> Result<Option<Value>> {
@@ -173,12 +182,7 @@ impl Names {
         match (self.view, name) {
             (View::Facts, "ansible_local") => self.fact("local"),
             (View::Facts, _) => self.fact(name)?.map_or_else(|| self.missing_fact(name), |fact| Ok(Some(fact))),
-            (View::Hosts, _) => {
-                let host = inputs.hosts()?.get(name).cloned();
-                // A node has its own variables before `cluster.toml` names it.
-                let exists = host.is_some() || inputs.node().get_attr("name")?.as_str() == Some(name);
-                Ok(exists.then(|| Self::value(&self.rendering, host, View::Host)))
-            }
+            (View::Hosts, _) => self.host_named(name),
             (View::Root, "vars") => Ok(Some(self.viewed(View::Vars))),
             (View::Root, "hostvars") => Ok(Some(self.viewed(View::Hosts))),
             (View::Root, "node") => Ok(Some(self.node())),
@@ -191,6 +195,28 @@ impl Names {
                 sources.into_iter().find_map(|source| source(self, name).transpose()).transpose()
             }
         }
+    }
+
+    /// An entry of `hostvars`. A node has its own before `cluster.toml` names it.
+    fn host_named(&self, name: &str) -> Result<Option<Value>> {
+        let inputs = &self.rendering.inputs;
+        let mut host = inputs.hosts()?.get(name).cloned();
+        if host.is_none() && inputs.node().get_attr("name")?.as_str() != Some(name) {
+            return Ok(None);
+        }
+        if host.is_none() && self.rendering.engine.edition == Edition::Second {
+            // Without a host, the entry would have the variables of roles.
+            host = Some(Arc::new(Host { node: inputs.node(), variables: inputs.layers()?, facts: inputs.facts()? }));
+        }
+        Ok(Some(Self::value(&self.rendering, host, View::Host)))
+    }
+
+    /// A variable before it is evaluated.
+    fn written(&self, name: &str) -> Result<Option<Value>> {
+        self.valid(match &self.host {
+            Some(host) => host.variables.get(name),
+            None => self.variables()?.get_in(without_layer(&self.rendering.path), name),
+        })
     }
 
     fn node(&self) -> Value {
@@ -273,7 +299,7 @@ impl Names {
 
     /// A variable of the layers. As in Ansible, it is undefined if a part of its value is.
     fn variable(&self, name: &str) -> Result<Option<Value>> {
-        let Some(written) = self.valid(self.variables()?.get(name))? else { return Ok(None) };
+        let Some(written) = self.written(name)? else { return Ok(None) };
         let key = (self.host.as_ref().map(|host| Arc::as_ptr(host).addr()), name.to_owned());
         if let Some(known) = locked(&self.rendering.memory).values.get(&key) {
             return copy(known).map(Some);
@@ -313,18 +339,31 @@ impl Names {
         locked(&self.rendering.shown).push(Vec::new());
         let result = self.rendering.run(Subject::Text(snippet), self.host.clone());
         let with_secrets = locked(&self.rendering.shown).pop().unwrap_or_default();
-        let (text, translation) = result.map_err(|failure| {
+        let (printed, translation) = result.map_err(|failure| {
             if !failure.is_undefined {
                 return self.failed(*failure.finding);
             }
             locked(&self.rendering.memory).undefined.insert(name.to_owned(), *failure.finding);
             ErrorKind::UndefinedError.into()
         })?;
+        let text = translation.complete(printed.clone());
+        // Ansible decides on the type before it restores the last newline, which every folded value has.
+        let judged = match self.rendering.engine.edition {
+            Edition::First => &text,
+            Edition::Second => &printed,
+        };
+        if let [alone] = &with_secrets[..]
+            && judged == MARKER
+            && Deferred::of(alone).is_none()
+        {
+            return Ok(alone.clone());
+        }
         if !with_secrets.is_empty() {
             return Deferred::joined(&text, &with_secrets);
         }
-        let is_literal = !translation.gives_text && (text.starts_with(['[', '{']) || text == "True" || text == "False");
-        Ok(is_literal.then(|| literal(&text)).flatten().unwrap_or_else(|| text.into()))
+        let looks_literal = judged.starts_with(['[', '{']) || judged == "True" || judged == "False";
+        let value = if looks_literal && !translation.gives_text { literal(judged) } else { None };
+        Ok(value.unwrap_or_else(|| text.into()))
     }
 
     /// `{{ other }}` keeps the type of a number or of null, if `other` is written as one.
@@ -332,7 +371,7 @@ impl Names {
         let inner = text.strip_suffix('\n').unwrap_or(text).strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}"));
         let is_name = |name: &&str| words(name).count() == 1 && sources_of(name).contains(&Source::Variables);
         let Some(name) = inner.map(str::trim).filter(is_name) else { return Ok(None) };
-        let written = self.prefixed_fact(name)?.or(self.valid(self.variables()?.get(name))?);
+        let written = self.prefixed_fact(name)?.or(self.written(name)?);
         Ok(written.filter(|value| value.is_none() || operators::is_number(value)))
     }
 }

@@ -1,7 +1,8 @@
 //! The variables that the layers give a node, before they are evaluated.
 //!
 //! The most specific layer that has a name counts. Tables of `vars.toml` merge with those of less specific
-//! `vars.toml`, as in every document. Values of `vars.yml` replace, and are replaced, as a whole.
+//! `vars.toml`, as in every document. Values of `vars.yml` replace, and are replaced, as a whole. The variables of
+//! [roles](super::roles) rank above and below those of the layers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,7 +12,8 @@ use indexmap::{IndexMap, IndexSet};
 use minijinja::Value;
 use minijinja::value::Serde;
 
-use super::super::{VARIABLES, YAML_VARIABLES};
+use super::super::{Edition, VARIABLES, YAML_VARIABLES};
+use super::roles::{ROLES_KEY, Role, is_in_role};
 use super::{Mentions, Snippet, python, yaml};
 use cluster_documents::text::text_of;
 use cluster_documents::{Document, Finding, Findings, Table, layers, print};
@@ -26,36 +28,49 @@ pub struct Layer {
     /// The same, converted.
     literal: Value,
     yaml: IndexMap<String, Value>,
+    roles: IndexMap<String, Role>,
 }
 
 impl Layer {
-    pub fn parse(directory: &str, toml: Option<&[u8]>, yaml: Option<&[u8]>) -> Parsed<Self> {
+    pub fn parse(directory: &str, toml: Option<&[u8]>, yaml: Option<&[u8]>, edition: Edition) -> Parsed<Self> {
         let toml = Document::parse(&format!("{directory}/{VARIABLES}"), toml.unwrap_or_default())?.root;
         let path = format!("{directory}/{YAML_VARIABLES}");
         let yaml = yaml
             .map(|data| yaml::read_variables(&path, text_of(&path, data)?).map_err(|finding| Findings::from(*finding)));
-        let yaml: IndexMap<String, Value> = yaml.transpose()?.into_iter().flatten().collect();
+        let mut yaml: IndexMap<String, Value> = yaml.transpose()?.into_iter().flatten().collect();
+        let mut roles = IndexMap::new();
+        if edition == Edition::Second
+            && let Some(written) = yaml.shift_remove(ROLES_KEY)
+        {
+            roles = Role::parse_all(&written).map_err(|message| Finding::whole(&path, message))?;
+        }
         if let Some((name, item)) = toml.entries.iter().find(|(name, _)| yaml.contains_key(*name)) {
             let finding = Finding::at_location(&item.location(), format!("{name} is also set in {path}"));
             return Err(finding.with_hint("remove one of them").into());
         }
-        Ok(Self { literal: Serde(print::json(&toml)).into(), toml, yaml })
+        Ok(Self { literal: Serde(print::json(&toml)).into(), toml, yaml, roles })
     }
 
     /// What each variable of `vars.yml` refers to. The only documents that a value reads are those of secrets.
     pub fn mentions(&self) -> BTreeMap<String, Mentions> {
-        let of_value = |value: &Value| {
-            let all = RefCell::new(Mentions::default());
-            drop(python::copy_with(value, &|leaf| {
-                let found = leaf.downcast_object_ref::<Snippet>().map(Mentions::of_value).unwrap_or_default();
-                all.borrow_mut().variables.extend(found.variables);
-                all.borrow_mut().documents.extend(found.documents);
-                Ok(Value::UNDEFINED)
-            }));
-            all.into_inner()
-        };
-        self.yaml.iter().map(|(name, value)| (name.clone(), of_value(value))).collect()
+        let mut all: BTreeMap<String, Mentions> = BTreeMap::new();
+        for (name, value) in self.yaml.iter().chain(self.roles.values().flat_map(Role::variables)) {
+            let mentions = all.entry(name.clone()).or_default();
+            mentions.is_only_in_roles = !self.yaml.contains_key(name);
+            add_mentions(value, mentions);
+        }
+        all
     }
+}
+
+fn add_mentions(value: &Value, mentions: &mut Mentions) {
+    let all = RefCell::new(mentions);
+    drop(python::copy_with(value, &|leaf| {
+        let found = leaf.downcast_object_ref::<Snippet>().map(Mentions::of_value).unwrap_or_default();
+        all.borrow_mut().variables.extend(found.variables);
+        all.borrow_mut().documents.extend(found.documents);
+        Ok(Value::UNDEFINED)
+    }));
 }
 
 /// The layers of a node, the most specific one first.
@@ -63,6 +78,32 @@ impl Layer {
 pub struct Variables(pub Arc<[Arc<Parsed<Layer>>]>);
 
 impl Variables {
+    /// Returns a variable as a template sees it. `template` is its name in the layers.
+    pub(super) fn get_in(&self, template: &str, name: &str) -> Parsed<Option<Value>> {
+        let roles = self.roles();
+        let own_name = roles.iter().map(|(role, _)| *role).filter(|role| is_in_role(template, role)).max();
+        let own = || roles.iter().filter(|(role, _)| Some(*role) == own_name);
+        let of_layers = self.get(name)?;
+        let value = own()
+            .find_map(|(_, role)| role.vars.get(name))
+            .or(of_layers.as_ref())
+            .or_else(|| own().find_map(|(_, role)| role.defaults.get(name)))
+            .or_else(|| roles.iter().find_map(|(_, role)| role.vars.get(name)))
+            .or_else(|| roles.iter().find_map(|(_, role)| role.defaults.get(name)));
+        Ok(value.cloned())
+    }
+
+    pub(super) fn names_in_roles(&self) -> impl Iterator<Item = &String> {
+        self.roles().into_iter().rev().flat_map(|(_, role)| role.variables()).map(|(name, _)| name)
+    }
+
+    /// The roles of the most specific layer come first, and of those the last one.
+    fn roles(&self) -> Vec<(&String, &Role)> {
+        let valid = self.0.iter().filter_map(|layer| layer.as_ref().as_ref().ok());
+        valid.flat_map(|layer| layer.roles.iter().rev()).collect()
+    }
+
+    /// Returns a variable as `hostvars` has it.
     pub(super) fn get(&self, name: &str) -> Parsed<Option<Value>> {
         let mut merging: Vec<&Layer> = Vec::new();
         for layer in self.0.iter() {

@@ -44,6 +44,8 @@ pub struct Mentions {
     pub templates: BTreeSet<Option<String>>,
     pub documents: BTreeSet<Option<String>>,
     pub has_own_delimiters: bool,
+    /// The text is the value of a variable that only the roles of its `vars.yml` set.
+    pub is_only_in_roles: bool,
 }
 
 #[derive(Default)]

@@ -24,6 +24,13 @@ pub struct Vault {
     pub refusal: Finding,
 }
 
+impl Vault {
+    #[doc(hidden)]
+    pub fn ciphertext(&self) -> &str {
+        &self.text
+    }
+}
+
 impl Object for Vault {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
         ObjectRepr::Plain
@@ -44,6 +51,18 @@ pub fn read_variables(file: &str, text: &str) -> Result<Vec<(String, Value)>, Bo
         }
         _ => Err(Finding::at(file, Position::START, "expected variables, as in `name: value`").into()),
     }
+}
+
+/// Like [`read_variables`], for a document of any shape, such as a playbook.
+#[doc(hidden)]
+pub fn read_value(file: &str, text: &str) -> Result<Value, Box<Finding>> {
+    Reader::read(Some(file), text)
+}
+
+/// Returns the text of a value that is evaluated when it is used.
+#[doc(hidden)]
+pub fn template_text(value: &Value) -> Option<&str> {
+    value.downcast_object_ref::<Snippet>().map(|snippet| snippet.text.as_str())
 }
 
 /// Reads a document whose text is only text.
