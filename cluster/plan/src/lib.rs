@@ -21,6 +21,7 @@ mod conflicts;
 pub mod control;
 pub mod daemons;
 mod diff;
+pub mod editions;
 mod error;
 mod file;
 pub mod gate;
@@ -56,8 +57,8 @@ pub const CLUSTER_FILE: &str = "global/cluster.toml";
 /// What programs need to know about templates, apart from rendering them.
 pub mod templates {
     pub use cluster_templates::{
-        ANSIBLE_RULES, EXTENSION, LayerFile, Limits, PlannedContent, RULES_FILE, Rules, WORKER_ARGUMENT,
-        YAML_VARIABLES, facts, rendered_name, use_workers, yaml,
+        ANSIBLE_RULES, Dialect, EXTENSION, Edition, LayerFile, Limits, NEWEST_RULES, PlannedContent, ROLES_KEY,
+        RULES_FILE, Rules, WORKER_ARGUMENT, YAML_VARIABLES, facts, rendered_name, use_workers, yaml,
     };
 }
 

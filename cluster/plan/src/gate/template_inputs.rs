@@ -13,7 +13,8 @@ use super::{Collector, Files, FilesError, Finding, GLOBAL, GateLimits, Proposal}
 use cluster_api::version::Feature;
 use cluster_documents::{ConfError, Document, Effective, FileKind, Item, MemoryFiles, Mounted, Value};
 use cluster_templates::{
-    FILE_RULES, RULES_FILE, Renderer, Rule, Rules, SWITCH_HINT, VARIABLES, YAML_VARIABLES, facts, rendered_name,
+    Dialect, Edition, FILE_RULES, ROLES_KEY, RULES_FILE, Renderer, Rule, Rules, SWITCH_HINT, VARIABLES, YAML_VARIABLES,
+    facts, rendered_name,
 };
 
 /// They win over a variable of the same name.
@@ -108,8 +109,12 @@ impl Checker<'_> {
     }
 
     fn switch(&self, data: &[u8]) -> Result<(), ConfError> {
-        if Rules::parse(data)? == Rules::Basic {
+        let dialect = Dialect::parse(data)?;
+        if dialect.rules == Rules::Basic {
             return Ok(());
+        }
+        if dialect.edition == Edition::Second {
+            return self.require(Feature::TemplateEditions, "editions of the rules", RULES_FILE);
         }
         self.require(Feature::AnsibleRules, "Ansible's rules", RULES_FILE)
     }
@@ -149,6 +154,10 @@ impl Checker<'_> {
         };
         let mut notes: Vec<Finding> =
             names.iter().filter(|name| OWN_NAMES.contains(&name.as_str())).map(hidden).collect();
+        if names.iter().any(|name| name == ROLES_KEY) {
+            let note = Finding::whole(&yaml, format!("{ROLES_KEY} has no effect on templates"));
+            notes.push(note.with_hint(format!("add edition = 2 to {RULES_FILE}")));
+        }
         let references: Vec<_> = toml.root.entries.values().flat_map(references).collect();
         if references.is_empty() {
             return Ok(notes);
