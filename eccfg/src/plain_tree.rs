@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use cluster_documents::{Checkout, MemoryFiles, Overlay};
-use cluster_plan::templates::{ANSIBLE_RULES, RULES_FILE};
+use cluster_plan::templates::{NEWEST_RULES, RULES_FILE};
 use repos::worktree::WorkingCopy;
 
 /// The files of the directory. One that is no checkout of any repository has the rules of a new repository, unless it
@@ -12,7 +12,7 @@ pub(crate) fn open(root: &Path) -> Overlay<'static, Checkout, MemoryFiles> {
     let is_new = !root.join(RULES_FILE).exists() && !root.join(".git").exists() && WorkingCopy::open(root).is_err();
     Overlay::new(
         Checkout::new(root),
-        MemoryFiles::from_texts([(RULES_FILE, ANSIBLE_RULES)]),
+        MemoryFiles::from_texts([(RULES_FILE, NEWEST_RULES)]),
         is_new.then_some(RULES_FILE),
     )
 }

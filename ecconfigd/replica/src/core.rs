@@ -24,6 +24,7 @@ mod data_dir;
 mod delegation;
 mod diagnosis;
 mod disk;
+mod editions;
 mod effects;
 mod epochs;
 mod first_facts;

@@ -1,8 +1,9 @@
 //! The initial files of new repositories, compiled into the binary so that there is nothing else to install.
 
 use bytes::Bytes;
+use cluster_api::version::Feature;
 use cluster_documents::location::KeyPath;
-use cluster_plan::templates::{ANSIBLE_RULES, RULES_FILE};
+use cluster_plan::templates::{ANSIBLE_RULES, NEWEST_RULES, RULES_FILE};
 use repos::Mode;
 
 use crate::commit::TemplateFile;
@@ -19,9 +20,16 @@ pub fn subcluster() -> Vec<TemplateFile> {
     packaged!("subcluster", "README.md", "default/README.md")
 }
 
-/// The same, with Ansible's rules for templates if the cluster's version has them.
-pub fn subcluster_with_rules(are_supported: bool) -> Vec<TemplateFile> {
-    are_supported.then(|| file(RULES_FILE, ANSIBLE_RULES.into())).into_iter().chain(subcluster()).collect()
+/// The same, with the newest rules for templates that the cluster's version has.
+pub fn subcluster_with_rules(cluster_version: u32) -> Vec<TemplateFile> {
+    let rules = if cluster_version >= Feature::TemplateEditions.version() {
+        NEWEST_RULES
+    } else if cluster_version >= Feature::AnsibleRules.version() {
+        ANSIBLE_RULES
+    } else {
+        return subcluster();
+    };
+    [file(RULES_FILE, rules.into())].into_iter().chain(subcluster()).collect()
 }
 
 /// The initial files of `global`, with the first node in `cluster.toml`.

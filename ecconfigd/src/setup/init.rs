@@ -248,13 +248,12 @@ async fn state(
         port: advertise.port,
         subcluster: options.subcluster.clone(),
     };
-    let has_rules = cluster_api::version::known() >= cluster_api::version::Feature::AnsibleRules.version();
     let first = Bootstrap {
         cluster: options.cluster.trim().to_owned(),
         admin,
         subcluster: names.subcluster.clone(),
         repos: vec![
-            (names.subcluster.clone(), first_files::subcluster_with_rules(has_rules)),
+            (names.subcluster.clone(), first_files::subcluster_with_rules(cluster_api::version::known())),
             (RepoName::global(), first_files::global(&first_node)),
         ],
     };

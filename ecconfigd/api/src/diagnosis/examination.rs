@@ -1,9 +1,11 @@
 //! `eccfg doctor`: a diagnosis for which everything is measured anew, and the replicas are compared.
 
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use cluster_api::diagnosis::DoctorEvent;
 use cluster_api::sync::locked;
+use cluster_api::version::Feature;
 use cluster_api::{CheckupEvent, DoctorLine, Level};
 use ecconfigd_replica::core::Disagreement;
 use ecconfigd_replica::environment::now_ms;
@@ -19,6 +21,8 @@ use crate::problem::ApiError;
 
 /// Events that wait for the client. When the channel is full, the examination pauses.
 const QUEUE: usize = 32;
+/// How long an examination renders templates by two editions of their rules.
+const EDITIONS_TIME: Duration = Duration::from_secs(10);
 
 /// Begins an examination. With `deep`, every server also reads all of its data.
 pub fn examine(
@@ -69,6 +73,7 @@ async fn check_servers(app: &Arc<App>, deep: bool, events: &mpsc::Sender<DoctorE
         Err(error) => verdicts.add(Found::new(&codes::EXAMINATION_INCOMPLETE, error.to_string())),
     }
     name_limited_accounts(app, &mut verdicts).await;
+    name_corrected_templates(app, &mut verdicts).await;
     (diagnosis, verdicts)
 }
 
@@ -85,6 +90,28 @@ async fn name_limited_accounts(app: &Arc<App>, verdicts: &mut Verdicts) {
             }
         }
         Err(error) => verdicts.add(Found::new(&codes::EXAMINATION_INCOMPLETE, &error.problem().detail)),
+    }
+}
+
+/// A repository may keep its edition, so this is no finding, and an upgrade raises no alert.
+async fn name_corrected_templates(app: &Arc<App>, verdicts: &mut Verdicts) {
+    if !app.core.supports(Feature::TemplateEditions) {
+        return;
+    }
+    let core = app.core.clone();
+    let subclusters = match app.blocking(move || Ok(core.corrections(Instant::now() + EDITIONS_TIME)?)).await {
+        Ok(subclusters) => subclusters,
+        Err(error) => return verdicts.add(Found::new(&codes::EXAMINATION_INCOMPLETE, &error.problem().detail)),
+    };
+    for (subcluster, corrections) in subclusters {
+        let mut files: Vec<String> = corrections.templates.iter().map(|path| path.escape_debug().to_string()).collect();
+        if corrections.is_incomplete {
+            files.push("perhaps files that there was no time to compare (see `eccfg diff --rendered`)".to_owned());
+        }
+        if !files.is_empty() {
+            let message = format!("edition = 2 in .templates.toml of {subcluster} would correct {}", files.join(", "));
+            verdicts.pass(app.node_name().as_str(), "edition", message);
+        }
     }
 }
 

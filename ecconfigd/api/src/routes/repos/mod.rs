@@ -94,7 +94,7 @@ async fn create(
     let head = if request.empty {
         app.core.subclusters().create_empty(&caller.actor(), &name).await?
     } else {
-        let files = first_files::subcluster_with_rules(app.core.supports(cluster_api::version::Feature::AnsibleRules));
+        let files = first_files::subcluster_with_rules(app.core.version().version);
         app.core.subclusters().create(&caller.actor(), &name, &author, files, key).await?
     };
     let info =
