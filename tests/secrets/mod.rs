@@ -68,6 +68,13 @@ fn older_cluster_rescues_and_refuses_new_forms() {
 
 #[test]
 #[ignore = "system tier"]
+fn imported_vaults_reach_only_their_hosts() {
+    tiers::python();
+    play("import");
+}
+
+#[test]
+#[ignore = "system tier"]
 fn guide_works_as_written() {
     play("guide");
 }

@@ -7,6 +7,7 @@ mod list;
 mod repository;
 mod set;
 
+use cluster_api::SecretBytes;
 use cluster_api::version::Feature;
 use cluster_documents::secrets::name_error;
 
@@ -45,6 +46,29 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 pub(super) async fn require_secrets(client: &ConfigClient) -> Result<(), CommandError> {
     require(client, Feature::Secrets, "secrets").await
+}
+
+/// Stores values that variables are going to stand for, all or none, and commits nothing. Returns their versions.
+pub(super) async fn store_for_variables(
+    values: &[(&str, &SecretBytes)],
+    cx: &mut Context<'_>,
+) -> Result<Vec<String>, CommandError> {
+    let repo = repository::Repository::open(None, cx).await?;
+    require(&repo.client, Feature::SecretForms, "secrets in variables").await?;
+    let mut versions: Vec<String> = Vec::new();
+    for (name, value) in values {
+        match repo.store(name, value).await {
+            Ok(version) => versions.push(version.id),
+            Err(error) => {
+                for ((name, _), version) in values.iter().zip(&versions) {
+                    // Otherwise it stays as a version that nothing uses.
+                    let _ = repo.destroy(name, version).await;
+                }
+                return Err(CommandError::caused_by(format!("cannot store the secret {name}"), error));
+            }
+        }
+    }
+    Ok(versions)
 }
 
 /// `what` is a plural.

@@ -1,0 +1,186 @@
+//! Reads the places that set variables. Each file is read once, and its vault values become secrets at once.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use cluster_documents::Finding;
+use cluster_plan::templates::yaml::{Vault, read_value, template_text};
+use minijinja::Value;
+use minijinja::value::ValueKind;
+
+use super::Result;
+use super::files::{canonical, extension_of, files_in, may_be_yaml, read, refused};
+use super::values::{Variables, is_login, map_leaves, parse_variables};
+use super::vault::Vaults;
+
+/// Templates have values of their own under these names.
+const BUILT_IN: [&str; 4] = ["node", "nodes", "vips", "document"];
+
+/// A file of variables, or what the inventory sets for one group or host.
+#[derive(Default)]
+pub(super) struct Source {
+    /// For notes.
+    pub name: String,
+    pub variables: Variables,
+    /// The names of the secrets in each variable.
+    pub secrets: BTreeMap<String, Vec<String>>,
+    /// It is a vault file, and there is no password.
+    pub is_locked: bool,
+}
+
+/// The later one wins.
+pub(super) type Sources = Vec<Rc<Source>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Storage {
+    Plain,
+    VaultFile,
+}
+
+pub(super) struct Loader {
+    vaults: Vaults,
+    files: BTreeMap<PathBuf, Rc<Source>>,
+    notes: Vec<String>,
+}
+
+impl Loader {
+    pub fn new(vaults: Vaults) -> Self {
+        Self { vaults, files: BTreeMap::new(), notes: Vec::new() }
+    }
+
+    /// Returns the secrets and the notes.
+    pub fn finish(self) -> (Vaults, Vec<String>) {
+        (self.vaults, self.notes)
+    }
+
+    /// `owner` is the group, host or role. It begins the names of the secrets.
+    pub fn inline(&mut self, owner: &str, variables: &Variables) -> Result<Rc<Source>> {
+        self.source(format!("{owner} in the inventory"), owner, variables, Storage::Plain).map(Rc::new)
+    }
+
+    /// Reads the first of these paths that exists: a file, or the files below a directory.
+    pub fn first_of(&mut self, paths: &[PathBuf], owner: &str) -> Result<Sources> {
+        let mut existing = paths.iter().filter(|path| path.exists());
+        let Some(path) = existing.next() else { return Ok(Vec::new()) };
+        for other in existing {
+            self.note(format!("{} is not read, since Ansible takes {} instead", other.display(), path.display()));
+        }
+        let counts = |path: &Path| if path.is_dir() { extension_of(path).is_empty() } else { may_be_yaml(path) };
+        files_in(path, &counts)?.iter().map(|file| self.file(file, owner)).collect()
+    }
+
+    fn note(&mut self, note: String) {
+        if !self.notes.contains(&note) {
+            self.notes.push(note);
+        }
+    }
+
+    fn file(&mut self, path: &Path, owner: &str) -> Result<Rc<Source>> {
+        if let Some(known) = self.files.get(&canonical(path)) {
+            return Ok(Rc::clone(known));
+        }
+        let name = path.display().to_string();
+        let text = read(path)?;
+        let source = if !text.starts_with("$ANSIBLE_VAULT") {
+            let variables = parse_variables(&name, &text)?;
+            self.source(name, owner, &variables, Storage::Plain)?
+        } else if let Some(plain) = self.vaults.decrypt(path, &text)? {
+            self.source(name, owner, &parse_decrypted(path, &plain)?, Storage::VaultFile)?
+        } else {
+            Source { name, is_locked: true, ..Source::default() }
+        };
+        Ok(Rc::clone(self.files.entry(canonical(path)).or_insert(Rc::new(source))))
+    }
+
+    fn source(&mut self, name: String, owner: &str, variables: &Variables, storage: Storage) -> Result<Source> {
+        let mut source = Source { name, ..Source::default() };
+        for (variable, value) in variables {
+            if is_login(variable) {
+                self.note(format!("{}: {variable} is a password of Ansible's own, and is left out", source.name));
+                continue;
+            }
+            if BUILT_IN.contains(&variable.as_str()) {
+                self.note(format!(
+                    "{}: templates have a built-in {variable}; write vars.{variable} for yours",
+                    source.name
+                ));
+            }
+            let value = map_leaves(value, &format!("{owner}.{variable}"), &mut |path, leaf| match self.classify(
+                &source.name,
+                leaf,
+                storage,
+            )? {
+                Leaf::Public(value) => Ok::<_, Box<Finding>>(value),
+                Leaf::Secret { value, is_json } => {
+                    let (secret, reference) = self.vaults.add(path, value, is_json);
+                    source.secrets.entry(variable.clone()).or_default().push(secret);
+                    Ok(reference)
+                }
+                Leaf::Refused { value, reason } => {
+                    self.note(format!("{}: {variable} {reason}; a template that uses it is refused", source.name));
+                    Ok(value)
+                }
+            })?;
+            source.variables.insert(variable.clone(), value);
+        }
+        Ok(source)
+    }
+
+    fn classify(&self, file: &str, leaf: &Value, storage: Storage) -> Result<Leaf> {
+        if let Some(vault) = leaf.downcast_object_ref::<Vault>() {
+            return Ok(match self.vaults.decrypt(Path::new(file), vault.ciphertext())? {
+                Some(value) => Leaf::text(value),
+                None => Leaf::Refused { value: leaf.clone(), reason: "has a vault value, which is not decrypted" },
+            });
+        }
+        if storage == Storage::Plain || leaf.is_none() || template_text(leaf).is_some_and(is_alias) {
+            return Ok(Leaf::Public(leaf.clone()));
+        }
+        Ok(match leaf.kind() {
+            ValueKind::String => Leaf::text(leaf.to_string().into_bytes()),
+            ValueKind::Bool | ValueKind::Number => {
+                Leaf::Secret { value: serde_json::json!(leaf).to_string().into_bytes(), is_json: true }
+            }
+            _ => Leaf::Refused {
+                value: read_value(file, "!vault not imported")?,
+                reason: "has a template or a date, which cannot be a secret",
+            },
+        })
+    }
+}
+
+/// What becomes of a part of a value.
+enum Leaf {
+    Public(Value),
+    Secret {
+        value: Vec<u8>,
+        is_json: bool,
+    },
+    /// The value refuses every use.
+    Refused {
+        value: Value,
+        reason: &'static str,
+    },
+}
+
+impl Leaf {
+    /// No secret is empty.
+    fn text(value: Vec<u8>) -> Self {
+        if value.is_empty() { Self::Public("".into()) } else { Self::Secret { value, is_json: false } }
+    }
+}
+
+/// Whether a template is only the name of another variable.
+fn is_alias(text: &str) -> bool {
+    let name = text.strip_prefix("{{").and_then(|rest| rest.strip_suffix("}}")).unwrap_or_default().trim();
+    name.starts_with(char::is_alphabetic) && name.chars().all(|c| c.is_alphanumeric() || c == '_')
+}
+
+/// The error has no reason, which might quote a value.
+fn parse_decrypted(path: &Path, plain: &[u8]) -> Result<Variables> {
+    let text = std::str::from_utf8(plain).map_err(|_| refused(path, "the decrypted file is not UTF-8 text"))?;
+    parse_variables("", text).map_err(|finding| {
+        refused(path, format!("line {} of the decrypted file is not valid in a file of variables", finding.line))
+    })
+}

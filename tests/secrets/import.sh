@@ -1,0 +1,45 @@
+# An import from Ansible with vaults, into a repository that has the first edition of the rules.
+PATH=$HERE/../../target/tools/python/bin:$PATH
+export LC_ALL=C.UTF-8
+node web --node web
+node db --node db
+join_group db data
+
+# The correction waits for its commit, and `doctor` names the file.
+put .templates.toml 'rules = "ansible"'
+put web/vars.yml $'open: >\n  {{ 1 == 2 }}'
+put web/app/open.j2 "{{ 'yes' if open else 'no' }}" --wait
+has web/app/open yes
+prints "edition = 2 in .templates.toml of default would correct web/app/open.j2$" eccfg doctor
+
+mkdir -p old/{group_vars/data,host_vars,roles/app/defaults}
+echo 'open sesame' >password
+vault() { ansible-vault "$1" --vault-password-file password "${@:2}" </dev/null 2>/dev/null; }
+printf 'n1\nweb\n[data]\ndb\nspare\n' >old/hosts
+echo 'password: changeme' >old/roles/app/defaults/main.yml
+printf 'password: first-Qx81mZt\nlogin: {pin: 73914628, keys: [second-Lp40cWe]}\n' >old/group_vars/data/vault.yml
+vault encrypt old/group_vars/data/vault.yml
+vault encrypt_string --name password third-Hd27nRb >old/host_vars/spare.yml
+
+eccfg bootstrap --clustername default --wc wc
+cp wc/web/vars.yml old/host_vars/web.yml
+import() { eccfg import --force --wc wc --ansible old "$@"; }
+refuses "would then be wrong: password" import
+echo other >wrong
+refuses "vault.yml: ansible-vault cannot decrypt" import --vault-password-file wrong --vault-service app
+refuses "need a service" import --vault-password-file password
+says "Differences from ansible-inventory: 0" import --vault-password-file password --vault-service app --verify
+grep -qx 'nodes = \["db"\]' wc/.secrets/data.password.ref.toml
+grep -qx 'nodes = \["db", "spare"\]' wc/.secrets/data.login.keys.0.ref.toml
+grep -qx 'nodes = \["spare"\]' wc/.secrets/spare.password.ref.toml
+
+echo '{{ password }} {{ login | default({}) | to_json }}' >wc/default/app/login.j2
+eccfg commit --wc wc --add-all -m 'Import'
+eventually has db/app/login 'first-Qx81mZt {"pin": 73914628, "keys": ["second-Lp40cWe"]}'
+eventually has web/app/login 'changeme {}'
+has web/app/open no
+for value in first-Qx81mZt 73914628 second-Lp40cWe third-Hd27nRb; do nowhere $value "^$W/db/"; done
+! prints "would correct" eccfg doctor || false
+
+# A role's variable is a way to a secret like any other, so the grant holds for it.
+refuses "not granted to this node" put web/vars.yml $'open: no\n.roles: {app: {vars: {password: "{{ secret(\'data.password\') }}"}}}'
