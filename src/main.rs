@@ -28,7 +28,11 @@ pub(crate) const PROGRAMS: &[Program] = &[
     Program { name: "ecconfigd", main: ecconfigd::main, command: ecconfigd::cli::command },
     Program { name: "eccfg", main: eccfg::main, command: eccfg::cli::command },
     Program { name: "duravip", main: duravip::main, command: duravip::command },
-    Program { name: "logd", main: logd::main, command: logd::cli::command },
+    Program {
+        name: "logd",
+        main: |args| logd::main(args, || Box::pin(eccfg::stored_login())),
+        command: logd::cli::command,
+    },
     Program { name: "cidr", main: cidr::main, command: cidr::command },
     Program { name: "jlogctl", main: logd::jlogctl, command: logd::jlogctl::command },
 ];

@@ -1,7 +1,7 @@
 //! Lines of 200 bytes from a service on a node to a file on a manager: logd beside rsyslog, which uses RELP
 //! and a disk-assisted queue.
 //!
-//!     cargo bench -p eccluster --bench logd [-- LINES | idle]
+//!     cargo bench -p eccluster --bench logd [-- LINES | idle | files]
 //!
 //! `$RSYSLOGD` and `$RSYSLOG_MODULES` replace the installed rsyslog.
 //!
@@ -10,12 +10,14 @@
 //! fsync at both ends. rsyslog runs as it is usually configured, and again with every queue file and output
 //! synced. At the end either process of both is killed under load, and missing lines are counted.
 //!
-//! `idle` measures only the CPU time of a node that follows 400 files without new lines.
+//! `idle` measures only the CPU time of a node that follows 400 files without new lines. `files` compares reading
+//! 1,000 files with reading 9,000.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod idle;
 mod logd;
 mod loss;
+mod many_files;
 mod rsyslog;
 
 use std::path::Path;
@@ -118,6 +120,9 @@ impl Outcome {
 fn main() {
     if std::env::args().any(|argument| argument == "idle") {
         return idle();
+    }
+    if std::env::args().any(|argument| argument == "files") {
+        return many_files::compare();
     }
     let lines = std::env::args().skip(1).find_map(|argument| argument.parse().ok()).unwrap_or(1_000_000);
     // They take turns, so that other load on the machine affects both.

@@ -65,6 +65,11 @@ impl FinishedWindows {
         self.freed.notify_waiters();
     }
 
+    /// The number of windows that the writer has not taken.
+    pub fn count(&self) -> usize {
+        locked(&self.state).waiting.len()
+    }
+
     pub fn is_closed(&self) -> bool {
         locked(&self.state).is_closed
     }

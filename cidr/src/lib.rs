@@ -12,7 +12,7 @@
 //! * `finished`: the queue between the counters and the outbox.
 //! * `lines/`: events and times in the lines of logs. `alarms/`: thresholds and the list of blocks, a state machine.
 //!   `firewall/`: that list in nftables.
-//! * `positions`: how far logs are counted. `mounts`: what is not mounted.
+//! * `positions`: how far logs are counted.
 //! * `service/`: the shared state and every operation of the daemon. `daemon/http/`, `daemon/control` and
 //!   `daemon/inputs` only translate.
 //! * `service/saved`: recent counts and alarms over a restart. `service/store_dir`: where a server stores
@@ -34,7 +34,6 @@ mod firewall;
 mod lines;
 mod log_reports;
 mod metrics;
-mod mounts;
 mod networks;
 mod outbox;
 mod peers;

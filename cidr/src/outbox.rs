@@ -8,9 +8,10 @@
 //! counts: after a crash, a line is neither lost nor counted twice.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use logd_journal::{Batch, Durability, Event, Item, Journal, JournalError, Options, Reader};
+use cluster_api::sync::locked;
+use logd_journal::{Batch, Durability, Event, Item, Journal, JournalError, Options, Reader, Reserve};
 use tokio::sync::watch;
 
 use crate::delivery::{Delivery, MAX_DELIVERY_BYTES, SeriesWindow};
@@ -32,6 +33,7 @@ pub struct Outbox {
     journal: Arc<Journal>,
     /// The end of the journal, for the senders.
     end: watch::Sender<u64>,
+    reserve: Mutex<Reserve>,
 }
 
 impl Outbox {
@@ -46,7 +48,7 @@ impl Outbox {
             ..Options::default()
         };
         let journal = Arc::new(Journal::open(dir, options)?);
-        Ok(Self { end: watch::Sender::new(journal.synced()), journal })
+        Ok(Self { end: watch::Sender::new(journal.synced()), journal, reserve: Mutex::default() })
     }
 
     /// Encodes windows and the positions in logs that belong to them. Usually this is one batch, which is
@@ -72,6 +74,11 @@ impl Outbox {
             batches.push(batch);
         }
         Ok(batches)
+    }
+
+    /// Fails while a batch would take the reserve of the disk.
+    pub fn admit(&self, batch: &Batch) -> Result<(), JournalError> {
+        locked(&self.reserve).admit(&self.journal, batch.size_bytes() as u64)
     }
 
     /// Appends a batch. It is durable when this returns, and can be appended again after an error. Blocks on

@@ -60,6 +60,21 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     ExitCode::from(run(args.into_iter().skip(1), environment, &mut ui))
 }
 
+/// Returns a client with the user's stored login, for the other programs of this binary. It never prompts.
+pub async fn stored_login() -> Result<cluster_daemon::client::ApiClient, cluster_daemon::command_line::Failure> {
+    let environment = Environment::from_process();
+    let mut ui = Ui::from_process(&environment);
+    let mut cx = context::Context::new(environment, options::CommonOptions::default(), &mut ui);
+    let connected = match cx.working_copy_if_any() {
+        Ok(wc) => cx.connect(wc.as_ref(), connect::Access::StoredLogin).await,
+        Err(error) => Err(error),
+    };
+    connected.map(|client| client.api().clone()).map_err(|error| {
+        let error::Diagnostic { status, message, hint, .. } = error::diagnose(&error);
+        cluster_daemon::command_line::Failure { status, message, hint }
+    })
+}
+
 /// Runs one command and returns its exit status; `args` are without the program's name. The command sees
 /// nothing of the process but what it is passed, so that tests can call it, too.
 pub fn run(args: impl IntoIterator<Item = OsString>, environment: Environment, ui: &mut Ui) -> u8 {

@@ -7,7 +7,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use cluster_daemon::command_line::{self, Failure};
 use cluster_daemon::telemetry::{self, TelemetryOptions};
 
-use crate::commands::{check_mount, consume, grep, logs, read, send, subscriber, trace};
+use crate::commands::{Login, accept_loss, check_mount, consume, grep, logs, read, send, subscriber, trace};
 use crate::daemon::Run;
 
 /// Durable logs: journals on every node, aggregated files on managers.
@@ -42,6 +42,7 @@ enum Command {
     #[command(subcommand)]
     Subscriber(subscriber::Subscriber),
     CheckMount(check_mount::CheckMount),
+    AcceptLoss(accept_loss::AcceptLoss),
     /// Print the daemon's metrics in the Prometheus format
     Metrics,
 }
@@ -52,11 +53,11 @@ pub fn command() -> clap::Command {
 }
 
 /// Runs `logd` as a program; `args` start with its name.
-pub fn main(args: Vec<OsString>) -> ExitCode {
-    command_line::main(read::expand_short_tail(args), dispatch)
+pub fn main(args: Vec<OsString>, login: Login) -> ExitCode {
+    command_line::main(read::expand_short_tail(args), |cli| dispatch(cli, login))
 }
 
-fn dispatch(cli: Cli) -> Result<(), Failure> {
+fn dispatch(cli: Cli, login: Login) -> Result<(), Failure> {
     if let Command::CheckMount(command) = cli.command {
         // Must run before threads are started or logging is set up, because it runs this program again.
         return command.run(cli.json);
@@ -80,6 +81,12 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
             builder.worker_threads(std::thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, 8)));
             builder
         }
+        // A search blocks its thread, also while it asks a server.
+        Command::Cat(_) | Command::Grep(_) | Command::Trace(_) => {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            builder.worker_threads(1);
+            builder
+        }
         _ => tokio::runtime::Builder::new_current_thread(),
     };
     let runtime = builder.enable_all().build();
@@ -89,12 +96,13 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Run(run) => runtime.block_on(run.run()).map_err(|error| Failure::of(&error)),
         Command::Send(command) => runtime.block_on(command.run()),
         Command::Logs(command) => runtime.block_on(command.run(json)),
-        Command::Cat(command) => runtime.block_on(command.run(json)),
+        Command::Cat(command) => runtime.block_on(command.run(json, login)),
         Command::Tail(command) => runtime.block_on(command.run(json)),
-        Command::Grep(command) => runtime.block_on(command.run(json)),
-        Command::Trace(command) => runtime.block_on(command.run(json)),
+        Command::Grep(command) => runtime.block_on(command.run(json, login)),
+        Command::Trace(command) => runtime.block_on(command.run(json, login)),
         Command::Read(command) => runtime.block_on(command.run(json)),
         Command::Subscriber(command) => runtime.block_on(command.run(json)),
+        Command::AcceptLoss(command) => runtime.block_on(command.run(json)),
         Command::Metrics => runtime.block_on(logs::metrics()),
         Command::CheckMount(_) => Ok(()),
     };

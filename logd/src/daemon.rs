@@ -14,15 +14,17 @@ use clap::Args;
 use cluster_api::sync::blocking;
 use cluster_daemon::client::accounts::Accounts;
 use cluster_daemon::control::{ControlError, Server as ControlServer, ServerOptions};
+use cluster_daemon::os::data_owner::{self, OtherOwner};
 use cluster_daemon::os::files::FileError;
-use cluster_daemon::os::service_manager;
 use cluster_daemon::os::shutdown::Shutdown;
+use cluster_daemon::os::{fstab, service_manager};
 use cluster_daemon::subscription::{Daemon, DaemonError, DaemonOptions, Snapshot, Wanted};
 use cluster_documents::ConfError;
 use cluster_documents::schema::cluster::Cluster;
 use cluster_documents::schema::logd::{Input, Log, Logd};
 use logd_journal::JournalError;
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::messages::PROGRAM;
@@ -32,7 +34,7 @@ use crate::input::Context;
 use crate::manager::writer::WriterError;
 use crate::manager::{Home, Manager};
 use crate::mount;
-use crate::node::Logs;
+use crate::node::{JOURNALS, Logs};
 use crate::notes::CONFIGURATION;
 use crate::path::{Names, as_glob};
 use crate::server::Server;
@@ -44,6 +46,8 @@ use crate::wire::Credentials;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a shutdown, which includes the last syncs on a busy disk.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The delay before a configuration is tried again that was refused because of the disk.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Run the log daemon of a node until it is stopped.
 ///
@@ -81,7 +85,9 @@ pub enum RunError {
     #[error("cannot listen on {address}")]
     Listen { address: SocketAddr, source: std::io::Error },
     #[error(transparent)]
-    PortFile(#[from] FileError),
+    File(#[from] FileError),
+    #[error(transparent)]
+    Owner(#[from] OtherOwner),
     #[error("cannot wait for signals")]
     Signals(#[source] std::io::Error),
     /// A journal or the manager's files cannot be written any more. The cause was logged.
@@ -109,6 +115,8 @@ struct Running {
     manager: Option<Manager>,
     sinks: Sinks,
     sink_context: sink::Context,
+    /// When the configuration is read again.
+    retry_at: Option<Instant>,
 }
 
 impl Run {
@@ -117,6 +125,8 @@ impl Run {
         let shutdown = Shutdown::on_signals().map_err(RunError::Signals)?;
         let wanted = Wanted::documents(["logd.toml", "cluster.toml"]);
         let mut daemon = self.daemon.open(PROGRAM, wanted, &shutdown).await?;
+        data_owner::claim(&daemon.data, &daemon.node)?;
+        fstab::refuse_unmounted(&daemon.data.join(JOURNALS))?;
         let data = daemon.data.clone();
         match blocking(move || mount::check(&data)).await {
             // Managers must be able to read the journals, or the disk would stay full.
@@ -167,7 +177,8 @@ impl Run {
             secrets: self.sinks.clone(),
         };
         let sinks = Sinks::default();
-        let mut running = Running { logs, subscriptions, control, home, manager: None, sinks, sink_context };
+        let mut running =
+            Running { logs, subscriptions, control, home, manager: None, sinks, sink_context, retry_at: None };
         let ended = CancellationToken::new();
         let socket = ControlServer::bind(&ServerOptions::new(PROGRAM, &daemon.node))?;
         let commands = daemon.subscription.add_commands(running.control.router(), &shutdown);
@@ -241,6 +252,7 @@ impl Running {
         failed: &CancellationToken,
     ) -> Result<(), RunError> {
         loop {
+            let retry = tokio::time::sleep_until(self.retry_at.unwrap_or_else(Instant::now));
             tokio::select! {
                 biased;
                 reason = shutdown.requested() => {
@@ -248,6 +260,10 @@ impl Running {
                     return Ok(());
                 }
                 () = failed.cancelled() => return Err(RunError::Failed),
+                () = retry, if self.retry_at.is_some() => {
+                    self.retry_at = None;
+                    shutdown.reload();
+                }
                 next = daemon.subscription.next() => match next {
                     Some(snapshot) => self.take(snapshot).await,
                     None => return Ok(()),
@@ -263,6 +279,9 @@ impl Running {
                 snapshot.applied().await;
             }
             Err(error) => {
+                if matches!(error, ApplyError::Journal(_) | ApplyError::Writer(_)) {
+                    self.retry_at = Some(Instant::now() + RETRY_DELAY);
+                }
                 let message = cluster_api::error::Chain(&error).to_string();
                 self.control.notes().set(CONFIGURATION, &format!("the configuration is refused: {message}"));
                 snapshot.refused(message).await;
@@ -279,9 +298,12 @@ impl Running {
             (None, Some(settings)) => Some(Manager::start(&self.home, &logd, settings, &cluster)?),
             _ => None,
         };
-        // Sinks read the logs of this configuration, so the logs come first.
-        self.logs.configure(&without_own_files(&logd, &self.sink_context.names)).await?;
-        Sinks::subscribe(&logd.sinks, &self.logs)?;
+        if let Err(error) = self.configure_logs(&logd).await {
+            if let Some(manager) = started {
+                manager.stop().await;
+            }
+            return Err(error.into());
+        }
         self.sinks.configure(&logd.sinks, &self.logs, &self.sink_context);
         self.subscriptions.configure(&logd, self.sinks.metrics());
         match settings {
@@ -302,11 +324,18 @@ impl Running {
             applied: true,
             manager: self.manager.as_ref().map(|manager| manager.metrics().clone()),
             sources: self.manager.as_ref().map(Manager::sources),
+            writer: self.manager.as_ref().map(Manager::writer),
             sinks: self.sinks.metrics(),
             logd,
             cluster,
         });
         Ok(())
+    }
+
+    /// Sinks read the logs of this configuration, so the logs come first.
+    async fn configure_logs(&self, logd: &Logd) -> Result<(), JournalError> {
+        self.logs.configure(&without_own_files(logd, &self.sink_context.names)).await?;
+        Sinks::subscribe(&logd.sinks, &self.logs)
     }
 
     async fn stop(&mut self) {

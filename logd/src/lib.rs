@@ -43,6 +43,7 @@ mod memory;
 pub mod mount;
 pub mod node;
 pub mod notes;
+mod origin;
 pub mod path;
 pub mod read;
 pub mod server;
@@ -58,6 +59,6 @@ pub fn jlogctl(args: Vec<std::ffi::OsString>) -> std::process::ExitCode {
 }
 
 /// Runs `logd` as a program; `args` start with its name.
-pub fn main(args: Vec<std::ffi::OsString>) -> std::process::ExitCode {
-    cli::main(args)
+pub fn main(args: Vec<std::ffi::OsString>, login: commands::Login) -> std::process::ExitCode {
+    cli::main(args, login)
 }

@@ -116,6 +116,44 @@ fn own_table_drops_only_new_connections_of_offenders() {
 
 #[test]
 #[ignore = "system tier"]
+fn open_and_forwarded_connections_are_dropped_on_request() {
+    needs(&[Root, Tool("nft")]);
+    in_own_network(|| {
+        let top = tempfile::tempdir().unwrap();
+        let settings =
+            "[blocked]\nfirewall = true\ndrop_open = true\ndrop_forwarded = true\nports = [25, 2027, 8080]\n";
+        let conf = write_conf(&top, &[("default/cidr.toml", settings)]);
+        let offender = Client::new(1, "198.51.100.7");
+        let container = Client::new(2, "172.17.0.2");
+        ip(&format!("-n {} route add default via {}", container.0, Client::SERVER));
+        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+        let publish = "type nat hook prerouting priority -100; tcp dport 8080 dnat to 172.17.0.2:80;";
+        nft(&format!("table ip containers {{ chain publish {{ {publish} }}; }}"));
+        let _service = within(&container.0, || TcpListener::bind("0.0.0.0:80").unwrap());
+        let ports = [25, 2027];
+        let listeners = ports.map(|port| TcpListener::bind(("0.0.0.0", port)).unwrap());
+        let node = Node::start(top.path(), &conf, "n1");
+        wait_for_rules("the table exists", |rules| rules.contains("@blocked_v4"));
+        offender.wait_until_it_reaches(8080);
+        let mut clients = ports.map(|port| offender.wait_until_it_reaches(port));
+        let [mut closed, mut exempt] = listeners.each_ref().map(|listener| listener.accept().unwrap().0);
+
+        ok(&mut node.cidr(&["block", "198.51.100.7"]));
+        wait_for_rules("the address is blocked", |rules| rules.contains("198.51.100.7 timeout"));
+        clients.iter_mut().for_each(|client| client.write_all(b"x").unwrap());
+        exempt.read_exact(&mut [0]).unwrap();
+        assert!(offender.connect(8080).is_none());
+        closed.set_nonblocking(true).unwrap();
+        assert_eq!(closed.read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+
+        write(&conf, "default/cidr.toml", "[blocked]\nfirewall = true\n");
+        offender.wait_until_it_reaches(8080);
+        assert_eq!(node.finding("firewall"), None);
+    });
+}
+
+#[test]
+#[ignore = "system tier"]
 fn users_sets_are_filled_however_declared() {
     needs(&[Root, Tool("nft")]);
     in_own_network(|| {

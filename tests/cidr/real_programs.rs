@@ -103,8 +103,8 @@ fn ready_patterns_fit_files_and_journald() {
     let expected = [
         ("sshd", "auth", 4),
         ("sshd", "system", 4),
-        ("postfix", "mail", 4),
-        ("postfix", "system", 4),
+        ("postfix", "mail", 3),
+        ("postfix", "system", 3),
         ("dovecot", "mail", 1),
         ("dovecot", "system", 1),
         ("nginx", "errors", 2),
@@ -124,5 +124,5 @@ fn ready_patterns_fit_files_and_journald() {
 fn ready_patterns_fit_exim() {
     let logd = "[log.main]\ninput = \"file:/var/log/exim4/mainlog\"";
     let clients = "smtp_login $at 'x) [192.0.2.9]: 535 Incorrect authentication data'; smtp_relay $at";
-    count_failures(&["exim4-daemon-light", "netcat-openbsd"], logd, &[("exim", "main", 3)], clients);
+    count_failures(&["exim4-daemon-light", "netcat-openbsd"], logd, &[("exim", "main", 2)], clients);
 }

@@ -54,6 +54,21 @@ fn counts_follow_a_new_directory() {
 }
 
 #[test]
+#[ignore = "system tier"]
+fn daemon_that_starts_on_a_full_disk_blocks() {
+    let top = tempfile::tempdir().unwrap();
+    let conf = write_conf(&top, &[("default/cidr.toml", &format!("{SETTINGS}[series.spam]\nalarm.count = 5\n"))]);
+    let disk = lab::Tmpfs::mount(&top.path().join("n1/data"), 16 << 20);
+    disk.fill();
+    let node = Node::start(top.path(), &conf, "n1");
+    node.add("spam 203.0.113.7 5\n");
+    node.wait_for_blocks(&["203.0.113.7/32"]);
+    disk.free();
+    let stored = || node.query("show count for 203.0.113.7 in spam");
+    eventually("the counts are stored", || stored().trim().ends_with(" 5").then_some(()));
+}
+
+#[test]
 fn unmounted_store_is_awaited_not_replaced() {
     let top = tempfile::tempdir().unwrap();
     let (san, elsewhere) = (top.path().join("san"), top.path().join("elsewhere"));

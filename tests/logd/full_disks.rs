@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use lab::logs::{Client, Lab, check_exactly_once, text};
-use lab::{Tmpfs, eventually};
+use lab::{Tmpfs, eventually, fails, ok};
 
 /// Both continue without a restart once there is free space.
 #[test]
@@ -58,4 +59,62 @@ fn full_disks_lose_and_repeat_no_line() {
     eventually("every line", || (lab.lines("mainlog").len() >= 40_000).then_some(()));
     ["n1", "m1"].iter().for_each(|node| lab.wait_for_symptoms(node, &[]));
     check_exactly_once(&lab.lines("mainlog"), &BTreeMap::from([("one".into(), 40_000)]));
+}
+
+const DISK_BYTES: u64 = 16 << 20;
+const RESERVE_BYTES: u64 = 4 << 20;
+
+/// `logd send` on `n1`, with so many MiB of lines that hardly compress.
+fn send(lab: &Lab, log: &str, mib: usize) -> Command {
+    let path = lab.path(&format!("lines-{mib}"));
+    let script = format!("head -c {} /dev/urandom | base64 -w 1000 > {}", (mib << 20) / 4 * 3, path.display());
+    ok(Command::new("sh").args(["-ec", &script]));
+    let mut send = lab.command("n1");
+    send.args(["send", log]).stdin(fs::File::open(path).unwrap());
+    send
+}
+
+fn free_bytes(lab: &Lab, dir: &str) -> u64 {
+    let disk = nix::sys::statvfs::statvfs(&lab.path(dir)).unwrap();
+    disk.blocks_available() * disk.fragment_size()
+}
+
+#[test]
+#[ignore = "system tier"]
+fn programs_are_refused_or_wait_at_the_reserve() {
+    let conf = "[log.mail]\n[log.audit]\nat_limit = \"block\"\n[managers.m1]\nlogfile = \"{out}/%{l}\"\n";
+    let mut lab = Lab::new(&["n1", "m1"], conf);
+    let _disk = Tmpfs::mount(&lab.path("n1/data"), DISK_BYTES);
+    lab.start("n1");
+    assert!(fails(&mut send(&lab, "mail", 20)).contains("lines were refused, because the disk is full"));
+    let mut waiting = send(&lab, "audit", 2).spawn().unwrap();
+    lab.wait_for_symptoms("n1", &[("log-disk-full", "audit"), ("log-disk-full", "mail"), ("log-loses-lines", "mail")]);
+    assert!(free_bytes(&lab, "n1/data") > RESERVE_BYTES / 2);
+
+    lab.start("m1");
+    assert!(waiting.wait().unwrap().success());
+    eventually("the manager has all lines", || (lab.lag("n1", "master") == 0).then_some(()));
+    let sent = |name: &str| fs::read_to_string(lab.path(name)).unwrap().lines().count() as u64;
+    let refused = lab.metric("n1", "logd_refused_lines_total{log=\"mail\"}").unwrap();
+    assert_eq!(lab.lines("mail").len() as u64 + refused, sent("lines-20"));
+    assert_eq!(lab.lines("audit").len() as u64, sent("lines-2"));
+}
+
+#[test]
+#[ignore = "system tier"]
+fn flooded_log_does_not_stop_the_others() {
+    let mut lab = Lab::new(&["n1", "m1"], "[log.flood]\n[log.mail]\n[managers.m1]\nlogfile = \"{out}/%{l}\"\n");
+    let _disk = Tmpfs::mount(&lab.path("out"), DISK_BYTES);
+    lab.start("n1");
+    lab.start("m1");
+    ok(&mut send(&lab, "flood", 20));
+    let has_note = || text(&lab.run("m1", &["cat", "mail"])).contains("lines may be missing: the disk is full");
+    eventually("searches name the full disk", || has_note().then_some(()));
+    Client::new(lab.socket("n1", "mail"), "one").send_until(10);
+    eventually("the quiet log arrives", || (lab.lines("mail").len() == 10).then_some(()));
+    assert!(free_bytes(&lab, "out") > RESERVE_BYTES / 2);
+
+    // The manager has this file open.
+    fs::remove_file(lab.path("out/flood")).unwrap();
+    eventually("the rest arrives", || (lab.lag("n1", "master") == 0).then_some(()));
 }

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use lab::Need::{File, Root};
 use lab::logs::{Lab, check_exactly_once};
-use lab::{Program, eventually, faketime, needs};
+use lab::{Program, eventually, faketime, needs, ok};
 
 const JOURNALD: &str = "/usr/lib/systemd/systemd-journald";
 
@@ -130,6 +130,36 @@ impl JournalFiles {
 
 fn numbered(from: u64, to: u64) -> Vec<String> {
     (from..=to).map(|number| format!("MESSAGE=entry {number}")).collect()
+}
+
+#[test]
+#[ignore = "system tier"]
+fn entries_removed_unread_are_a_finding() {
+    let conf = "[log.system]\ninput = \"journald\"\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";
+    let mut lab = Lab::new(&["n1"], conf);
+    let (journald, root) = start_journald(&lab);
+    let path = format!("{}:{}", lab.path("bin").display(), std::env::var("PATH").unwrap_or_default());
+    let wrapper = lab.path("bin/journalctl");
+    let journalctl = |option: &str| ok(Command::new(&wrapper).arg(option));
+    let socket = UnixDatagram::unbound().unwrap();
+    let log = |text: &str| {
+        socket.send_to(format!("MESSAGE={text}\n").as_bytes(), root.join("run/systemd/journal/socket")).unwrap();
+        eventually("journald has the entry", || journalctl("--output=cat").contains(text).then_some(()));
+    };
+    log("first entry");
+    lab.start_with("n1", &[("PATH", &path)]);
+    eventually("the entry", || lab.lines("system").iter().any(|line| line.contains("first entry")).then_some(()));
+    lab.stop("n1");
+
+    log("lost entry");
+    lab::signal(journald.pid(), nix::sys::signal::Signal::SIGUSR2);
+    eventually("the entry is removed", || {
+        journalctl("--vacuum-size=1");
+        (!journalctl("--output=cat").contains("lost entry")).then_some(())
+    });
+    log("last entry");
+    lab.start_with("n1", &[("PATH", &path)]);
+    lab.wait_for_symptoms("n1", &[("log-loses-lines", "system")]);
 }
 
 #[test]

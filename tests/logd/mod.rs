@@ -2,6 +2,7 @@
 //! tests check that managers write every line exactly once.
 
 mod aggregated_files;
+mod archives;
 mod backlog_limit;
 mod certificates;
 mod check_mount;

@@ -31,6 +31,8 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
     let mail = |numbers: &[usize]| -> String {
         numbers.iter().map(|at| MAIL.split_inclusive('\n').nth(*at).unwrap()).collect()
     };
+    let ids = lab.path("ids");
+    fs::write(&ids, "4AA112\n9BB22\n").unwrap();
     for (line, expected) in [
         ("cat mail", MAIL.into()),
         ("grep 4AA11 mail", mail(&[0, 1, 2, 3])),
@@ -41,6 +43,11 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
         (r"grep -o \w\.example mail", "a.example\nb.example\n".into()),
         ("grep -C1 removed mail", mail(&[2, 3, 4])),
         ("grep -A1 a.example|removed mail", format!("{}--\n{}", mail(&[0, 1]), mail(&[3, 4]))),
+        ("grep -E -e removed -e b.example mail", mail(&[1, 3])),
+        ("grep -m2 4AA11 mail", mail(&[0, 1])),
+        ("grep -m1 -A1 status mail", mail(&[2, 3])),
+        ("grep -q removed mail", String::new()),
+        (&format!("grep -wF -f {} mail", ids.display()), mail(&[1, 2, 4])),
     ] {
         assert_eq!(run(line), expected, "{line}");
     }
@@ -49,6 +56,7 @@ fn play_searches(lab: &Lab, logd: impl Fn() -> Command) {
         let lines: String = traced.split_inclusive('\n').map(|line| line.split_once(" n1 ").unwrap().1).collect();
         assert_eq!(lines, mail(&[0, 2, 3, 4]), "{id}");
     }
+    assert_eq!(fails(logd().args(["grep", "-q", "7CC33", "mail"])), "");
     assert!(fails(logd().args(["trace", "mail", "7CC33"])).contains("no line of mail has 7CC33"));
     assert!(fails(logd().args(["grep", "x", "mail", "wbe"])).contains("there is no log wbe"));
     // More than a page, with few different times.
@@ -69,8 +77,8 @@ fn managers_search_their_files() {
 #[ignore = "system tier"]
 fn other_machines_search_with_a_login() {
     let (server, mut lab) = (Server::start(), Lab::new(&["n1"], ""));
-    let logd = format!("{LOGS}[managers.n1]\nlogfile = \"{}/%{{l}}/%{{n}}\"\n", lab.path("out").display());
-    server.commit("default", "Logs", &[("default/logd.toml", &logd)]).unwrap();
+    let conf = format!("{LOGS}[managers.n1]\nlogfile = \"{}/%{{l}}/%{{n}}\"\n", lab.path("out").display());
+    server.commit("default", "Logs", &[("default/logd.toml", &conf)]).unwrap();
     lab.subscribe("n1", &server.url(), &server.data().join("identity"));
     // The server passes commands to the programs of its own node.
     fs::create_dir_all(lab.path("n1")).unwrap();
@@ -82,13 +90,35 @@ fn other_machines_search_with_a_login() {
         logd.env("ECCFG_SERVER", server.url()).env("ECCFG_CA", server.ca()).arg("logd");
         logd
     };
-    play_searches(&lab, || {
+    let logged_in = || {
         let mut logd = logd();
         logd.env("ECCFG_USERNAME", "admin").env("ECCFG_PASSWORD_FILE", server.password_file());
         logd
-    });
+    };
+    play_searches(&lab, logged_in);
     let refused = fails(logd().args(["grep", "4AA11", "mail"]));
     assert!(refused.contains("login") && !refused.contains("postfix"), "{refused}");
+
+    // The first manager by name does not answer.
+    let silent = "[managers.a1]\nsubscriber = \"a1\"\nlogfile = \"/nonexistent/%{l}\"\n";
+    server.commit("default", "Two managers", &[("default/logd.toml", &format!("{conf}{silent}"))]).unwrap();
+    let found = eventually("the other manager is asked", || {
+        let found = text(&logged_in().args(["grep", "removed", "mail"]).output().unwrap());
+        found.contains("asking the next manager").then_some(found)
+    });
+    assert!(found.contains("4AA11: removed"), "{found}");
+}
+
+#[test]
+fn lines_are_selected_by_their_file() {
+    let conf = "[log.web]\ninput = \"file:{dir}/*.log\"\norigin = true\n[managers.n1]\nlogfile = \"{out}/%{l}\"\n";
+    let mut lab = Lab::new(&["n1"], conf);
+    fs::write(lab.path("shop.log"), "GET /cart\n").unwrap();
+    fs::write(lab.path("blog.log"), "GET /post\n").unwrap();
+    lab.start("n1");
+    lab.wait_committed("n1", 2);
+    let expected = format!("[origin@32473 file=\"{}\"] GET /cart\n", lab.path("shop.log").display());
+    assert_eq!(ok(lab.command("n1").args(["grep", "GET", "web", "--origin", "shop*"])), expected);
 }
 
 #[test]

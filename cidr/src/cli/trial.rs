@@ -184,6 +184,7 @@ struct Trial {
 
 impl Trial {
     fn line(&mut self, number: u64, line: &str) -> Option<Event> {
+        let line = &line[line.len() - cluster_api::daemons::logd::without_file_origin(line.as_bytes()).len()..];
         let mut matches = Vec::new();
         self.matcher.line(line, number, self.now, &mut matches);
         let found = matches.pop()?;

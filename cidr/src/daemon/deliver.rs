@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
 use cluster_daemon::client::Backoff;
-use logd_journal::JournalError;
+use logd_journal::{JournalError, Space};
 use tokio_util::sync::CancellationToken;
 
 use super::maintenance;
@@ -51,6 +51,8 @@ enum DeliverError {
 pub enum ReceiveError {
     #[error("{0}")]
     NoStore(String),
+    #[error("the disk of {} is full but for its reserve", .0.display())]
+    DiskFull(std::path::PathBuf),
     #[error("{node} delivers windows of version {version}, {server} knows 1: run the same cidr, or a newer one, here")]
     NewerVersion { node: String, version: u8, server: String },
     #[error(transparent)]
@@ -195,6 +197,11 @@ pub fn receive(service: &Service, node: &str, delivery: &Delivery, acknowledged:
     let store = service.require_store().map_err(|failure| ReceiveError::NoStore(failure.message))?;
     if let Some(version) = delivery.newer_version() {
         return Err(ReceiveError::NewerVersion { node: node.into(), version, server: service.node.clone() });
+    }
+    // The store may use a part of the reserve, because it frees the outbox, which may be on the same disk.
+    let space = Space::of(store.dir());
+    if !delivery.records.is_empty() && space.free_bytes < space.reserve_bytes / 2 {
+        return Err(ReceiveError::DiskFull(store.dir().into()));
     }
     coverage::check(&store, &origin_name(node, &delivery.journal), acknowledged, service.wall_clock())?;
     let merged = merge(&store, service.wall_clock(), node, delivery)?;

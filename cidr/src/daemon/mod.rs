@@ -27,8 +27,8 @@ use cluster_api::sync::blocking;
 use cluster_daemon::client::accounts::Accounts;
 use cluster_daemon::control::Server as ControlServer;
 use cluster_daemon::identity::ReloadingIdentity;
-use cluster_daemon::os::service_manager;
 use cluster_daemon::os::shutdown::{Drained, Shutdown};
+use cluster_daemon::os::{data_owner, service_manager};
 use cluster_daemon::subscription::{Daemon, DaemonOptions, Snapshot};
 use cluster_documents::schema::values::HostPort;
 use tokio::task::JoinHandle;
@@ -37,7 +37,8 @@ use tokio_util::sync::CancellationToken;
 use crate::metrics::Metrics;
 use crate::outbox::Outbox;
 use crate::peers::Peers;
-use crate::service::{ApplyError, QueryLimits, Service, findings, saved};
+use crate::service::store_dir::StoreDirError;
+use crate::service::{QueryLimits, Service, findings, saved};
 use crate::settings::{self, Settings, SettingsError};
 
 const PROGRAM: &str = "cidr";
@@ -86,7 +87,7 @@ enum ConfigureError {
     #[error(transparent)]
     Read(#[from] SettingsError),
     #[error(transparent)]
-    Apply(#[from] ApplyError),
+    Store(#[from] StoreDirError),
 }
 
 /// Runs the daemon until a signal stops it.
@@ -96,6 +97,7 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
     service_manager::limit_start(START_TIMEOUT);
     let Daemon { node, subcluster, data, identity, client, cluster_key, mut subscription, lock } =
         options.daemon.open(PROGRAM, settings::wanted()?, &shutdown).await?;
+    data_owner::claim(&data, &node)?;
     let identity = match (identity, &cluster_key) {
         (None, Some(key)) => {
             let subcluster = subcluster.as_deref().unwrap_or("default");

@@ -1,5 +1,5 @@
 //! Tries again what waits for a change outside of the daemon's configuration: a store whose file system is
-//! not mounted, and lists that a commit may have confirmed meanwhile.
+//! full or not mounted, and lists that a commit may have confirmed meanwhile.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub async fn run(service: Arc<Service>, conf: Option<PathBuf>, stop: Cancellatio
     while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         let (service, conf, stop) = (service.clone(), conf.clone(), stop.clone());
         let _ = blocking(move || {
-            service.retry_store(&|| stop.is_cancelled());
+            service.retry_storage(&|| stop.is_cancelled());
             // `git pull` writes the files first, then the index that confirms them.
             for (name, path, content) in service.settings().lists.rejected() {
                 if conf.as_deref().is_some_and(|conf| working_copy::is_committed(conf, path, content)) {

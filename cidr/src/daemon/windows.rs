@@ -6,7 +6,7 @@ use std::time::Duration;
 use cidr_engine::live::ClosedWindow;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
-use logd_journal::Batch;
+use logd_journal::{Batch, JournalError};
 use tokio_util::sync::CancellationToken;
 
 use crate::counters::FinishedWindow;
@@ -14,6 +14,7 @@ use crate::delivery::SeriesWindow;
 use crate::outbox::Outbox;
 use crate::positions::LogPositions;
 use crate::service::Service;
+use crate::service::findings::UNDELIVERED;
 
 /// How often the clock is read: a window ends up to this late, and a jump is detected within this time.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,6 +22,8 @@ const CLOCK_INTERVAL: Duration = Duration::from_millis(100);
 const SORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The disk may be full: the window stays in memory until there is free space.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The subject of the finding while windows cannot be written.
+const OUTBOX: &str = "the outbox";
 
 /// Ends windows on time, also without events.
 pub async fn end_on_time(service: Arc<Service>, stop: CancellationToken) {
@@ -75,16 +78,33 @@ pub fn write_finished(service: &Service, finished: Vec<FinishedWindow>, give_up:
 
 /// Returns false if the batch is lost.
 fn append(service: &Service, batch: &mut Batch, give_up: &CancellationToken) -> bool {
-    while let Err(error) = service.outbox.append(batch) {
+    while let Err(error) = try_append(service, batch) {
         if give_up.is_cancelled() {
             service.metrics.windows_lost.inc();
             tracing::error!(error = %Chain(&error), "windows were lost during shutdown");
             return false;
         }
-        tracing::error!(error = %Chain(&error), "windows cannot be written; retrying");
+        if !is_stalled(service) {
+            tracing::error!(error = %Chain(&error), "windows cannot be written; retrying");
+        }
+        service.problems.set(UNDELIVERED, OUTBOX, Some(format!("counts wait in memory: {}", Chain(&error))));
         std::thread::sleep(RETRY_DELAY);
     }
+    service.problems.set(UNDELIVERED, OUTBOX, None);
     true
+}
+
+fn try_append(service: &Service, batch: &mut Batch) -> Result<(), JournalError> {
+    // The last windows of a daemon that stops may use the reserve, because they cannot wait.
+    if !service.finished.is_closed() {
+        service.outbox.admit(batch)?;
+    }
+    service.outbox.append(batch)
+}
+
+/// True while the disk takes no windows.
+pub(super) fn is_stalled(service: &Service) -> bool {
+    service.problems.get(UNDELIVERED, OUTBOX).is_some()
 }
 
 /// The counts of the series that `as_logger` includes.

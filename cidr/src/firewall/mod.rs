@@ -4,12 +4,13 @@
 //! does not matter who removed something, or when.
 //!
 //! Invariants:
-//! * The own table drops only what begins a connection to this machine, and nothing to the cluster's ports.
+//! * The own table drops only packets of connections that an offender began, and nothing to the cluster's ports.
 //! * No set has a protected address.
 //! * In the user's table, only the two sets are touched, and their declaration stays as it is.
 
 mod kernel;
 mod ranges;
+mod rules;
 mod sets;
 
 use std::path::PathBuf;
@@ -27,8 +28,6 @@ use crate::settings::Settings;
 const TABLE: &str = Blocked::OWN_TABLE;
 /// In the data directory while the own table may exist. Without it, a daemon has no reason to ask the kernel.
 const MARK_FILE: &str = "firewall";
-/// The rules that [`rules`] makes.
-const RULE_COUNT: usize = 9;
 /// The delay before rules that `nft` has refused are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -47,7 +46,7 @@ pub struct Wanted {
 impl Wanted {
     pub fn configure(&mut self, settings: &Settings) {
         let blocked = &settings.cidr.blocked;
-        self.rules = blocked.firewall.then(|| rules(&blocked.ports, &settings.cluster_ports));
+        self.rules = blocked.firewall.then(|| rules::script(blocked, &settings.cluster_ports));
         self.users_table.clone_from(&blocked.nftables);
         let lists = settings.firewall_lists().filter(|_| blocked.firewall || blocked.nftables.is_some());
         self.listed = ranges::of_lists(lists, &settings.never).into();
@@ -63,36 +62,6 @@ impl Wanted {
             self.users_ranges = ranges::union(blocks().chain(self.listed.iter().copied()), &[]).into();
         }
     }
-}
-
-/// Makes the chains of the own table.
-fn rules(ports: &[u16], cluster_ports: &[u16]) -> String {
-    let list = |ports: &[u16]| ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-    // nft 0.9.0 knows neither `th dport` nor the names of priorities.
-    let closed = |protocol: &str| match ports {
-        [] => format!("meta l4proto {protocol}"),
-        _ => format!("{protocol} dport {{ {} }}", list(ports)),
-    };
-    let closed_tcp = closed("tcp");
-    let closed_udp = closed("udp");
-    let cluster_ports = list(cluster_ports);
-    // TCP by its flags: connection tracking takes a connection that is older than itself for a new one.
-    format!(
-        "add chain inet {TABLE} input {{ type filter hook input priority -5; policy accept; }}
-add chain inet {TABLE} offenders
-flush chain inet {TABLE} input
-flush chain inet {TABLE} offenders
-add rule inet {TABLE} input iifname \"lo\" accept
-add rule inet {TABLE} input tcp dport {{ {cluster_ports} }} accept
-add rule inet {TABLE} input udp dport {{ {cluster_ports} }} accept
-add rule inet {TABLE} input {closed_tcp} tcp flags & (syn | ack) == syn jump offenders
-add rule inet {TABLE} input {closed_udp} ct state new jump offenders
-add rule inet {TABLE} offenders ip saddr @blocked_v4 counter drop
-add rule inet {TABLE} offenders ip6 saddr @blocked_v6 counter drop
-add rule inet {TABLE} offenders ip saddr @listed_v4 counter drop
-add rule inet {TABLE} offenders ip6 saddr @listed_v6 counter drop
-"
-    )
 }
 
 /// What this daemon has put into the kernel. All methods block.
@@ -159,7 +128,7 @@ impl Firewall {
     fn declare(&mut self, rules: &str) -> Result<(), KernelError> {
         let handle = kernel::table(TABLE)?;
         let is_known = self.declared.as_ref().is_some_and(|known| known.0 == rules && known.1 == handle);
-        if is_known && kernel::rule_count(TABLE)? == RULE_COUNT {
+        if is_known && kernel::rule_count(TABLE)? == rules::count(rules) {
             return Ok(());
         }
         if !std::mem::replace(&mut self.may_have_table, true)

@@ -42,7 +42,10 @@ fn form(is_program: fn(&str) -> bool, pattern: &str) -> Form {
 pub fn forms(ready: Ready) -> Vec<Form> {
     match ready {
         Ready::Sshd => sshd(),
-        Ready::Postfix => [Ready::PostfixSasl, Ready::PostfixRejects, Ready::PostfixPostscreen].map(forms).concat(),
+        Ready::SshdKeys => [sshd(), vec![sshd_without_key()]].concat(),
+        Ready::Postfix => {
+            [forms(Ready::PostfixSasl), vec![postfix_refused_client()], forms(Ready::PostfixPostscreen)].concat()
+        }
         Ready::PostfixSasl => vec![form(
             |tag| is_postfix(tag, "/smtpd"),
             concat!(
@@ -74,6 +77,26 @@ fn sshd() -> Vec<Form> {
     ]
 }
 
+/// The end of a connection whose user exists and has not logged in. A refused key does not count: an agent offers all
+/// of its keys until one fits.
+fn sshd_without_key() -> Form {
+    let end = "(?:Connection (?:closed|reset) by|Disconnected from)";
+    form(is_sshd, &format!(r"{end} authenticating user .* IP port [0-9]+ \[preauth\]$"))
+}
+
+/// Rejections for what the client is or does: relaying, a blocklist, a wrong greeting. Honest servers deliver mail with
+/// wrong addresses all day.
+fn postfix_refused_client() -> Form {
+    form(
+        |tag| is_postfix(tag, "/smtpd"),
+        concat!(
+            r"[0-9A-Za-z]+: reject: [A-Z-]+ from [^ \[]+\[IP\](?::[0-9]+)?: ",
+            r"(?:5[0-9][0-9] 5\.7\.1|454 4\.7\.1|504 5\.5\.2) ",
+            r"(?P<harmless><.*>: (?:Recipient|Sender) address rejected)?"
+        ),
+    )
+}
+
 /// The tag may be a path, and may name a variant of the program, as in `sshd-session.pam`.
 fn is_sshd(tag: &str) -> bool {
     let name = tag.strip_prefix('/').and_then(|path| path.rsplit('/').next()).unwrap_or(tag);
@@ -96,12 +119,13 @@ fn dovecot() -> Vec<Form> {
 
 fn exim() -> Vec<Form> {
     let login = format!("[^ ]+ authenticator failed for (?:H=)?{EXIM_CLIENT}: 535 ");
-    let reject = format!("H={EXIM_CLIENT} (?:[A-Z]+=[^ <]* )*F=<[^ ]*> (?:A=[^ ]+ )?rejected RCPT <");
+    let sender = format!("H={EXIM_CLIENT} (?:[A-Z]+=[^ <]* )*F=<[^ ]*> (?:A=[^ ]+ )?");
+    let relay = format!("{sender}rejected RCPT <.*>: [Rr]elay not permitted");
     let both = |message: String| {
         let tagged = form(|tag| matches!(tag, "exim" | "exim4"), &format!("(?:{EXIM_TIME})?{message}"));
         [form(str::is_empty, &format!("{EXIM_TIME}{message}")), tagged]
     };
-    [both(login), both(reject)].concat()
+    [both(login), both(relay)].concat()
 }
 
 fn nginx() -> Vec<Form> {

@@ -116,12 +116,13 @@ fn ready_patterns_count_each_real_failure_once() {
     let (auth, mail) = (include_str!("samples/auth.txt"), include_str!("samples/mail.txt"));
     for (ready, tag, sample, failures) in [
         (Ready::Sshd, "-", auth, 5),
-        (Ready::Postfix, "-", mail, 4),
+        (Ready::SshdKeys, "-", auth, 7),
+        (Ready::Postfix, "-", mail, 3),
         (Ready::PostfixSasl, "-", mail, 1),
         (Ready::PostfixRejects, "-", mail, 2),
         (Ready::PostfixPostscreen, "-", mail, 1),
         (Ready::Dovecot, "-", mail, 2),
-        (Ready::Exim, "exim", include_str!("samples/exim.txt"), 4),
+        (Ready::Exim, "exim", include_str!("samples/exim.txt"), 3),
         (Ready::Nginx, "nginx", include_str!("samples/nginx-error.txt"), 2),
         (Ready::Nginx, "nginx", include_str!("samples/nginx-access.txt"), 2),
     ] {
@@ -132,6 +133,51 @@ fn ready_patterns_count_each_real_failure_once() {
             assert_eq!(events(&mut matcher(Some(ready), &[]), lines), expected, "{ready:?} through syslog");
         }
     }
+}
+
+#[test]
+fn ordinary_day_of_a_relay_counts_no_client() {
+    let reject = "postfix/smtpd[9]: NOQUEUE: reject: RCPT from out.example[192.0.2.25]:";
+    let exim = "exim[9]: H=out.example [192.0.2.25] F=<kim@example.net>";
+    let day = [
+        "postfix/postscreen[8]: PASS OLD [192.0.2.25]:40000".to_owned(),
+        "postfix/smtpd[9]: 4AA11: client=out.example[192.0.2.25]".to_owned(),
+        format!(
+            "{reject} 550 5.1.1 <left@example.org>: Recipient address rejected: User unknown in relay recipient table"
+        ),
+        format!("{reject} 550 5.1.6 <old@example.org>: Recipient address rejected: User has moved to new@example.org"),
+        format!("{reject} 550 5.1.1 <a@example.org>: Recipient address rejected: undeliverable address: host said"),
+        format!("{reject} 554 5.7.1 <list@example.org>: Recipient address rejected: Access denied"),
+        format!("{reject} 552 5.2.2 <full@example.org>: Recipient address rejected: Mailbox is full"),
+        format!("{reject} 450 4.2.0 <ann@example.org>: Recipient address rejected: Greylisted"),
+        format!("{reject} 550 5.1.8 <kim@typo.example>: Sender address rejected: Domain not found"),
+        format!("{reject} 554 5.7.1 <ads@example.net>: Sender address rejected: Access denied"),
+        "postfix/smtpd[9]: NOQUEUE: reject: MAIL from out.example[192.0.2.25]: 552 5.3.4 Message size exceeds"
+            .to_owned(),
+        "postfix/smtpd[9]: lost connection after DATA from out.example[192.0.2.25]".to_owned(),
+        "postfix/smtp[7]: 4AA11: to=<a@example.com>, relay=mx[192.0.2.26]:25, status=bounced (550 5.7.1 No)".to_owned(),
+        format!("{exim} rejected RCPT <left@example.org>: Unrouteable address"),
+        format!("{exim} rejected RCPT <ann@example.org>: Sender verify failed"),
+        format!("{exim} temporarily rejected RCPT <ann@example.org>: greylisted"),
+    ];
+    for ready in [Ready::Postfix, Ready::Exim] {
+        let lines = day.iter().cycle().take(5_000).map(|line| format!("2026-12-18T07:13:43Z mx {line}"));
+        assert_eq!(events(&mut matcher(Some(ready), &[]), lines), [], "{ready:?}");
+    }
+}
+
+#[test]
+fn keys_before_the_right_one_do_not_count() {
+    let lines = [
+        "Failed publickey for ann from 192.0.2.1 port 4 ssh2: RSA SHA256:a",
+        "Failed publickey for ann from 192.0.2.1 port 4 ssh2: ECDSA SHA256:b",
+        "Accepted publickey for ann from 192.0.2.1 port 4 ssh2: ED25519 SHA256:c",
+        "Disconnected from user ann 192.0.2.1 port 4",
+        "Connection closed by 192.0.2.1 port 5 [preauth]",
+        "Disconnected from authenticating user root 192.0.2.2 port 6 [preauth]",
+    ];
+    let lines = lines.map(|line| format!("Dec 18 07:13:43 h sshd[9]: {line}"));
+    assert_eq!(events(&mut matcher(Some(Ready::SshdKeys), &[]), lines), [("192.0.2.2".to_owned(), 1)]);
 }
 
 #[test]

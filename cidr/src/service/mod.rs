@@ -23,12 +23,11 @@ use cidr_engine::{Address, Block, Store, Timestamp};
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
 use cluster_daemon::control::Failure;
-use logd_journal::JournalError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use self::blocks::Published;
-use self::findings::Problems;
+use self::findings::{Problems, UNDELIVERED};
 use self::store_dir::StoreDirError;
 use crate::alarms::Alarms;
 use crate::clock::Clock;
@@ -44,6 +43,11 @@ use crate::settings::Settings;
 
 /// How long a request waits for the disk before its events are refused.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The subjects of findings about the store, and about servers that the outbox could not register. No node has such
+/// a name.
+const STORE: &str = "the store";
+const SERVERS: &str = "the servers";
 
 /// Limits of the queries.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -106,8 +110,6 @@ pub struct Service {
     settings: ArcSwap<Settings>,
     /// `None` unless this node is a CIDR server.
     store: ArcSwapOption<Store>,
-    /// Why a server has no store yet.
-    store_problem: Mutex<Option<String>>,
     /// Held while the store is opened or moved.
     opening: Mutex<()>,
 }
@@ -146,15 +148,6 @@ pub struct UnknownSeries {
     pub series: String,
     /// The series with the most similar name.
     pub nearest: Option<String>,
-}
-
-/// Why settings were not applied.
-#[derive(Debug, thiserror::Error)]
-pub enum ApplyError {
-    #[error(transparent)]
-    Store(#[from] StoreDirError),
-    #[error("cannot register the CIDR servers in the outbox")]
-    Outbox(#[from] JournalError),
 }
 
 /// Why events are not accepted now.
@@ -210,7 +203,6 @@ impl Service {
             durable_epochs: AtomicU64::new(0),
             settings: ArcSwap::from_pointee(Settings::none()),
             store: ArcSwapOption::empty(),
-            store_problem: Mutex::default(),
             opening: Mutex::default(),
         })
     }
@@ -243,14 +235,14 @@ impl Service {
         })
     }
 
-    /// Why this server has no store, if only its file system is missing.
+    /// Why this server has no store.
     pub fn store_problem(&self) -> Option<String> {
-        locked(&self.store_problem).clone()
+        self.problems.get(UNDELIVERED, STORE)
     }
 
     /// Applies settings. After an error the previous ones remain in use. Blocks on the disk, for minutes if
     /// the store moves to another file system; `stop` ends that.
-    pub fn apply(&self, settings: Settings, stop: &dyn Fn() -> bool) -> Result<(), ApplyError> {
+    pub fn apply(&self, settings: Settings, stop: &dyn Fn() -> bool) -> Result<(), StoreDirError> {
         let _exclusive = locked(&self.opening);
         // Steps that can fail come before the counters and peers change.
         if settings.servers.contains(&self.node) {
@@ -261,7 +253,7 @@ impl Service {
                 tracing::info!("no longer a CIDR server; the stored counts remain on disk");
             }
         }
-        self.outbox.set_servers(&settings.servers)?;
+        self.register_servers(&settings);
         self.peers.set_addresses(&settings.peers);
         self.with_counters(|counters, now| {
             counters.configure(settings.interval_s(), settings.monitor_shapes(), now);
@@ -290,15 +282,16 @@ impl Service {
         Self::new("n1".into(), dir.into(), limits, outbox, Peers::new(None), Metrics::new("n1"))
     }
 
-    /// Opens the store. If only its file system is missing, the daemon does everything else meanwhile.
+    /// Opens the store. Only a running daemon that has another store refuses the settings for a failure: blocking must
+    /// not depend on the store.
     fn open_store(&self, settings: &Settings, stop: &dyn Fn() -> bool) -> Result<(), StoreDirError> {
         match store_dir::open(self, settings, stop) {
             Ok(()) => {
                 self.set_store_problem(None);
                 default_retention::note(self, settings);
             }
-            Err(error) if error.is_unmounted() && self.store().is_none() => {
-                self.set_store_problem(Some(error.to_string()));
+            Err(error) if self.store().is_none() || self.settings().version.is_empty() => {
+                self.set_store_problem(Some(Chain(&error).to_string()));
             }
             Err(error) => return Err(error),
         }
@@ -306,16 +299,24 @@ impl Service {
     }
 
     fn set_store_problem(&self, problem: Option<String>) {
-        let mut known = locked(&self.store_problem);
-        if let Some(problem) = problem.as_ref().filter(|problem| known.as_ref() != Some(problem)) {
-            tracing::error!(problem, "this server has no store; windows wait for it in the outbox");
+        if problem.is_some() && problem != self.store_problem() {
+            tracing::error!(problem, "the store cannot be opened; windows wait for it in the outbox");
         }
-        *known = problem;
+        self.problems.set(UNDELIVERED, STORE, problem);
     }
 
-    /// Opens a store whose file system was missing. Blocks on the disk.
-    pub fn retry_store(&self, stop: &dyn Fn() -> bool) {
+    fn register_servers(&self, settings: &Settings) {
+        let error = self.outbox.set_servers(&settings.servers).err();
+        let problem = error.map(|error| format!("the outbox cannot register the servers: {}", Chain(&error)));
+        self.problems.set(UNDELIVERED, SERVERS, problem);
+    }
+
+    /// Repeats what has failed on a missing or full disk. Blocks on the disk.
+    pub fn retry_storage(&self, stop: &dyn Fn() -> bool) {
         let _exclusive = locked(&self.opening);
+        if self.problems.get(UNDELIVERED, SERVERS).is_some() {
+            self.register_servers(&self.settings());
+        }
         if self.store_problem().is_none() {
             return;
         }

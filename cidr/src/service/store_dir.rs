@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use cidr_engine::{Owner, Store, StoreOptions};
 use cluster_daemon::os::files::{self, FileError};
+use cluster_daemon::os::fstab;
 use cluster_daemon::os::program_error::{ProgramError, succeeded};
 use dir_lock::{DirLock, LOCK_FILE, LockError};
 
 use super::Service;
-use crate::mounts;
 use crate::settings::Settings;
 
 /// In the daemon's data directory: the path of the store in use.
@@ -70,13 +70,6 @@ pub enum StoreDirError {
     Move { old: PathBuf, new: PathBuf, source: io::Error },
 }
 
-impl StoreDirError {
-    /// True if the counts exist, probably, and only their file system is missing.
-    pub const fn is_unmounted(&self) -> bool {
-        matches!(self, Self::NotMounted { .. } | Self::Missing { .. })
-    }
-}
-
 /// Opens the store that the settings name, after bringing along the counts of the directory that was in use
 /// before. After an error the former store is in use again.
 pub fn open(service: &Service, settings: &Settings, stop: &dyn Fn() -> bool) -> Result<(), StoreDirError> {
@@ -86,7 +79,7 @@ pub fn open(service: &Service, settings: &Settings, stop: &dyn Fn() -> bool) -> 
         return Ok(());
     }
     if base_dir.is_some()
-        && let Some(mount) = mounts::unmounted(&dir)
+        && let Some(mount) = fstab::unmounted(&dir)
     {
         return Err(StoreDirError::NotMounted { mount, dir });
     }
@@ -114,7 +107,11 @@ pub fn open(service: &Service, settings: &Settings, stop: &dyn Fn() -> bool) -> 
         tracing::info!(from = %former.display(), to = %dir.display(), "the counts moved");
     }
     let store = open_at(service, &dir)?;
-    files::write_atomic(&service.data.join(LOCATION_FILE), dir.to_string_lossy().as_bytes(), 0o644)?;
+    let location = service.data.join(LOCATION_FILE);
+    // The disk may be full.
+    if !fs::read_to_string(&location).is_ok_and(|recorded| recorded == dir.to_string_lossy()) {
+        files::write_atomic(&location, dir.to_string_lossy().as_bytes(), 0o644)?;
+    }
     let _ = fs::remove_file(dir.join(MOVING_FILE));
     tracing::info!(dir = %dir.display(), "store of counts opened");
     service.set_store(Some(store));

@@ -93,6 +93,10 @@ pub enum Feature {
     Maintenance,
     /// The keys `edition` and `group_order` of `.templates.toml`.
     TemplateEditions,
+    /// In `logd.toml`: `origin` and `max_size`. Also logd's command `accept-loss`, sent by a server.
+    LogStorage,
+    /// In `cidr.toml`: the ready patterns `sshd-keys`, and blocks of open connections and of forwarded traffic.
+    WiderBlocks,
 }
 
 impl Feature {
@@ -131,6 +135,8 @@ impl Feature {
             | Self::LostSecrets
             | Self::SecretForms
             | Self::TemplateEditions
+            | Self::LogStorage
+            | Self::WiderBlocks
             | Self::PartialUpdates => 4,
         }
     }

@@ -147,6 +147,26 @@ impl Journal {
         self.inner.commit.synced().next
     }
 
+    /// The size of all segments.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        locked(&self.inner.tail).total_bytes()
+    }
+
+    /// Begins a new segment if the records of the last one are larger than this, or if an earlier run wrote it.
+    pub(crate) fn seal_beyond(&self, bytes: u64) -> Result<()> {
+        let mut tail = locked(&self.inner.tail);
+        self.inner.check_writable(&mut tail)?;
+        let is_due = match &tail.segment {
+            Some(segment) => tail.has_records() && tail.offset - segment.head_bytes > bytes,
+            None => true,
+        };
+        if is_due {
+            self.inner.roll(&mut tail)?;
+        }
+        // A subscriber in another process removes segments by itself.
+        self.inner.refresh_sealed(&mut tail)
+    }
+
     /// The number of the oldest record.
     pub fn first(&self) -> Result<u64> {
         self.inner.first()

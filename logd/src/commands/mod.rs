@@ -1,5 +1,6 @@
 //! The commands except `run`, one file each. The doc comment of a command is its help.
 
+pub mod accept_loss;
 pub mod check_mount;
 pub mod consume;
 pub mod grep;
@@ -15,6 +16,8 @@ pub mod trace;
 use std::io::Write as _;
 
 use cluster_daemon::command_line::Failure;
+
+pub use remote::Login;
 
 /// Prints to standard output. If the reader of a pipe has exited (`| head`), the command ends with status 0.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {

@@ -152,8 +152,15 @@ pub(super) fn make_visible(text: &[u8], out: &mut Vec<u8>) {
 
 /// Says on standard error from when on a manager has all lines of a log.
 pub(super) fn note_incomplete(manager: &str, log: &str, since: &str) {
-    let note = format!("note: {manager} has all lines of {log} only since {since}; --manager asks another one\n");
-    let _ = std::io::Write::write_all(&mut std::io::stderr(), note.as_bytes());
+    note(&format!("{manager} has all lines of {log} only since {since}; --manager asks another one"));
+}
+
+/// Says on standard error what a result lacks. The text may be from another machine.
+pub(super) fn note(text: &str) {
+    let mut line = b"note: ".to_vec();
+    make_visible(text.as_bytes(), &mut line);
+    line.push(b'\n');
+    let _ = std::io::stderr().write_all(&line);
 }
 
 #[cfg(test)]

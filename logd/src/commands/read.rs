@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use cluster_daemon::command_line::Failure;
 
+use super::Login;
 pub use super::grep::Grep;
-use super::select::{Found, Manager, Output, Request, Select};
+use super::select::{Found, Manager, Output, Select};
+use crate::origin;
 use crate::read::{OwnedLine, files, newest, newest_until};
 
 /// The intervals at which `tail -f` checks for new lines, and for new files.
@@ -48,10 +50,10 @@ pub struct Tail {
 }
 
 impl Cat {
-    pub async fn run(self, json: bool) -> Result<(), Failure> {
+    pub async fn run(self, json: bool, login: Login) -> Result<(), Failure> {
         let logs = std::slice::from_ref(&self.log);
-        let archive = self.select.archive(logs, &self.manager).await?;
-        let request = Request { logs, filter: self.select.filter(&self.log), matcher: None, context: (0, 0) };
+        let archive = self.select.archive(logs, &self.manager, login).await?;
+        let request = self.select.request(logs);
         let mut output = Output::new(self.select.format(json));
         let unread = archive.search(&request, |found| output.print(found))?;
         output.finish(unread)
@@ -69,7 +71,7 @@ impl Tail {
             Some(_) => (newest_until(found.clone(), &filter, self.lines)?, newest(found.clone(), 0)?.1),
         };
         lines.retain(|line| filter.in_time(line.time_us));
-        print(&mut output, &lines)?;
+        self.print(&mut output, &lines)?;
         if !self.follow {
             return Ok(());
         }
@@ -80,14 +82,15 @@ impl Tail {
                 checked = Instant::now();
                 found = files(&pattern, &filter);
             }
-            print(&mut output, &positions.new_lines(&found)?)?;
+            self.print(&mut output, &positions.new_lines(&found)?)?;
         }
     }
-}
 
-fn print(output: &mut Output, lines: &[OwnedLine]) -> Result<(), Failure> {
-    lines.iter().try_for_each(|line| output.print(Found::Match(line.as_line())))?;
-    output.finish(0)
+    fn print(&self, output: &mut Output, lines: &[OwnedLine]) -> Result<(), Failure> {
+        let mut selected = lines.iter().filter(|line| origin::is_selected(&self.select.origin, &line.text));
+        selected.try_for_each(|line| output.print(Found::Match(line.as_line())))?;
+        output.finish(0)
+    }
 }
 
 /// Writes `tail -100f` as `tail -n 100 -f`, like the usual `tail`.

@@ -1,22 +1,23 @@
 //! Searches from a machine that is no manager: a server passes each page's request on, as for the console.
 //!
-//! The requests are made by `eccfg`, the same binary under that name. So servers, CA and login are found in one way
-//! only, and the rights of the account apply. The manager needs to know nothing new: every option of a search is
-//! part of the regular expression that it gets.
+//! The client is that of `eccfg`. So servers, CA and login are found in one way only, and the rights of the account
+//! apply. The manager needs to know nothing new: every option of a search is part of the regular expression that it
+//! gets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::pin::Pin;
+use std::time::Duration;
 
 use cluster_api::daemons::logd::{Line as Row, Remainder};
-use cluster_api::{CommandEvent, EffectiveDocument};
+use cluster_api::text::shell_word;
+use cluster_api::{ClientError, CommandInfo, CommandRequest, EffectiveDocument, NodeAnswer};
+use cluster_daemon::client::{ApiClient, Call, Incoming, escape};
 use cluster_daemon::command_line::Failure;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
-use super::print_lines::note_incomplete;
+use super::print_lines::{note, note_incomplete};
 use crate::control::messages::PROGRAM;
 use crate::path::rfc3339_local;
 use crate::read::known::hint;
@@ -27,10 +28,18 @@ use crate::read::{Filter, Line};
 
 /// How long a manager may take for a page. It ends one by itself after ten seconds, and its megabytes may
 /// have to cross two thin lines.
-const PAGE_TIMEOUT: &str = "180s";
+const PAGE_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a manager may take to show that it runs, if there is another one.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long the servers may take beyond a manager's timeout.
+const SERVER_GRACE: Duration = Duration::from_secs(15);
+
+/// Makes a client with the user's login. The binary provides it, so that this crate need not import `eccfg`.
+pub type Login = fn() -> Pin<Box<dyn Future<Output = Result<ApiClient, Failure>>>>;
 
 /// A manager on another machine.
 pub(super) struct Remote {
+    client: ApiClient,
     manager: String,
 }
 
@@ -49,53 +58,61 @@ struct Pages<'a> {
     since: Option<String>,
     /// Each with its time.
     rows: VecDeque<(u64, Row)>,
-    /// The user knows that the manager lacks earlier lines.
-    is_noted: bool,
+    /// A page has arrived, and its notes were printed.
+    has_begun: bool,
+}
+
+/// What a manager could not read or does not have. Each thing is reported once.
+#[derive(Default)]
+struct Missing {
+    files: BTreeSet<String>,
+    /// The logs whose first page has arrived.
+    noted_logs: BTreeSet<String>,
+    notes: BTreeSet<String>,
 }
 
 impl Remote {
-    pub(super) fn named(manager: &str) -> Self {
-        Self { manager: manager.into() }
+    pub(super) async fn named(manager: &str, login: Login) -> Result<Self, Failure> {
+        Ok(Self { client: login().await?, manager: manager.into() })
     }
 
-    /// The first manager of a subcluster that has one of the logs, else of any.
-    pub(super) fn first(logs: &[String]) -> Result<Self, Failure> {
-        let nodes = nodes()?;
-        let one_of_each: BTreeMap<&str, &str> = nodes.iter().map(|node| (&*node.subcluster, &*node.name)).collect();
-        let (mut near, mut others) = (BTreeSet::new(), BTreeSet::new());
-        for (subcluster, node) in one_of_each {
-            let words = ["effective", "logd.toml", "--committed", "--node", node, "--subcluster", subcluster];
-            // A subcluster may have no logs, or not be the account's.
-            let Ok(document) = eccfg(&words).and_then(|json| parse::<EffectiveDocument>(&json)) else { continue };
-            let has_log = logs.iter().any(|log| document.value["log"].get(log).is_some());
-            let managers = document.value["managers"].as_object().into_iter().flatten().map(|(name, _)| name.clone());
-            if has_log { &mut near } else { &mut others }.extend(managers);
+    /// The first manager that answers.
+    pub(super) async fn first(logs: &[String], login: Login) -> Result<Self, Failure> {
+        let client = login().await?;
+        let mut others = managers_of(&client, logs).await?;
+        while let Some(manager) = others.pop_first() {
+            let remote = Self { client: client.clone(), manager };
+            if others.is_empty() {
+                return Ok(remote);
+            }
+            if let Err(failure) = remote.ask(&["version"], PROBE_TIMEOUT).await {
+                note(&format!("{}; asking the next manager", failure.message));
+                continue;
+            }
+            let others = Vec::from_iter(others).join(", ");
+            tracing::warn!(
+                "only the files of {} are searched; --manager chooses another one: {others}",
+                remote.manager
+            );
+            return Ok(remote);
         }
-        let mut managers = if near.is_empty() { others } else { near };
-        let manager = managers.pop_first().ok_or_else(|| {
-            Failure::new("no logd.toml that you may read has a manager")
-                .hint("if a commit has added one, `eccfg rollout` shows whether it has reached the nodes")
-        })?;
-        if !managers.is_empty() {
-            let others = Vec::from_iter(managers).join(", ");
-            tracing::warn!("only the files of {manager} are searched; --manager chooses another one: {others}");
-        }
-        Ok(Self { manager })
+        Err(Failure::new("no logd.toml that you may read has a manager")
+            .hint("if a commit has added one, `eccfg rollout` shows whether it has reached the nodes"))
     }
 
-    /// Passes the lines to `each` in time order, with so many lines around each match. Returns the number of files
-    /// that could not be read.
+    /// Passes the lines to `each` in time order until it returns false, with so many lines around each match. Returns
+    /// the number of files that could not be read.
     pub(super) fn search(
         &self,
         logs: &[String],
         filter: &Filter,
         matcher: Option<&Matcher>,
         context: usize,
-        mut each: impl FnMut(Line<'_>, &Row) -> io::Result<()>,
+        mut each: impl FnMut(Line<'_>, &Row) -> io::Result<bool>,
     ) -> Result<usize, Failure> {
         // With the empty group it is no option, whatever it begins with.
         let regex = format!("(?:){}", matcher.map_or("", |matcher| matcher.regex().as_str()));
-        let nodes = nodes_of(filter)?;
+        let nodes = wait_for(nodes_of(&self.client, filter))?;
         // The pages of all streams are in memory together.
         let lines = (PAGE_LINES.1 / (logs.len() * nodes.len()).max(1)).max(PAGE_LINES.0);
         let mut streams = Vec::new();
@@ -106,13 +123,14 @@ impl Remote {
             words.extend(filter.until_us.map(|until| format!("--until={}", rfc3339_local(until))));
             words.extend(matcher.is_some_and(Matcher::is_inverted).then(|| "--invert".into()));
             let since = Some(filter.since_us.map(rfc3339_local).unwrap_or_default());
-            streams.push(Pages { log, words, since, rows: VecDeque::new(), is_noted: false });
+            streams.push(Pages { log, words, since, rows: VecDeque::new(), has_begun: false });
         }
-        let (mut unread, mut last) = (BTreeSet::new(), None);
+        let mut missing = Missing::default();
+        let mut last = None;
         loop {
             for stream in &mut streams {
                 while stream.rows.is_empty() && stream.since.is_some() {
-                    unread.extend(self.next_page(stream)?);
+                    self.next_page(stream, &mut missing)?;
                 }
             }
             let heads = streams.iter().enumerate().filter_map(|(index, stream)| Some((stream.rows.front()?.0, index)));
@@ -120,46 +138,104 @@ impl Remote {
             let Some((time_us, mut row)) = streams[index].rows.pop_front() else { break };
             row.after_gap |= context > 0 && last.replace(index).is_some_and(|last| last != index);
             let (log, text) = (streams[index].log, row.line.as_bytes());
-            each(Line { time_us, log, node: &row.node, file: Path::new(""), text }, &row)?;
+            if !each(Line { time_us, log, node: &row.node, file: Path::new(""), text }, &row)? {
+                break;
+            }
         }
-        unread.iter().for_each(|path| tracing::error!(manager = self.manager, path, "a file is skipped"));
-        Ok(unread.len())
+        missing.files.iter().for_each(|path| tracing::error!(manager = self.manager, path, "a file is skipped"));
+        Ok(missing.files.len())
     }
 
-    /// Returns the files that the manager could not read.
-    fn next_page(&self, stream: &mut Pages<'_>) -> Result<Vec<String>, Failure> {
+    fn next_page(&self, stream: &mut Pages<'_>, missing: &mut Missing) -> Result<(), Failure> {
         let since = stream.since.take().unwrap_or_default();
         let option = format!("--since={since}");
-        let mut words = vec!["unicast", "--timeout", PAGE_TIMEOUT, &self.manager, PROGRAM, "grep", "--json"];
+        let mut words = vec!["grep", "--json"];
         words.extend(stream.words.iter().map(String::as_str).chain((!since.is_empty()).then_some(&*option)));
-        let mut remainder = Remainder::default();
-        for event in eccfg(&words)?.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-            let event: CommandEvent = parse(event)?;
-            for row in event.part.map(Vec::<Row>::deserialize).transpose().map_err(malformed)?.unwrap_or_default() {
+        let answer = wait_for(self.ask(&words, PAGE_TIMEOUT))?;
+        for part in answer.parts {
+            for row in Vec::<Row>::deserialize(part).map_err(malformed)? {
                 stream.rows.push_back((row.time.parse::<Moment>().map_err(malformed)?.us, row));
             }
-            if let Some(result) = event.ok.filter(|result| !result.is_null()) {
-                remainder = Remainder::deserialize(result).map_err(malformed)?;
-            }
         }
+        let remainder = Option::<Remainder>::deserialize(answer.ok.unwrap_or_default()).map_err(malformed)?;
+        let remainder = remainder.unwrap_or_default();
         if remainder.more_since.as_ref() == Some(&since) {
             let failure = Failure::new(format!("{} cannot continue behind the lines of {since}", self.manager));
             return Err(failure.hint("it runs a former release: upgrade it, or search there"));
         }
-        if let Some(since) = remainder.complete_since.filter(|_| !stream.is_noted) {
+        let is_first = missing.noted_logs.insert(stream.log.to_owned());
+        if let Some(since) = remainder.complete_since.filter(|_| is_first) {
             note_incomplete(&self.manager, stream.log, &since);
-            stream.is_noted = true;
         }
+        for lack in remainder.lacks.iter().filter(|_| !stream.has_begun) {
+            if missing.notes.insert(lack.clone()) {
+                note(&format!("{}: {lack}", self.manager));
+            }
+        }
+        missing.files.extend(remainder.unread);
+        stream.has_begun = true;
         stream.since = remainder.more_since;
-        Ok(remainder.unread)
+        Ok(())
+    }
+
+    /// Has a server pass a command to the manager's logd. Fails if that fails or is silent.
+    async fn ask(&self, words: &[&str], timeout: Duration) -> Result<NodeAnswer, Failure> {
+        let words: Vec<_> = [PROGRAM].iter().chain(words).map(|word| shell_word(word)).collect();
+        let request = CommandRequest {
+            command: words.join(" "),
+            nodes: vec![self.manager.clone()],
+            timeout: Some(format!("{}s", timeout.as_secs())),
+            ..CommandRequest::default()
+        };
+        let answer = tokio::time::timeout(timeout + SERVER_GRACE, self.send(&request)).await;
+        let answer = answer.map_err(|_| Failure::new("the server that collects the answer does not respond"))??;
+        match &answer.error {
+            Some(error) => {
+                Err(Failure { hint: answer.hint.clone(), ..Failure::new(format!("{}: {error}", self.manager)) })
+            }
+            None if answer.ok.is_none() => Err(Failure::new(format!("{}: the answer has no end", self.manager))),
+            None => Ok(answer),
+        }
+    }
+
+    async fn send(&self, request: &CommandRequest) -> Result<NodeAnswer, Failure> {
+        // A search changes nothing, so another server may get it again.
+        let key = format!("{:016x}", getrandom::u64().map_err(|error| Failure::new(error.to_string()))?);
+        let call = Call::post("/api/v1/commands").json(request).map_err(failure_of)?.idempotency_key(&key);
+        let sent: CommandInfo = self.client.send(call).await.map_err(failure_of)?.json().await.map_err(failure_of)?;
+        let mut events = self.client.events(&format!("/api/v1/commands/{}", escape(&sent.id)), None);
+        let mut answer = NodeAnswer::default();
+        loop {
+            let Incoming::Event(event) = events.next().await.map_err(failure_of)? else { continue };
+            if event.event == "end" {
+                return Ok(answer);
+            }
+            answer.add(serde_json::from_str(&event.data).map_err(malformed)?);
+        }
     }
 }
 
+/// The managers of the subclusters that have one of the logs, else those of all.
+async fn managers_of(client: &ApiClient, logs: &[String]) -> Result<BTreeSet<String>, Failure> {
+    let nodes = nodes(client).await?;
+    let one_of_each: BTreeMap<&str, &str> = nodes.iter().map(|node| (&*node.subcluster, &*node.name)).collect();
+    let (mut near, mut others) = (BTreeSet::new(), BTreeSet::new());
+    for (subcluster, node) in one_of_each {
+        let path = format!("/api/v1/effective/{}/{}/logd.toml", escape(subcluster), escape(node));
+        // A subcluster may have no logs, or not be the account's.
+        let Ok(document) = client.get_json::<EffectiveDocument>(&path).await else { continue };
+        let has_log = logs.iter().any(|log| document.value["log"].get(log).is_some());
+        let managers = document.value["managers"].as_object().into_iter().flatten().map(|(name, _)| name.clone());
+        if has_log { &mut near } else { &mut others }.extend(managers);
+    }
+    Ok(if near.is_empty() { others } else { near })
+}
+
 /// The nodes to ask for one by one; a single `None` for all.
-fn nodes_of(filter: &Filter) -> Result<Vec<Option<String>>, Failure> {
+async fn nodes_of(client: &ApiClient, filter: &Filter) -> Result<Vec<Option<String>>, Failure> {
     let mut names: BTreeSet<String> = filter.nodes.iter().cloned().collect();
     if !filter.subclusters.is_empty() {
-        let nodes = nodes()?;
+        let nodes = nodes(client).await?;
         let known = Vec::from_iter(nodes.iter().map(|node| node.subcluster.clone()).collect::<BTreeSet<_>>());
         if let Some(unknown) = filter.subclusters.iter().find(|name| !known.contains(name)) {
             return Err(Failure {
@@ -176,31 +252,21 @@ fn nodes_of(filter: &Filter) -> Result<Vec<Option<String>>, Failure> {
     Ok(names.into_iter().map(Some).collect())
 }
 
-fn nodes() -> Result<Vec<Node>, Failure> {
-    parse(&eccfg(&["node", "list"])?)
+async fn nodes(client: &ApiClient) -> Result<Vec<Node>, Failure> {
+    client.get_json("/api/v1/nodes").await.map_err(failure_of)
 }
 
-/// Runs a command of `eccfg`, and returns its JSON. It cannot ask for a password, which it would do for every page.
-fn eccfg(words: &[&str]) -> Result<Vec<u8>, Failure> {
-    let mut command = Command::new("/proc/self/exe");
-    let output = command.arg0("eccfg").arg("--json").args(words).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| Failure::new(format!("cannot run eccfg: {error}")))?;
-    if output.status.success() {
-        return Ok(output.stdout);
+/// Runs a request within a search, which is not asynchronous.
+fn wait_for<T>(request: impl Future<Output = T>) -> T {
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(request))
+}
+
+fn failure_of(error: ClientError) -> Failure {
+    let failure = Failure::of(&error);
+    if error.status() == Some(401) {
+        return failure.hint("searching from a machine that is no manager needs an account: run `eccfg login` first");
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let line = |start: &str| said.lines().find_map(|line| line.strip_prefix(start)).map(str::to_owned);
-    let message = line("error: ").unwrap_or_else(|| format!("eccfg ended with {}: {}", output.status, said.trim()));
-    // logd has none of eccfg's options for a login.
-    let hint = line("hint: ").map(|hint| match hint.contains("--username") {
-        true => "searching from a machine that is no manager needs an account: run `eccfg login` first".to_owned(),
-        false => hint,
-    });
-    Err(Failure { hint, ..Failure::new(message) })
-}
-
-fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(json).map_err(malformed)
+    Failure { hint: error.api().and_then(|api| api.problem.hint.clone()), ..failure }
 }
 
 fn malformed(error: impl std::fmt::Display) -> Failure {

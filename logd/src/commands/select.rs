@@ -1,23 +1,24 @@
 //! What `cat`, `tail`, `grep` and `trace` share: the options that select lines, and where the lines come from.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, StdoutLock, Write as _};
 use std::path::Path;
 
 use clap::Args;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::control::{ControlError, call};
-use cluster_documents::schema::logd::{PathPattern, PathPiece};
+use cluster_documents::schema::logd::{FilePattern, PathPattern, PathPiece};
 use serde_json::Value;
 
-use super::print_lines::{Color, LineFormat, note_incomplete};
-use super::remote::Remote;
+use super::print_lines::{Color, LineFormat, note, note_incomplete};
+use super::remote::{Login, Remote};
 use crate::control::messages::{Files, PROGRAM};
-use crate::manager::coverage::complete_since;
+use crate::origin;
 use crate::read::context::{Context, Print};
 use crate::read::known::check_names;
 use crate::read::matcher::Matcher;
 use crate::read::times::Moment;
-use crate::read::{Filter, Line, Scan, files_of};
+use crate::read::{Filter, Line, Scan, files_of, lacks};
 
 /// Selects lines and their format.
 #[derive(Debug, Args)]
@@ -28,6 +29,9 @@ pub(super) struct Select {
     /// Only lines of this subcluster; repeatable
     #[arg(long, value_name = "NAME")]
     subcluster: Vec<String>,
+    /// Only lines of this followed file or unit, in a log with origin = true: a name, a path or a glob; repeatable
+    #[arg(long, value_name = "PATTERN")]
+    pub(super) origin: Vec<FilePattern>,
     /// From this time on: 21:40, yesterday, "2026-12-18 21:40", "1 hour ago", 10m
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<Moment>,
@@ -46,15 +50,15 @@ pub(super) struct Select {
     /// The pattern of the files, instead of that of this node's manager: the `logfile` of logd.toml
     #[arg(long, value_name = "PATTERN")]
     logfile: Option<PathPattern>,
-    /// The manager's logs, once it was asked.
+    /// A filter with what the manager has said, once it was asked.
     #[arg(skip)]
-    known_logs: std::sync::OnceLock<Vec<String>>,
+    known: std::sync::OnceLock<Filter>,
 }
 
 /// Whose files are read.
 #[derive(Debug, Args)]
 pub(super) struct Manager {
-    /// Ask this manager, with your login of eccfg [default: this node, else the first manager]
+    /// Ask this manager, with your login of eccfg [default: this node, else the first manager that answers]
     #[arg(long, value_name = "NODE", conflicts_with = "logfile")]
     manager: Option<String>,
 }
@@ -74,6 +78,17 @@ pub(super) struct Request<'a> {
     pub(super) matcher: Option<&'a Matcher>,
     /// So many lines of the same node before and after each match, too.
     pub(super) context: (usize, usize),
+    /// All lines if empty.
+    pub(super) origins: &'a [FilePattern],
+    /// The search ends behind so many matches and their context.
+    pub(super) max_matches: u64,
+}
+
+/// What is left of a search with `max_matches`.
+struct Limit {
+    matches: u64,
+    /// The lines of context behind the last match.
+    trailing: usize,
 }
 
 /// A part of a search's result.
@@ -85,13 +100,13 @@ pub(super) enum Found<'a> {
 
 impl Select {
     /// The files of this node, else those of a manager.
-    pub(super) async fn archive(&self, logs: &[String], manager: &Manager) -> Result<Archive, Failure> {
+    pub(super) async fn archive(&self, logs: &[String], manager: &Manager, login: Login) -> Result<Archive, Failure> {
         let remote = match &manager.manager {
-            Some(manager) => Remote::named(manager),
+            Some(manager) => Remote::named(manager, login).await?,
             None => match self.local_files(logs).await {
                 Ok(configured) => return self.checked(&configured, logs).map(Archive::Local),
-                Err(local) => Remote::first(logs).map_err(|remote| {
-                    let why = remote.message;
+                Err(local) => Remote::first(logs, login).await.map_err(|remote| {
+                    let why = [Some(remote.message), remote.hint].into_iter().flatten().collect::<Vec<_>>().join("; ");
                     local.hint(format!(
                         "--logfile PATTERN reads files without a daemon; asking a manager with the login of eccfg \
                          failed: {why}"
@@ -124,25 +139,40 @@ impl Select {
 
     fn checked(&self, configured: &Files, logs: &[String]) -> Result<PathPattern, Failure> {
         let pattern = configured.pattern.parse::<PathPattern>().map_err(|error| malformed(&error.to_string()))?;
-        self.known_logs.get_or_init(|| configured.logs.clone());
+        self.known.get_or_init(|| {
+            let mut known = Filter::default();
+            configured.complete(&mut known);
+            known
+        });
+        let mut notes = BTreeSet::new();
         for log in logs {
-            check_names(&pattern, &self.filter(log), configured).map_err(ControlError::Refused)?;
-            if let Some(since) = complete_since(&pattern, log, self.since.map(|since| since.us)) {
+            let filter = self.filter(log);
+            check_names(&pattern, &filter, configured).map_err(ControlError::Refused)?;
+            if let Some(since) = lacks::complete_since(&pattern, &filter) {
                 note_incomplete("this manager", log, &since);
             }
+            notes.extend(lacks::notes(&filter));
         }
+        notes.iter().for_each(|text| note(text));
         Ok(pattern)
     }
 
+    /// The filter for a log. It knows the manager's former files once the archive was chosen.
     pub(super) fn filter(&self, log: &str) -> Filter {
         Filter {
-            known_logs: self.known_logs.get().cloned().unwrap_or_default(),
             log: log.into(),
             nodes: self.node.clone(),
             subclusters: self.subcluster.clone(),
             since_us: self.since.map(|since| since.us),
             until_us: self.until.map(|until| until.after(self.since)),
+            ..self.known.get().cloned().unwrap_or_default()
         }
+    }
+
+    /// A request for all selected lines.
+    pub(super) fn request<'a>(&'a self, logs: &'a [String]) -> Request<'a> {
+        let filter = self.filter(&logs[0]);
+        Request { logs, filter, matcher: None, context: (0, 0), origins: &self.origin, max_matches: u64::MAX }
     }
 
     pub(super) fn format(&self, json: bool) -> LineFormat {
@@ -161,26 +191,36 @@ impl Archive {
     ) -> Result<usize, Failure> {
         let (before, after) = request.context;
         let mut context = Context::new(before, after);
-        let mut with_context = |line: Line<'_>, matches: bool, each: &mut dyn FnMut(Found<'_>) -> io::Result<()>| {
-            context.add(line, matches).iter().try_for_each(|print| match print {
-                Print::Separator => each(Found::Separator),
-                Print::Context(line) => each(Found::Context(line.as_line())),
-                Print::Match(line) => each(Found::Match(line.as_line())),
+        let mut limit = Limit { matches: request.max_matches, trailing: after };
+        // Like the functions below, it returns whether the search goes on.
+        let mut emit = |found: Found<'_>| -> io::Result<bool> {
+            limit.admit(found).map_or(Ok(()), &mut each)?;
+            Ok(!limit.is_reached())
+        };
+        let mut with_context = |line: Line<'_>, matches: bool, emit: &mut dyn FnMut(Found<'_>) -> io::Result<bool>| {
+            context.add(line, matches).iter().try_fold(true, |_, print| match print {
+                Print::Separator => emit(Found::Separator),
+                Print::Context(line) => emit(Found::Context(line.as_line())),
+                Print::Match(line) => emit(Found::Match(line.as_line())),
             })
         };
+        let is_selected = |line: &Line<'_>| origin::is_selected(request.origins, line.text);
         let pattern = match self {
             Self::Local(pattern) => pattern,
             Self::Remote(remote) => {
                 let lines = before.max(after);
                 // A manager sends as many lines before a match as after it.
                 return remote.search(request.logs, &request.filter, request.matcher, lines, |line, row| {
-                    if before != after {
-                        return with_context(line, !row.context, &mut each);
+                    if !is_selected(&line) {
+                        return Ok(true);
+                    }
+                    if before != after || !request.origins.is_empty() {
+                        return with_context(line, !row.context, &mut emit);
                     }
                     if row.after_gap {
-                        each(Found::Separator)?;
+                        emit(Found::Separator)?;
                     }
-                    each(if row.context { Found::Context(line) } else { Found::Match(line) })
+                    emit(if row.context { Found::Context(line) } else { Found::Match(line) })
                 });
             }
         };
@@ -188,8 +228,9 @@ impl Archive {
         let files = files_of(pattern, request.logs, &request.filter);
         let scan = Scan { files: &files, filter: &request.filter, matcher: request.matcher.filter(|_| !has_context) };
         let each = |line: Line<'_>| match request.matcher.filter(|_| has_context) {
-            Some(matcher) => with_context(line, matcher.matches(line.text), &mut each).map(|()| true),
-            None => each(Found::Match(line)).map(|()| true),
+            _ if !is_selected(&line) => Ok(true),
+            Some(matcher) => with_context(line, matcher.matches(line.text), &mut emit),
+            None => emit(Found::Match(line)),
         };
         let mut unread = 0;
         let on_error = |path: &Path, error| {
@@ -198,6 +239,30 @@ impl Archive {
         };
         scan.run(each, on_error)?;
         Ok(unread)
+    }
+}
+
+impl Limit {
+    /// Returns what is printed. Behind the last match, further matches are only its context.
+    fn admit<'a>(&mut self, found: Found<'a>) -> Option<Found<'a>> {
+        if self.matches > 0 {
+            self.matches -= u64::from(matches!(found, Found::Match(_)));
+            return Some(found);
+        }
+        match found {
+            Found::Context(line) | Found::Match(line) if self.trailing > 0 => {
+                self.trailing -= 1;
+                Some(Found::Context(line))
+            }
+            _ => {
+                self.trailing = 0;
+                None
+            }
+        }
+    }
+
+    fn is_reached(&self) -> bool {
+        self.matches == 0 && self.trailing == 0
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 
 use crate::control::messages::{Inputs, PROGRAM};
-use crate::input::unix::GREETING;
+use crate::input::unix::{GREETING, REFUSABLE};
 use crate::read::known::hint;
 use cluster_daemon::command_line::Failure;
 
@@ -24,6 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 ///
 /// Lines are numbered, and kept until the daemon has synced them. If the daemon is unavailable or restarts,
 /// the command waits and resends the lines that are not stored yet. It ends when everything is on disk.
+///
+/// While the disk is full, lines are refused, and the status is 1. With at_limit = "block" the command waits instead.
 #[derive(Debug, Args)]
 pub struct Send {
     /// The log
@@ -46,6 +48,8 @@ struct Window {
     /// The beginning of an incomplete line.
     partial: Vec<u8>,
     ended: bool,
+    /// The number of lines that the daemon has refused.
+    refused: usize,
 }
 
 impl Window {
@@ -84,6 +88,14 @@ impl Window {
                 self.sent = self.sent.saturating_sub(1);
             }
         }
+    }
+
+    fn refuse(&mut self, number: u64) {
+        if self.refused == 0 {
+            tracing::warn!("the disk is full: lines are refused");
+        }
+        self.refused += self.lines.iter().take_while(|(line, _)| *line <= number).count();
+        self.acknowledge(number);
     }
 
     fn is_full(&self) -> bool {
@@ -139,6 +151,10 @@ impl Send {
                 }
             }
         }
+        if window.refused > 0 {
+            let failure = Failure::new(format!("{} lines were refused, because the disk is full", window.refused));
+            return Err(failure.hint("with at_limit = \"block\" in logd.toml, writers wait for free space"));
+        }
         Ok(())
     }
 }
@@ -182,7 +198,7 @@ async fn send_lines(
 ) -> Result<(), std::io::Error> {
     let (reader, mut writer) = stream.into_split();
     let mut acks = BufReader::new(reader).lines();
-    writer.write_all(format!("{GREETING}{id}\n").as_bytes()).await?;
+    writer.write_all(format!("{GREETING}{id}\n{REFUSABLE}\n").as_bytes()).await?;
     window.sent = 0;
     let mut buffer = vec![0; READ_BYTES];
     let mut out: (Vec<u8>, usize) = (Vec::new(), 0);
@@ -194,6 +210,7 @@ async fn send_lines(
         tokio::select! {
             ack = acks.next_line() => match ack?.as_deref().map(|line| line.split_once(' ')) {
                 Some(Some(("ack", number))) => window.acknowledge(number.parse().unwrap_or(0)),
+                Some(Some(("refused", number))) => window.refuse(number.parse().unwrap_or(0)),
                 Some(other) => tracing::warn!(?other, "an unexpected response instead of an acknowledgement"),
                 None => return Ok(()),
             },

@@ -6,6 +6,7 @@ use clap::Args;
 use cluster_daemon::command_line::Failure;
 use regex::bytes::Regex;
 
+use super::Login;
 use super::select::{Found, Manager, Output, Request, Select};
 use crate::read::Filter;
 use crate::read::matcher::{Matcher, Options};
@@ -41,27 +42,28 @@ pub struct Trace {
 }
 
 impl Trace {
-    pub async fn run(self, json: bool) -> Result<(), Failure> {
+    pub async fn run(self, json: bool, login: Login) -> Result<(), Failure> {
         if self.pattern.as_ref().is_some_and(|pattern| pattern.captures_len() < 2) {
             return Err(Failure::new("the pattern has no group for the next id")
                 .hint(r"put a group around the id: (\w+)")
                 .usage());
         }
-        let (logs, filter) = (std::slice::from_ref(&self.log), self.select.filter(&self.log));
-        let archive = self.select.archive(logs, &self.manager).await?;
+        let logs = std::slice::from_ref(&self.log);
+        let archive = self.select.archive(logs, &self.manager, login).await?;
+        let filter = self.select.filter(&self.log);
         let mut unread = 0;
         let search = |id: &str, since_us: Option<u64>| {
             let matcher = Matcher::new(id, Options { word: true, fixed: true, ..Options::default() });
             let matcher = matcher.map_err(|error| Failure::new(error.to_string()))?;
             let filter = Filter { since_us: filter.since_us.max(since_us), ..filter.clone() };
             let mut lines = Vec::new();
-            let searched =
-                archive.search(&Request { logs, filter, matcher: Some(&matcher), context: (0, 0) }, |found| {
-                    if let Found::Match(line) = found {
-                        lines.push(line.to_owned());
-                    }
-                    if lines.len() > MAX_LINES { Err(io::ErrorKind::OutOfMemory.into()) } else { Ok(()) }
-                });
+            let request = Request { filter, matcher: Some(&matcher), ..self.select.request(logs) };
+            let searched = archive.search(&request, |found| {
+                if let Found::Match(line) = found {
+                    lines.push(line.to_owned());
+                }
+                if lines.len() > MAX_LINES { Err(io::ErrorKind::OutOfMemory.into()) } else { Ok(()) }
+            });
             if lines.len() > MAX_LINES {
                 return Err(Failure::new(format!("{id} is in more than {MAX_LINES} lines, and so is no queue id")));
             }

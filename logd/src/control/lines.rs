@@ -117,25 +117,27 @@ impl Control {
         });
         let page = page.await??;
         send(&parts, page.lines.into(), args.json).await?;
-        if page.more.is_none() && !page.has_earlier && page.unread.is_empty() {
-            return Ok(Value::Null);
-        }
-        to_json(Remainder {
+        let remainder = Remainder {
             more_since: page.more,
             has_earlier: page.has_earlier,
             unread: page.unread,
             complete_since: page.complete_since,
-        })
+            lacks: page.lacks,
+        };
+        if remainder == Remainder::default() { Ok(Value::Null) } else { to_json(remainder) }
     }
 
-    /// The pattern of this manager's files, once the names of the filter are known to exist. Tells it the other logs.
+    /// The pattern of this manager's files, once the names of the filter are known to exist. Completes the filter.
     pub(super) async fn pattern_for(&self, filter: &mut Filter) -> Result<PathPattern, Failure> {
         let known =
             self.files().map_err(|failure| failure.hint("the managers in logd.toml have the lines of all nodes"))?;
         let pattern = known.pattern.parse::<PathPattern>().map_err(|error| Failure::of(&error))?;
-        filter.known_logs.clone_from(&known.logs);
-        let (checked, filter) = (pattern.clone(), filter.clone());
-        on_disk(move || check_names(&checked, &filter, &known)).await??;
+        let (checked, mut completed) = (pattern.clone(), filter.clone());
+        let completing = on_disk(move || {
+            known.complete(&mut completed);
+            check_names(&checked, &completed, &known).map(|()| completed)
+        });
+        *filter = completing.await??;
         Ok(pattern)
     }
 }

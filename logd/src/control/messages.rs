@@ -1,6 +1,9 @@
 //! Arguments and results of the commands on the control socket. Their JSON form is used by commands of other
 //! versions.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
 pub use cluster_api::daemons::logd::NodeLogs;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +36,12 @@ pub struct AcknowledgeArgs {
 pub struct Inputs {
     /// `None` until the daemon has applied a configuration.
     pub logs: Option<Vec<String>>,
+}
+
+/// The directories of aggregated files that a manager has given up.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct AcceptedLoss {
+    pub lost: BTreeSet<PathBuf>,
 }
 
 /// A change of a subscriber.

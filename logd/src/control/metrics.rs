@@ -109,6 +109,8 @@ fn journals(scrape: &mut Scrape, status: &[LogStatus], logs: &[Arc<Log>]) {
     scrape.add(Counter, "logd_repeated_lines", "Lines that a client sent again", repeated);
     let dropped = of_own(&|log| log.counters.dropped_datagrams.load(Relaxed));
     scrape.add(Counter, "logd_dropped_datagrams", "Syslog datagrams that the kernel dropped", dropped);
+    let refused = of_own(&|log| log.counters.refused_lines.load(Relaxed));
+    scrape.add(Counter, "logd_refused_lines", "Lines of programs that were refused on a full disk", refused);
     let limits = of_own(&|log| log.counters.connection_limits.load(Relaxed));
     scrape.add(Counter, "logd_connection_limit_reached", "Times that a socket had max_connections", limits);
     let losses = of_own(&|log| log.problems.recent_losses() as u64);

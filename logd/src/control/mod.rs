@@ -3,6 +3,7 @@
 //! The daemon sends requests to other nodes on behalf of commands: it has the credentials, so commands need
 //! none.
 
+mod archive;
 pub mod lag;
 mod lines;
 pub mod messages;
@@ -28,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::manager::address_of;
-use crate::manager::writer::{ManagerMetrics, Sources};
+use crate::manager::writer::{ManagerMetrics, Sources, WriterHandle};
 use crate::node::Logs;
 use crate::notes::{CONFIGURATION, Notes};
 use crate::sink::AllSinkMetrics;
@@ -50,6 +51,7 @@ pub struct Current {
     pub manager: Option<Arc<ManagerMetrics>>,
     /// The logs that the manager has read.
     pub sources: Option<Sources>,
+    pub writer: Option<WriterHandle>,
     pub sinks: AllSinkMetrics,
 }
 
@@ -147,7 +149,7 @@ impl Control {
     /// The commands on the control socket.
     pub fn router(&self) -> Router {
         let [logs, lag, subscriber, files, inputs, probe, metrics] = std::array::from_fn(|_| self.clone());
-        let [tail, grep, trace] = std::array::from_fn(|_| self.clone());
+        let [tail, grep, trace, accept_loss] = std::array::from_fn(|_| self.clone());
         let [hold, records, acknowledge] = std::array::from_fn(|_| self.subscriptions.clone());
         let symptoms = self.symptoms.clone();
         Router::new()
@@ -163,6 +165,10 @@ impl Control {
             .declare(&declared::TRACE, move |args, parts| {
                 let control = trace.clone();
                 async move { control.trace(args, parts).await }
+            })
+            .declare(&declared::ACCEPT_LOSS, move |_, _| {
+                let control = accept_loss.clone();
+                async move { control.accept_loss().await }
             })
             .declare(&declared::LOGS, move |args, _| {
                 let control = logs.clone();
@@ -433,6 +439,8 @@ impl Control {
             logs: current.log_names(),
             nodes: nodes.into_iter().cloned().collect(),
             subclusters: subclusters.into_iter().cloned().collect(),
+            state: current.writer.as_ref().map(|writer| writer.identity.dir().to_owned()),
+            lacks: self.lacks(&current),
         })
     }
 }

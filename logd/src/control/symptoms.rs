@@ -17,7 +17,7 @@ use super::messages::PROGRAM;
 use super::{Control, Current};
 use crate::log::Log;
 use crate::log::problems::Kind;
-use crate::manager::writer::DISK;
+use crate::manager::writer::{ARCHIVE, DISK};
 use crate::notes::{CONFIGURATION, SUBSCRIBER};
 use crate::subscriptions::unread::{COUNTS, unread};
 use crate::wire::protocol::LogStatus;
@@ -38,6 +38,7 @@ struct Code(&'static str, u64);
 
 const CONFIGURATION_REFUSED: Code = Code("configuration-refused", 0);
 const DISK_FULL: Code = Code("log-disk-full", 0);
+const ARCHIVE_MISSING: Code = Code("log-archive-missing", 0);
 const BLOCKED: Code = Code("log-blocked", 5);
 const LOSES_LINES: Code = Code("log-loses-lines", 0);
 const INPUT_FAILING: Code = Code("log-input-failing", 3);
@@ -138,6 +139,7 @@ impl Conditions {
         for (about, text) in control.notes.all() {
             match about.as_str() {
                 CONFIGURATION => self.add(CONFIGURATION_REFUSED, PROGRAM, text),
+                ARCHIVE => self.add(ARCHIVE_MISSING, "", text),
                 DISK => self.add(DISK_FULL, "", format!("aggregated files: {text}")),
                 // A program may read as this subscriber now and then. If none does, the subscriber becomes late.
                 about if about.starts_with(SUBSCRIBER) => {}

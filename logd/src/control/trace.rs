@@ -11,12 +11,11 @@ use serde_json::Value;
 
 use super::lines::{on_disk, range, send};
 use super::{Control, arguments, to_json};
-use crate::manager::coverage::complete_since;
 use crate::read::matcher::Options;
 use crate::read::page::{PAGE_BYTES, PAGE_LINES, PAGE_TIMEOUT, Row, Selection};
 use crate::read::position::Position;
 use crate::read::trace::{MAX_IDS, trace};
-use crate::read::{Filter, Line, OwnedLine, Scan, files};
+use crate::read::{Filter, Line, OwnedLine, Scan, files, lacks};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -63,9 +62,10 @@ impl Tracer {
         }
         self.unread.sort();
         self.unread.dedup();
-        let complete_since = complete_since(&self.pattern, &self.filter.log, self.filter.since_us);
+        let complete_since = lacks::complete_since(&self.pattern, &self.filter);
+        let lacks = lacks::notes(&self.filter);
         let rows = found.lines.iter().map(|line| Row::of(line.time_us, &line.node, &line.text)).collect();
-        Ok((rows, Remainder { unread: self.unread, complete_since, ..Remainder::default() }))
+        Ok((rows, Remainder { unread: self.unread, complete_since, lacks, ..Remainder::default() }))
     }
 
     fn lines_with(&mut self, id: &str, since_us: Option<u64>) -> Result<Vec<OwnedLine>, Failure> {

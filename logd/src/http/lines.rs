@@ -94,9 +94,9 @@ pub(super) async fn lines(
 ) -> Result<Response, HttpError> {
     let mut query = Query::of(log, query).await?;
     let (pattern, configured) = aggregated(&app)?;
-    query.0.filter.known_logs.clone_from(&configured.logs);
     let _permit = app.pages.acquire().await.map_err(|_| unavailable("the daemon is stopping"))?;
     let page = blocking(move || {
+        configured.complete(&mut query.0.filter);
         check_known(&pattern, &query, &configured)?;
         let page = query.0.page(&pattern).map_err(|error| unavailable(&error.to_string()))?;
         // Serialized here as well, because a page has megabytes.

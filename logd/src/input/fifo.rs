@@ -76,7 +76,7 @@ pub(super) fn start(feed: &Feed, path: PathBuf) {
 }
 
 async fn write(feed: &Feed, batch: Batch) -> bool {
-    match feed.log.write(batch, false).await {
+    match feed.log.offer(batch, false).await {
         Ok(receipt) => receipt.wait().await.is_ok(),
         Err(_) => false,
     }

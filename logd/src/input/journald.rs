@@ -7,7 +7,7 @@
 //! journalctl finds a cursor whose entry is gone by its time, and then skips entries: the first one of a new
 //! journal, or all of them if the clock was ahead. So the entry's presence is checked first. Without it the
 //! whole journal is read, and the entries that were read before are recognized by their sequence numbers,
-//! which are stored, too.
+//! which are stored, too. A jump in these numbers behind an entry that is gone shows what journald has removed unread.
 
 use std::collections::HashMap;
 use std::process::Stdio;
@@ -99,8 +99,7 @@ impl Start {
             let newest = read.entry(series.to_owned()).or_default();
             *newest = number.max(*newest);
         }
-        let found = journalctl(&[&format!("--cursor={cursor}"), "--lines=1"]).output().await?;
-        let is_there = parse(found.stdout.trim_ascii()).is_some_and(|entry| entry.cursor == cursor);
+        let is_there = has_entry(&cursor).await?;
         if !is_there {
             tracing::info!(
                 log = feed.log.name(),
@@ -114,6 +113,52 @@ impl Start {
         self.cursor.is_none()
             && sequence(cursor)
                 .is_some_and(|(series, number)| self.read.get(series).is_some_and(|read| number <= *read))
+    }
+}
+
+async fn has_entry(cursor: &str) -> std::io::Result<bool> {
+    let found = journalctl(&[&format!("--cursor={cursor}"), "--lines=1"]).output().await?;
+    Ok(parse(found.stdout.trim_ascii(), false).is_some_and(|entry| entry.cursor == cursor))
+}
+
+/// Notices entries that journalctl has passed over.
+struct Jumps {
+    /// The highest sequence number of each series so far.
+    newest: HashMap<String, u64>,
+    /// The last entry, unless it is known to be gone.
+    last: Option<String>,
+    /// The number of entries that were passed over since the last report, and the entry before the first of them.
+    skipped: u64,
+    before: Option<String>,
+}
+
+impl Jumps {
+    fn add(&mut self, cursor: &str) {
+        let last = self.last.replace(cursor.to_owned());
+        let Some((series, number)) = sequence(cursor) else { return };
+        let newest = self.newest.entry(series.to_owned()).or_insert(number);
+        if self.skipped == 0 {
+            self.before = last;
+        }
+        self.skipped += number.saturating_sub(*newest + 1);
+        *newest = number.max(*newest);
+    }
+
+    /// journald removes its oldest entries first. So while the entry before a jump exists, the jump has another cause,
+    /// such as entries that logd may not read.
+    async fn report(&mut self, feed: &Feed) {
+        let skipped = std::mem::take(&mut self.skipped);
+        if skipped == 0 {
+            return;
+        }
+        let is_removed = match &self.before {
+            Some(cursor) => has_entry(cursor).await.is_ok_and(|is_there| !is_there),
+            None => true,
+        };
+        if is_removed {
+            let message = format!("{skipped} entries are missing: journald removed them before logd had read them");
+            feed.log.problems.may_be_missing(message);
+        }
     }
 }
 
@@ -137,6 +182,7 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
     let mut has_ended = false;
     let Some(mut output) = child.stdout.take() else { return Ok(()) };
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned();
+    let mut jumps = Jumps { newest: start.read.clone(), last: start.cursor.clone(), skipped: 0, before: None };
     let mut lines = Lines::new(MAX_ENTRY_BYTES);
     let mut buffer = vec![0; READ_BYTES];
     while let Some(Ok(bytes)) = feed.stop.run_until_cancelled(output.read(&mut buffer)).await {
@@ -147,7 +193,7 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
         let (mut batch, mut newest, mut series) = (Batch::new(), None, HashMap::new());
         let mut line = Vec::new();
         lines.feed(&buffer[..bytes], |entry| {
-            let Some(entry) = parse(entry) else {
+            let Some(entry) = parse(entry, feed.origin) else {
                 tracing::warn!(log = feed.log.name(), "a malformed entry of journald is skipped");
                 return;
             };
@@ -161,12 +207,14 @@ async fn follow(feed: &Feed) -> Result<(), FollowError> {
             if let Some((name, number)) = sequence(&entry.cursor) {
                 series.insert(format!("{SERIES_KEY}{name}"), number);
             }
+            jumps.add(&entry.cursor);
             newest = Some(entry.cursor);
         });
         let Some(cursor) = newest else { continue };
         feed.log.problems.end(PROBLEM);
         if !lacks_rights.load(Ordering::Relaxed) {
             feed.log.problems.end(RIGHTS);
+            jumps.report(feed).await;
         }
         // Cannot fail: a cursor has some 150 bytes.
         let _ = batch.set_metadata(JOURNALD_KEY, &SourcePosition::now(0).encode(cursor.as_bytes()));
@@ -214,7 +262,7 @@ struct Entry {
     machine: Option<String>,
 }
 
-fn parse(entry: &[u8]) -> Option<Entry> {
+fn parse(entry: &[u8], with_origin: bool) -> Option<Entry> {
     let entry: Value = serde_json::from_slice(entry).ok()?;
     let field = |name: &str| text_of(entry.get(name)?);
     let cursor = field("__CURSOR")?;
@@ -229,7 +277,11 @@ fn parse(entry: &[u8]) -> Option<Entry> {
     let (host, app) = (word(&["_HOSTNAME"]), word(&["SYSLOG_IDENTIFIER", "_COMM"]));
     let process = word(&["SYSLOG_PID", "_PID"]);
     let message = field("MESSAGE").unwrap_or_default();
-    let line = format!("<{priority}>1 {} {host} {app} {process} - - {message}", rfc3339_local(time_us));
+    // What systemd says about a unit belongs to that unit.
+    let about = || field("UNIT").filter(|_| field("_PID").as_deref() == Some("1"));
+    let unit = with_origin.then(|| about().or_else(|| field("_SYSTEMD_UNIT"))).flatten();
+    let data = unit.map_or_else(|| "- ".to_owned(), |unit| crate::origin::of_unit(&unit));
+    let line = format!("<{priority}>1 {} {host} {app} {process} - {data}{message}", rfc3339_local(time_us));
     Some(Entry { cursor, line, time_us, machine: field("_MACHINE_ID") })
 }
 
@@ -260,18 +312,25 @@ mod tests {
         let entry =
             br#"{"__CURSOR":"s=1;i=2","__REALTIME_TIMESTAMP":"1800000000123456","PRIORITY":"3","SYSLOG_FACILITY":"10",
             "_HOSTNAME":"n1","SYSLOG_IDENTIFIER":"sshd","_PID":"42","MESSAGE":[72,105,255]}"#;
-        let Entry { cursor, line, time_us, .. } = parse(entry).unwrap();
+        let Entry { cursor, line, time_us, .. } = parse(entry, false).unwrap();
         assert_eq!((cursor.as_str(), time_us), ("s=1;i=2", 1_800_000_000_123_456));
         assert!(line.starts_with("<83>1 2027-01-"), "{line}");
         assert!(line.ends_with(" n1 sshd 42 - - Hi\u{fffd}"), "{line}");
-        assert!(parse(b"{}").is_none());
+        assert!(parse(b"{}", false).is_none());
     }
 
     #[test]
     fn repeated_fields_keep_all_values() {
         let entry = br#"{"__CURSOR":"s=1;i=2","MESSAGE":["one",[84,119,111,255],"three"],"_HOSTNAME":"n1"}"#;
-        let line = parse(entry).unwrap().line;
+        let line = parse(entry, false).unwrap().line;
         assert!(line.ends_with(" - - one\nTwo\u{fffd}\nthree"), "{line}");
+    }
+
+    #[test]
+    fn unit_is_kept_on_request() {
+        let entry = br#"{"__CURSOR":"s=1;i=2","MESSAGE":"Hi","_PID":"9","_SYSTEMD_UNIT":"ssh.service","UNIT":"a"}"#;
+        assert!(parse(entry, false).unwrap().line.ends_with(" 9 - - Hi"));
+        assert!(parse(entry, true).unwrap().line.ends_with(r#" 9 - [origin@32473 unit="ssh.service"] Hi"#));
     }
 
     #[test]

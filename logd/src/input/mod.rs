@@ -15,7 +15,7 @@ mod syslog;
 mod syslog_net;
 pub mod unix;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -68,6 +68,8 @@ pub(crate) struct Feed {
     pub(crate) exclude: Vec<FilePattern>,
     /// Add the sender and the original message to syslog lines.
     pub(crate) original: bool,
+    /// Add the followed file or the unit to lines.
+    pub(crate) origin: bool,
     /// How long the writer of a followed file is waited for.
     pub(crate) max_quiet: Duration,
     pub(crate) max_connections: usize,
@@ -80,7 +82,7 @@ pub fn same_inputs(old: &Settings, new: &Settings) -> bool {
     let of = |settings: &Settings| {
         (settings.input.clone(), settings.max_line, settings.original, settings.max_quiet, settings.max_connections)
     };
-    of(old) == of(new) && old.exclude == new.exclude && old.multiline == new.multiline
+    of(old) == of(new) && old.exclude == new.exclude && old.multiline == new.multiline && old.origin == new.origin
 }
 
 /// Starts the inputs of a log. An input that cannot start (a port in use) logs the error and retries.
@@ -93,6 +95,7 @@ pub fn start(log: &Arc<Log>, settings: &Settings, context: &Context) -> Running 
         multiline: settings.multiline.clone(),
         exclude: settings.exclude.clone(),
         original: settings.original,
+        origin: settings.origin,
         max_quiet: settings.max_quiet.get(),
         max_connections: usize::try_from(settings.max_connections).unwrap_or(usize::MAX),
         stop: stop.clone(),
@@ -126,6 +129,16 @@ impl Feed {
     pub(crate) fn push(&self, batch: &mut Batch, time_us: u64, line: &[u8]) {
         if let Err(error) = batch.push(time_us, line) {
             tracing::error!(log = self.log.name(), %error, "a line cannot be stored and is lost");
+        }
+    }
+
+    /// Returns a function that adds the lines of a followed file to a batch, with the present time.
+    pub(crate) fn lines_of<'a>(&'a self, path: &Path, batch: &'a mut Batch) -> impl FnMut(&[u8]) + use<'a> {
+        let time_us = now_us();
+        let origin = self.origin.then(|| crate::origin::of_file(path));
+        move |line| match &origin {
+            Some(origin) => self.push(batch, time_us, &[origin.as_bytes(), line].concat()),
+            None => self.push(batch, time_us, line),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Syslog over UDP, TCP, TLS and unix datagrams.
 //!
 //! None of these has acknowledgements: what is in a socket's buffer when the daemon dies is lost. Over TCP
-//! and TLS a full journal blocks senders (backpressure); datagrams that arrive meanwhile are dropped by the
+//! and TLS a journal that blocks makes senders wait (backpressure); datagrams that arrive meanwhile are dropped by the
 //! kernel, and counted. If a sender closes its side of a connection and waits, the other side is closed once everything it
 //! sent was accepted (with `mode = "safe"`: is on disk). logd's own sinks rely on this.
 
@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use super::lines::one_line;
 use super::syslog::{Frames, Source, line_of};
 use super::{Feed, drops, listen};
-use crate::log::Receipt;
+use crate::log::{Outcome, Receipt};
 use crate::path::now_us;
 
 /// The largest datagram that a unix socket lets through by default is a little more than 200 KiB.
@@ -43,11 +43,19 @@ struct Messages<'a> {
     raw: Vec<u8>,
     line: Vec<u8>,
     unacknowledged: Vec<Receipt>,
+    has_refused: bool,
 }
 
 impl<'a> Messages<'a> {
     fn new(feed: &'a Feed) -> Self {
-        Self { feed, batch: Batch::new(), raw: Vec::new(), line: Vec::new(), unacknowledged: Vec::new() }
+        Self {
+            feed,
+            batch: Batch::new(),
+            raw: Vec::new(),
+            line: Vec::new(),
+            unacknowledged: Vec::new(),
+            has_refused: false,
+        }
     }
 
     fn add(&mut self, message: &[u8], host: &str, local: bool) {
@@ -63,19 +71,21 @@ impl<'a> Messages<'a> {
         if self.batch.is_empty() {
             return true;
         }
-        let Ok(receipt) = self.feed.log.write(std::mem::take(&mut self.batch), false).await else { return false };
+        let Ok(receipt) = self.feed.log.offer(std::mem::take(&mut self.batch), false).await else { return false };
         self.unacknowledged.push(receipt);
         if self.unacknowledged.len() < MAX_UNACKNOWLEDGED {
             return true;
         }
-        self.unacknowledged.remove(0).wait().await.is_ok()
+        let outcome = self.unacknowledged.remove(0).wait().await;
+        self.has_refused |= outcome == Ok(Outcome::Refused);
+        outcome.is_ok()
     }
 
     /// Waits until everything is acknowledged; false if that fails.
     async fn finish(mut self) -> bool {
-        let mut acknowledged = self.send().await;
+        let mut acknowledged = self.send().await && !self.has_refused;
         for receipt in self.unacknowledged {
-            acknowledged &= receipt.wait().await.is_ok();
+            acknowledged &= receipt.wait().await == Ok(Outcome::Stored);
         }
         acknowledged
     }

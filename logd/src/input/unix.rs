@@ -9,6 +9,9 @@
 //! dropped, on a new connection and after a restart. A client that connects receives an `ack` for its last
 //! number at once. A second connection with the same id replaces the first, after the lines of the first are
 //! on disk.
+//!
+//! On a full disk, such a client waits. If it has sent the line `0 refusable`, it gets `refused <number>` instead:
+//! the lines since the last answer are not stored. Former releases drop that line as a repeated one.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -27,8 +30,7 @@ use tokio_util::sync::CancellationToken;
 use super::entries::{ENTRY_QUIET, Entries};
 use super::lines::Lines;
 use super::{Feed, batch_of, listen};
-use crate::log::Receipt;
-use crate::log::SourcePosition;
+use crate::log::{Outcome, Receipt, SourcePosition};
 use crate::path::now_us;
 
 /// The size of the table of clients at which those without a connection are removed.
@@ -43,6 +45,8 @@ const MAX_UNACKNOWLEDGED: usize = 4;
 pub(super) const FINAL_READS: u32 = 16;
 /// The first line of an acknowledged stream, without the client id.
 pub const GREETING: &str = "ECLOG 1 ";
+/// The line of a client that would rather lose lines than wait for free space.
+pub const REFUSABLE: &str = "0 refusable";
 const MAX_ID_BYTES: usize = 128;
 
 /// The clients by id.
@@ -144,7 +148,7 @@ async fn serve_plain(mut reader: OwnedReadHalf, mut buffer: Vec<u8>, mut filled:
             entries.finish_entry(|entry| feed.push(&mut batch, now, entry));
         }
         if !batch.is_empty() {
-            let Ok(receipt) = feed.log.write(batch, false).await else { return };
+            let Ok(receipt) = feed.log.offer(batch, false).await else { return };
             unacknowledged.push(receipt);
             if unacknowledged.len() >= MAX_UNACKNOWLEDGED && unacknowledged.remove(0).wait().await.is_err() {
                 return;
@@ -174,7 +178,7 @@ async fn serve_plain(mut reader: OwnedReadHalf, mut buffer: Vec<u8>, mut filled:
     let counts = entries.finish(|entry| feed.push(&mut batch, now, entry));
     feed.count_truncated(counts.truncated);
     if !batch.is_empty()
-        && let Ok(receipt) = feed.log.write(batch, false).await
+        && let Ok(receipt) = feed.log.offer(batch, false).await
     {
         unacknowledged.push(receipt);
     }
@@ -188,11 +192,16 @@ struct NumberedLines<'a> {
     last: u64,
     batch: Batch,
     error: Option<&'static str>,
+    is_refusable: bool,
 }
 
 impl NumberedLines<'_> {
     fn add(&mut self, line: &[u8], time_us: u64) {
         if self.error.is_some() {
+            return;
+        }
+        if line == REFUSABLE.as_bytes() {
+            self.is_refusable = true;
             return;
         }
         let (number, text) = match memchr::memchr(b' ', line) {
@@ -255,16 +264,18 @@ async fn serve_acknowledged(
     let (unacknowledged, mut receipts) = mpsc::channel::<(u64, Receipt)>(MAX_UNACKNOWLEDGED);
     let acks = tokio::spawn(async move {
         while let Some((number, receipt)) = receipts.recv().await {
-            if receipt.wait().await.is_err() {
-                return;
-            }
+            let answer = match receipt.wait().await {
+                Ok(Outcome::Stored) => "ack",
+                Ok(Outcome::Refused) => "refused",
+                Err(_) => return,
+            };
             // If the client is gone, it gets its last number at the next connection. The remaining receipts
             // are awaited all the same.
-            let _ = writer.write_all(format!("ack {number}\n").as_bytes()).await;
+            let _ = writer.write_all(format!("{answer} {number}\n").as_bytes()).await;
         }
     });
     let mut lines = Lines::new(feed.max_line_bytes.saturating_add(21));
-    let mut numbered = NumberedLines { feed, last, batch: Batch::new(), error: None };
+    let mut numbered = NumberedLines { feed, last, batch: Batch::new(), error: None, is_refusable: false };
     let mut from = end + 1;
     loop {
         let now = now_us();
@@ -276,7 +287,11 @@ async fn serve_acknowledged(
         if !batch.is_empty() {
             // Cannot fail: the id is short enough.
             let _ = batch.set_metadata(&key, &SourcePosition::now(numbered.last).encode(&[]));
-            let Ok(receipt) = feed.log.write(batch, true).await else { break };
+            let queued = match numbered.is_refusable {
+                true => feed.log.offer(batch, true).await,
+                false => feed.log.write(batch, true).await,
+            };
+            let Ok(receipt) = queued else { break };
             if unacknowledged.send((numbered.last, receipt)).await.is_err() {
                 break;
             }

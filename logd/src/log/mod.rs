@@ -7,7 +7,8 @@
 //! the source was read.
 //!
 //! Backpressure: while the disk is full, or the backlog with `at_limit = "block"`, the thread retries until
-//! there is space. Then the queue fills, and the inputs wait.
+//! there is space. Then the queue fills, and the inputs wait. A disk is full when only its reserve is left. Without
+//! `at_limit = "block"`, the lines of programs are then refused, so that logging does not stop a service.
 
 pub mod problems;
 mod queue;
@@ -20,19 +21,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster_documents::schema::logd::{AtLimit, JournalMode, Log as Settings, PathPattern};
-use logd_journal::{Batch, Durability, Event, Journal, JournalError, Options, Retention};
+use logd_journal::{Batch, Durability, Event, Journal, JournalError, Options, Reserve, Retention};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use problems::Problems;
 use queue::{Chunk, Groups, Queue};
-pub use queue::{Closed, Receipt};
+pub use queue::{Closed, Outcome, Receipt};
 use text_copy::TextCopy;
 
 use crate::path::{Names, now_us};
 
 /// The interval of retries while the disk is full.
 const RETRY: Duration = Duration::from_millis(200);
+/// A disk counts as full once nothing could be written for so long. At the reserve, a journal that is being delivered
+/// waits for the next checkpoint, which comes within two seconds.
+const FULL_AFTER: Duration = Duration::from_secs(3);
+/// The size of the chunk for which there has to be space before programs are heard again.
+const PROBE_BYTES: u64 = 4 << 10;
 /// The timeout of an append that blocks at `max_backlog`. The thread then checks whether it should stop, and
 /// retries.
 const BLOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -55,6 +61,8 @@ pub struct Counters {
     pub repeated_lines: AtomicU64,
     /// Lines dropped unread at `max_backlog`.
     pub dropped_lines: AtomicU64,
+    /// Lines of programs that were refused while the disk was full.
+    pub refused_lines: AtomicU64,
     /// Syslog datagrams that the kernel dropped.
     pub dropped_datagrams: AtomicU64,
     /// How often a socket reached `max_connections`.
@@ -152,6 +160,8 @@ impl Log {
             synced,
             text_changes,
             text: None,
+            settings: log.settings.subscribe(),
+            reserve: Reserve::default(),
             fast,
             counters,
             problems,
@@ -226,13 +236,40 @@ impl Log {
     /// Queues lines for writing; waits while the queue is full. With `safe` they are acknowledged only after
     /// a sync, whatever the log's mode.
     pub async fn write(&self, batch: Batch, safe: bool) -> Result<Receipt, Closed> {
-        self.queue.send(batch, safe).await
+        self.queue.send(batch, safe, false).await
     }
 
-    /// The same for threads of the runtime's blocking pool.
+    /// The same for the lines of a program, which are refused while the disk is full, unless the log blocks.
+    pub async fn offer(&self, batch: Batch, safe: bool) -> Result<Receipt, Closed> {
+        if self.counters.full.load(Ordering::Relaxed) && !blocks_writers(self.settings.borrow().as_ref()) {
+            count_refused(&batch, &self.counters, &self.problems);
+            return Ok(Receipt::refused());
+        }
+        self.queue.send(batch, safe, true).await
+    }
+
+    /// [`Log::write`] for threads of the runtime's blocking pool.
     pub fn write_blocking(&self, batch: Batch, safe: bool) -> Result<Receipt, Closed> {
         tokio::runtime::Handle::current().block_on(self.write(batch, safe))
     }
+}
+
+fn blocks_writers(settings: Option<&Settings>) -> bool {
+    settings.is_some_and(|settings| settings.at_limit == AtLimit::Block)
+}
+
+fn count_refused(batch: &Batch, counters: &Counters, problems: &Problems) {
+    let lines = batch.len() as u64;
+    let all = counters.refused_lines.fetch_add(lines, Ordering::Relaxed) + lines;
+    let message = format!("{all} lines are missing: they were refused since logd started, because the disk was full");
+    problems.may_be_missing_of("refused", message);
+}
+
+/// How far an attempt to write a group got.
+enum Attempt {
+    Complete,
+    /// The chunks that were appended are synced, and the others have to wait.
+    DiskFull,
 }
 
 /// Turns journal events into log messages, counters and losses.
@@ -273,6 +310,8 @@ struct WriterThread {
     synced: watch::Sender<u64>,
     text_changes: watch::Receiver<Option<PathPattern>>,
     text: Option<TextCopy>,
+    settings: watch::Receiver<Option<Settings>>,
+    reserve: Reserve,
     fast: Arc<AtomicBool>,
     counters: Arc<Counters>,
     problems: Arc<Problems>,
@@ -293,11 +332,11 @@ impl WriterThread {
                 }
                 continue;
             };
-            let Some(mut group) = group else { break };
+            let Some(group) = group else { break };
             // One chunk that needs a sync makes the whole group safe, since the sync covers all of it.
             let safe = !self.fast.load(Ordering::Relaxed) || group.iter().any(|chunk| chunk.safe);
             let started = Instant::now();
-            let written = self.write(&mut group, safe);
+            let written = self.write(group, &mut groups, safe);
             groups.synced(if safe { started.elapsed() } else { Duration::ZERO });
             if let Err(error) = written {
                 if self.abandon.is_cancelled() {
@@ -310,64 +349,118 @@ impl WriterThread {
                 break;
             }
             dirty = !safe;
-            self.copy_text(&group);
-            self.synced.send_replace(self.journal.synced());
-            for chunk in group {
-                // The input may have ended without waiting for its receipt.
-                let _ = chunk.done.send(());
-            }
         }
         self.sync_written();
     }
 
-    /// Appends a group, and syncs it if `safe`. Retries without limit while there is no space.
-    fn write(&mut self, group: &mut [Chunk], safe: bool) -> Result<(), JournalError> {
+    /// Appends and acknowledges a group, and syncs it if `safe`. Retries without limit while there is no space.
+    fn write(&mut self, mut group: Vec<Chunk>, groups: &mut Groups, mut safe: bool) -> Result<(), JournalError> {
         let mut appended = Vec::new();
+        let mut progressed = Instant::now();
         loop {
-            match self.try_write(group, &mut appended, safe) {
-                Ok(()) => {
-                    if self.counters.full.swap(false, Ordering::Relaxed) {
-                        tracing::info!(log = self.names.log, "there is free space again: inputs continue");
-                    }
-                    if self.counters.blocked.swap(false, Ordering::Relaxed) {
-                        tracing::info!(log = self.names.log, "the backlog is below max_backlog again: inputs continue");
-                    }
+            match self.try_write(&mut group, &mut appended, safe) {
+                Ok(Attempt::Complete) => {
+                    self.acknowledge(group);
                     return Ok(());
                 }
-                // The next append rolls back the unsynced records. Others of the group may be on disk already, if
-                // a segment was full.
+                Ok(Attempt::DiskFull) => {}
+                // Network file systems notice only during a sync that the disk is full. The next append rolls back the
+                // unsynced records. Others of the group may be on disk already, if a segment was full.
                 Err(JournalError::SyncFailed { .. }) => {
                     let synced = self.journal.synced();
                     let is_kept = |numbers: &Range<u64>| !numbers.is_empty() && numbers.end <= synced;
                     appended.truncate(appended.iter().rposition(is_kept).map_or(0, |last| last + 1));
-                    // Network file systems notice only during a sync that the disk is full.
-                    std::thread::sleep(RETRY);
                 }
-                Err(error) if error.is_retryable() => self.wait_for_space(&error),
+                // The append itself has waited.
+                Err(JournalError::BacklogFull { .. }) if !self.gives_up() => continue,
                 Err(error) => return Err(error),
             }
-            if self.failed.is_cancelled() || self.abandon.is_cancelled() {
+            if !appended.is_empty() {
+                self.acknowledge(group.drain(..appended.len()).collect());
+                appended.clear();
+                progressed = Instant::now();
+            }
+            if progressed.elapsed() >= FULL_AFTER {
+                self.report_full();
+                self.refuse(&mut group, groups);
+                // The group may have got chunks that need a sync.
+                safe = true;
+            }
+            if self.gives_up() {
                 return Err(JournalError::Closed { path: self.journal.dir().into() });
             }
+            if group.is_empty() && self.stop.is_cancelled() {
+                return Ok(());
+            }
+            std::thread::sleep(RETRY);
         }
     }
 
     /// `appended` are the numbers of the chunks that need not be appended again.
-    fn try_write(&self, group: &mut [Chunk], appended: &mut Vec<Range<u64>>, safe: bool) -> Result<(), JournalError> {
-        while let Some(chunk) = group.get_mut(appended.len()) {
-            appended.push(self.journal.append_with(&mut chunk.batch, Durability::Fast)?);
+    fn try_write(
+        &mut self,
+        group: &mut [Chunk],
+        appended: &mut Vec<Range<u64>>,
+        safe: bool,
+    ) -> Result<Attempt, JournalError> {
+        let attempt = match self.append(group, appended) {
+            Ok(()) => Attempt::Complete,
+            Err(JournalError::DiskFull { .. }) => Attempt::DiskFull,
+            Err(error) => return Err(error),
+        };
+        if safe || matches!(attempt, Attempt::DiskFull) {
+            self.journal.sync()?;
         }
-        if safe { self.journal.sync() } else { Ok(()) }
+        Ok(attempt)
     }
 
-    fn wait_for_space(&self, error: &JournalError) {
-        // With a full backlog, the append itself has waited.
-        if matches!(error, JournalError::DiskFull { .. }) {
-            if !self.counters.full.swap(true, Ordering::Relaxed) {
-                tracing::error!(log = self.names.log, %error, "no free space: inputs wait");
-            }
-            std::thread::sleep(RETRY);
+    fn append(&mut self, group: &mut [Chunk], appended: &mut Vec<Range<u64>>) -> Result<(), JournalError> {
+        // All of its chunks were refused.
+        if group.is_empty() {
+            return self.reserve.admit(&self.journal, PROBE_BYTES);
         }
+        while let Some(chunk) = group.get_mut(appended.len()) {
+            self.reserve.admit(&self.journal, chunk.batch.size_bytes() as u64)?;
+            appended.push(self.journal.append_with(&mut chunk.batch, Durability::Fast)?);
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, chunks: Vec<Chunk>) {
+        if self.counters.full.swap(false, Ordering::Relaxed) {
+            tracing::info!(log = self.names.log, "there is free space again: inputs continue");
+        }
+        if self.counters.blocked.swap(false, Ordering::Relaxed) {
+            tracing::info!(log = self.names.log, "the backlog is below max_backlog again: inputs continue");
+        }
+        self.copy_text(&chunks);
+        self.synced.send_replace(self.journal.synced());
+        for chunk in chunks {
+            // The input may have ended without waiting for its receipt.
+            let _ = chunk.done.send(Outcome::Stored);
+        }
+    }
+
+    fn report_full(&self) {
+        if !self.counters.full.swap(true, Ordering::Relaxed) {
+            tracing::error!(log = self.names.log, dir = %self.journal.dir().display(), "no free space: inputs wait");
+        }
+    }
+
+    /// Refuses the lines of programs in a group, and those that wait behind it.
+    fn refuse(&self, group: &mut Vec<Chunk>, groups: &mut Groups) {
+        if blocks_writers(self.settings.borrow().as_ref()) {
+            return;
+        }
+        group.extend(groups.take_waiting());
+        for chunk in group.extract_if(.., |chunk| chunk.may_be_refused) {
+            count_refused(&chunk.batch, &self.counters, &self.problems);
+            let _ = chunk.done.send(Outcome::Refused);
+        }
+    }
+
+    fn gives_up(&self) -> bool {
+        self.failed.is_cancelled() || self.abandon.is_cancelled()
     }
 
     /// Returns false if the journal cannot be written any more.

@@ -24,7 +24,17 @@ pub(super) struct Chunk {
     pub(super) batch: Batch,
     /// Acknowledge only after a sync, also with `mode = "fast"`.
     pub(super) safe: bool,
-    pub(super) done: oneshot::Sender<()>,
+    /// Its writer would rather lose these lines than wait for free space.
+    pub(super) may_be_refused: bool,
+    pub(super) done: oneshot::Sender<Outcome>,
+}
+
+/// What has become of a chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Stored,
+    /// The disk is full. Only a chunk that was offered gets this.
+    Refused,
 }
 
 /// The log accepts no more lines: the daemon is stopping, or the journal cannot be written any more.
@@ -32,17 +42,23 @@ pub(super) struct Chunk {
 #[error("the log accepts no more lines")]
 pub struct Closed;
 
-/// Resolves when the lines are acknowledged.
+/// Resolves when the lines are acknowledged or refused.
 #[derive(Debug)]
-pub struct Receipt(oneshot::Receiver<()>);
+pub struct Receipt(oneshot::Receiver<Outcome>);
 
 impl Receipt {
-    pub async fn wait(self) -> Result<(), Closed> {
+    pub(super) fn refused() -> Self {
+        let (done, receipt) = oneshot::channel();
+        let _ = done.send(Outcome::Refused);
+        Self(receipt)
+    }
+
+    pub async fn wait(self) -> Result<Outcome, Closed> {
         self.0.await.map_err(|_| Closed)
     }
 
     /// The same for threads outside the async runtime.
-    pub fn wait_blocking(self) -> Result<(), Closed> {
+    pub fn wait_blocking(self) -> Result<Outcome, Closed> {
         self.0.blocking_recv().map_err(|_| Closed)
     }
 }
@@ -75,11 +91,11 @@ pub(super) fn new() -> (Queue, Groups) {
 
 impl Queue {
     /// Waits while the queue is full.
-    pub(super) async fn send(&self, batch: Batch, safe: bool) -> Result<Receipt, Closed> {
+    pub(super) async fn send(&self, batch: Batch, safe: bool, may_be_refused: bool) -> Result<Receipt, Closed> {
         let kib = u32::try_from(batch.size_bytes() >> 10).unwrap_or(u32::MAX).saturating_add(1).min(CAPACITY_KIB);
         let permit = Arc::clone(&self.free_kib).acquire_many_owned(kib).await.map_err(|_| Closed)?;
         let (done, receipt) = oneshot::channel();
-        self.chunks.send((Chunk { batch, safe, done }, permit)).map_err(|_| Closed)?;
+        self.chunks.send((Chunk { batch, safe, may_be_refused, done }, permit)).map_err(|_| Closed)?;
         Ok(Receipt(receipt))
     }
 }
@@ -125,6 +141,12 @@ impl Groups {
         self.expected = group.len();
         // The permits are released only now, so that a group has no more than the queue.
         group
+    }
+
+    /// Takes the chunks that wait now. Each source has only a few unacknowledged ones, which bounds their memory.
+    pub(super) fn take_waiting(&mut self) -> Vec<Chunk> {
+        let count = self.chunks.len();
+        std::iter::from_fn(|| self.chunks.try_recv().ok()).take(count).map(|(chunk, _)| chunk).collect()
     }
 
     /// Reports how long it took to write and sync the last group; zero if it was not synced.

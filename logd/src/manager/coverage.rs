@@ -48,6 +48,11 @@ pub(super) fn record_gap(
     files::write_atomic(&file(pattern), &serde_json::to_vec(&since).unwrap_or_default(), 0o644)
 }
 
+/// Records that all earlier lines are missing.
+pub(super) fn record_loss(pattern: &PathPattern, dir_mode: u32) -> Result<(), FileError> {
+    record_gap(pattern, ALL_LOGS, None, dir_mode)
+}
+
 /// The time from which on a log is complete, if a search from `since_us` on begins before it.
 pub fn complete_since(pattern: &PathPattern, log: &str, since_us: Option<u64>) -> Option<String> {
     let since = read(pattern);

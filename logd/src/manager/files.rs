@@ -272,6 +272,20 @@ impl Files {
         }
     }
 
+    /// Drops the lines of this commit, removes what was written of them, and closes their files.
+    pub fn discard(&mut self) {
+        for open in self.dirty.drain(..).filter_map(|path| self.open.remove(&path)) {
+            // The file is also truncated when it is opened again.
+            let _ = open.file.set_len(open.committed.length);
+        }
+    }
+
+    /// Closes deleted files that have no lines of this commit. That frees their space.
+    pub fn close_deleted(&mut self) {
+        let is_deleted = |open: &OpenFile| open.file.metadata().is_ok_and(|found| found.nlink() == 0);
+        self.open.retain(|_, open| !open.pending.is_empty() || !is_deleted(open));
+    }
+
     /// Closes files that are idle, that were renamed or replaced, or that exceed the limit.
     pub fn close_idle(&mut self, options: FileOptions) {
         let now = Instant::now();

@@ -2,7 +2,7 @@
 //!
 //! It processes only files whose names the pattern can produce. A file is finished when the pattern produces
 //! another name now and did so a grace period ago, and neither the writer nor another manager owns it. A kill
-//! leaves nothing that the next run does not repeat.
+//! leaves nothing that the next run does not repeat. The recorded files of a former pattern are all finished.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -11,16 +11,19 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cluster_api::sync::blocking;
 use cluster_documents::schema::logd::{Compression, PathPattern};
+use logd_journal::Space;
 use regex::Regex;
 use tokio_util::sync::CancellationToken;
 
-use super::catalog::{AggregatedFile, find};
+use super::catalog::{AggregatedFile, find, names_of};
 use super::files::Claims;
+use super::identity::{Former, Identity};
 use super::index::timeline::Timeline;
 use super::index::{self, build};
 use super::ownership::{Ownership, Stem};
+use super::scope::Scope;
 use super::time_index;
-use crate::path::{as_regex_of_log, has_time, now_us, render};
+use crate::path::{as_regex, as_regex_of_log, has_time, now_us, render};
 
 /// The interval of runs. It is also the time that one run spends on missing indexes, so that an old archive
 /// delays no compression, and takes half of a core at most.
@@ -36,6 +39,8 @@ pub struct Rules {
     pub pattern: PathPattern,
     pub compress: Compression,
     pub retention: Option<Duration>,
+    /// The size of all files beyond which the oldest finished ones are removed.
+    pub max_bytes: Option<u64>,
     /// The configured logs, each with its own retention if it has one.
     pub logs: BTreeMap<String, Option<Duration>>,
     pub file_mode: u32,
@@ -46,15 +51,20 @@ pub async fn run(
     rules: tokio::sync::watch::Receiver<Rules>,
     claims: Claims,
     ownership: Ownership,
+    identity: Identity,
     stop: CancellationToken,
 ) {
     let (mut pause, mut failed) = (FIRST_INDEXES, HashSet::new());
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (rules, claims, stop) = (rules.borrow().clone(), claims.clone(), stop.clone());
         let (ownership, is_first) = (ownership.clone(), std::mem::replace(&mut pause, INTERVAL) == FIRST_INDEXES);
+        let identity = identity.clone();
         let run = blocking(move || {
             if !is_first {
+                let former = identity.remaining_former();
                 run_once(&rules, &claims, &ownership, now_us(), &stop);
+                run_on_former(&rules, &former, &claims, &ownership, now_us(), &stop);
+                limit_size(&rules, &former, &claims, &ownership, now_us());
             }
             add_indexes(&rules, &ownership, &mut failed, &stop);
             failed
@@ -65,8 +75,54 @@ pub async fn run(
 
 /// Compresses and removes files. `now_us` is a parameter for tests.
 pub fn run_once(rules: &Rules, claims: &Claims, ownership: &Ownership, now_us: u64, stop: &CancellationToken) {
+    process_all(rules, finished(rules, ownership, now_us).collect(), claims, now_us, stop);
+}
+
+/// The same for the files of former patterns.
+fn run_on_former(
+    rules: &Rules,
+    former: &[Former],
+    claims: &Claims,
+    ownership: &Ownership,
+    now_us: u64,
+    stop: &CancellationToken,
+) {
+    for former in former {
+        let pattern = former.pattern().clone();
+        // A file without a time in its name is written again if its pattern returns.
+        let compress = if has_time(&pattern) { rules.compress } else { Compression::None };
+        let files = former_files(rules, former, ownership);
+        process_all(&Rules { pattern, compress, ..rules.clone() }, files, claims, now_us, stop);
+    }
+}
+
+/// Removes the oldest finished files while all files are larger than the limit.
+fn limit_size(rules: &Rules, former: &[Former], claims: &Claims, ownership: &Ownership, now_us: u64) {
+    let Some(max_bytes) = rules.max_bytes else { return };
+    let mut removable: Vec<_> = former.iter().flat_map(|former| former_files(rules, former, ownership)).collect();
+    let present = maintained(&rules.pattern, find(&rules.pattern), ownership);
+    let mut total_bytes: u64 = present.iter().chain(&removable).map(size_of).sum();
+    removable.extend(finished(rules, ownership, now_us));
+    removable.sort_by_cached_key(|file| std::fs::metadata(&file.path).and_then(|found| found.modified()).ok());
+    for file in removable {
+        if total_bytes <= max_bytes {
+            return;
+        }
+        if !claims.claim_for_janitor(&file.path) {
+            continue;
+        }
+        let bytes = size_of(&file);
+        match remove(&file, "max_size") {
+            Ok(()) => total_bytes = total_bytes.saturating_sub(bytes),
+            Err(error) => tracing::error!(path = %file.path.display(), %error, "a file cannot be removed"),
+        }
+        claims.release_janitor(&file.path);
+    }
+}
+
+fn process_all(rules: &Rules, files: Vec<AggregatedFile>, claims: &Claims, now_us: u64, stop: &CancellationToken) {
     let retentions = Retentions::new(rules);
-    for found in finished(rules, ownership, now_us).take_while(|_| !stop.is_cancelled()) {
+    for found in files.into_iter().take_while(|_| !stop.is_cancelled()) {
         if !claims.claim_for_janitor(&found.path) {
             continue;
         }
@@ -90,6 +146,9 @@ fn add_indexes(rules: &Rules, ownership: &Ownership, failed: &mut HashSet<PathBu
         if !is_due || failed.contains(&found.path) || Timeline::is_indexed(&found, &metadata) {
             continue;
         }
+        if Space::of(&found.path).usable_bytes() == 0 {
+            return;
+        }
         let result = build::index(&found, rules.file_mode, stop);
         if let Some(error) = result.err().filter(|_| !stop.is_cancelled()) {
             tracing::warn!(path = %found.path.display(), %error, "a file gets no index, and searches read all of it");
@@ -107,15 +166,48 @@ fn add_indexes(rules: &Rules, ownership: &Ownership, failed: &mut HashSet<PathBu
 /// The finished files that this manager maintains.
 fn finished(rules: &Rules, ownership: &Ownership, now_us: u64) -> impl DoubleEndedIterator<Item = AggregatedFile> {
     let before_us = now_us.saturating_sub(u64::try_from(GRACE_PERIOD.as_micros()).unwrap_or(u64::MAX));
-    // The files of all days have one stem.
-    let mut maintained: HashMap<Stem, bool> = HashMap::new();
     let files = if has_time(&rules.pattern) { find(&rules.pattern) } else { Vec::new() };
-    files.into_iter().filter(move |found| {
-        let current =
-            [now_us, before_us].iter().any(|time_us| render(&rules.pattern, &found.names, *time_us) == found.plain);
-        let stem = Stem::of(&rules.pattern, &found.names);
-        *maintained.entry(stem).or_insert_with_key(|stem| ownership.maintains(stem)) && !current
+    maintained(&rules.pattern, files, ownership).into_iter().filter(move |found| {
+        [now_us, before_us].iter().all(|time_us| render(&rules.pattern, &found.names, *time_us) != found.plain)
     })
+}
+
+/// The files of a former pattern that this manager maintains, and that the present pattern does not cover.
+fn former_files(rules: &Rules, former: &Former, ownership: &Ownership) -> Vec<AggregatedFile> {
+    let Some(present) = as_regex(&rules.pattern) else { return Vec::new() };
+    let mut files = former.find(&Scope::default());
+    files.retain(|file| names_of(&present, &file.path).is_none());
+    maintained(former.pattern(), files, ownership)
+}
+
+/// Those of a pattern's files that no other manager maintains.
+fn maintained(pattern: &PathPattern, mut files: Vec<AggregatedFile>, ownership: &Ownership) -> Vec<AggregatedFile> {
+    // The files of all days have one stem.
+    let mut by_stem: HashMap<Stem, bool> = HashMap::new();
+    files.retain(|file| {
+        *by_stem.entry(Stem::of(pattern, &file.names)).or_insert_with_key(|stem| ownership.maintains(stem))
+    });
+    files
+}
+
+/// The times and the index of a file.
+fn companions(file: &AggregatedFile) -> [PathBuf; 2] {
+    [time_index::index_path(file.plain_name()), index::index_path(file.plain_name())]
+}
+
+fn size_of(file: &AggregatedFile) -> u64 {
+    let paths = companions(file).into_iter().chain([file.path.clone()]);
+    paths.filter_map(|path| std::fs::metadata(path).ok()).map(|found| found.len()).sum()
+}
+
+/// Removes a file because of a key of `logd.toml`.
+fn remove(file: &AggregatedFile, key: &str) -> io::Result<()> {
+    std::fs::remove_file(&file.path)?;
+    tracing::info!(path = %file.path.display(), "removed because of {key}");
+    for path in companions(file) {
+        let _ = std::fs::remove_file(path);
+    }
+    Ok(())
 }
 
 /// The retention of each file.
@@ -156,11 +248,7 @@ fn process(
 ) -> io::Result<()> {
     let age = age_of(std::fs::metadata(&found.path)?.modified()?, now_us);
     if retention.is_some_and(|retention| age >= retention) {
-        tracing::info!(path = %found.path.display(), "removed for its age");
-        std::fs::remove_file(&found.path)?;
-        let _ = std::fs::remove_file(time_index::index_path(found.plain_name()));
-        let _ = std::fs::remove_file(index::index_path(found.plain_name()));
-        return Ok(());
+        return remove(found, "retention");
     }
     let extension = match rules.compress {
         Compression::None => return Ok(()),
@@ -170,6 +258,11 @@ fn process(
     // Late files are small, and may get more lines.
     if found.compressed.is_some() || found.path != found.plain || age < GRACE_PERIOD {
         return Ok(());
+    }
+    // The compressed copy exists beside the file for a while. Logs shrink to less than a quarter.
+    let space = Space::of(&found.path);
+    if space.free_bytes < space.reserve_bytes / 4 + size_of(found) / 4 {
+        return Err(io::ErrorKind::StorageFull.into());
     }
     build::compress(found, extension, rules.file_mode, stop)
 }
@@ -184,7 +277,42 @@ mod tests {
 
     fn rules(dir: &Path, compress: Compression, retention: Option<Duration>) -> Rules {
         let pattern = format!("{}/%Y/%{{l}}.%{{n}}", dir.display()).parse().unwrap();
-        Rules { pattern, compress, retention, logs: BTreeMap::new(), file_mode: 0o640 }
+        Rules { pattern, compress, retention, max_bytes: None, logs: BTreeMap::new(), file_mode: 0o640 }
+    }
+
+    fn create(path: &Path, bytes: usize, age_days: u64) {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, vec![b'\n'; bytes]).unwrap();
+        let modified = SystemTime::now() - Duration::from_secs(age_days * 86_400);
+        File::options().write(true).open(path).unwrap().set_modified(modified).unwrap();
+    }
+
+    #[test]
+    fn oldest_finished_files_go_at_max_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut rules = rules(dir.path(), Compression::None, None);
+        let names = crate::path::Names { log: "a".into(), node: "n1".into(), subcluster: String::new() };
+        let files =
+            [dir.path().join("1999/b.n1"), dir.path().join("2000/a.n1"), render(&rules.pattern, &names, now_us())];
+        files.iter().zip([9, 8, 0]).for_each(|(path, age_days)| create(path, 100, age_days));
+        for (max_bytes, left) in [(300, [true, true, true]), (299, [false, true, true]), (1, [false, false, true])] {
+            rules.max_bytes = Some(max_bytes);
+            limit_size(&rules, &[], &Claims::default(), &Ownership::new("m1"), now_us());
+            assert_eq!(files.each_ref().map(|path| path.exists()), left, "{max_bytes}");
+        }
+    }
+
+    #[test]
+    fn only_recorded_files_of_former_patterns_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["recorded", "young", "later"].map(|name| dir.path().join("old").join(name));
+        files.iter().zip([9, 1, 9]).for_each(|(path, age_days)| create(path, 1, age_days));
+        let location = serde_json::json!({ "pattern": format!("{}/old/%{{l}}", dir.path().display()) });
+        let former = serde_json::json!({ "location": location, "files": ["recorded", "young"] });
+        let former = [serde_json::from_value(former).unwrap()];
+        let rules = rules(&dir.path().join("new"), Compression::None, Some(Duration::from_secs(5 * 86_400)));
+        run_on_former(&rules, &former, &Claims::default(), &Ownership::new("m1"), now_us(), &CancellationToken::new());
+        assert_eq!(files.map(|path| path.exists()), [false, true, true]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod archive;
 pub mod catalog;
 pub mod coverage;
 pub mod files;
+pub mod identity;
 pub mod index;
 pub mod janitor;
 pub mod ownership;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_documents::schema::cluster::{Cluster, Node as ClusterNode};
-use cluster_documents::schema::logd::{Logd, Manager as Settings};
+use cluster_documents::schema::logd::{Logd, Manager as Settings, PathPattern};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -34,7 +35,7 @@ use files::{Claims, FileOptions};
 use janitor::Rules;
 use ownership::Ownership;
 use source::{MAX_BLOCKS, Node, Shared};
-use writer::{ManagerMetrics, Output, Sources, Writer, WriterError};
+use writer::{ManagerMetrics, Output, Sources, Writer, WriterError, WriterHandle};
 
 use crate::notes::Notes;
 use crate::wire::Credentials;
@@ -86,7 +87,7 @@ pub struct Home {
 impl Manager {
     /// Opens the state and starts the writer. Nodes are read from the first [`Manager::configure`] on.
     pub fn start(home: &Home, logd: &Logd, settings: &Settings, cluster: &Cluster) -> Result<Self, WriterError> {
-        let (output, output_changes) = watch::channel(output_of(home, settings, None));
+        let (output, output_changes) = watch::channel(output_of(home, logd, settings, None));
         let (rules, rules_changes) = watch::channel(rules_of(home, logd, settings));
         let ownership = Ownership::new(&home.node);
         ownership.configure(possible_managers(home, logd, cluster), settings.dir_mode.0);
@@ -103,7 +104,7 @@ impl Manager {
         };
         let (writer, thread) = Writer::start(&dir, &home.node, context)?;
         let tasks = TaskTracker::new();
-        tasks.spawn(janitor::run(rules_changes, claims, ownership.clone(), stop.clone()));
+        tasks.spawn(janitor::run(rules_changes, claims, ownership.clone(), writer.identity.clone(), stop.clone()));
         let blocks = Arc::new(Semaphore::new(MAX_BLOCKS));
         let begun_us = writer.positions.borrow().is_empty().then(path::now_us);
         let shared =
@@ -128,10 +129,10 @@ impl Manager {
     pub fn configure(&mut self, home: &Home, logd: &Logd, settings: &Settings, cluster: &Cluster) {
         let configured = nodes_of(home, settings, cluster);
         self.ownership.configure(possible_managers(home, logd, cluster), settings.dir_mode.0);
-        self.output.send_replace(output_of(home, settings, Some(configured.keys().cloned().collect())));
+        self.output.send_replace(output_of(home, logd, settings, Some(configured.keys().cloned().collect())));
         self.rules.send_replace(rules_of(home, logd, settings));
         let root = path::root(&self.output.borrow().pattern);
-        self.check_directory(&root, settings.dir_mode.0);
+        self.check_directory(&root);
         self.note_unlisted(home, cluster);
         self.nodes.retain(|name, (node, end)| {
             let stays = configured.get(name) == Some(node);
@@ -151,16 +152,23 @@ impl Manager {
 
     /// Checks the locks, renames and syncs of a new directory, until they work. Its files are written in any
     /// case: former releases did not check it.
-    fn check_directory(&mut self, dir: &Path, mode: u32) {
+    fn check_directory(&mut self, dir: &Path) {
         if self.checked == dir {
             return;
         }
         self.checked = dir.into();
         std::mem::replace(&mut self.end_checks, self.stop.child_token()).cancel();
         let (dir, notes, end) = (dir.to_owned(), self.notes.clone(), self.end_checks.clone());
+        let mut present = self.shared.writer.present.clone();
         self.tasks.spawn(async move {
-            while !end.is_cancelled() {
-                let problem = problem_of(dir.clone(), mode).await;
+            loop {
+                // The check creates files.
+                let is_present = |pattern: &Option<PathPattern>| pattern.as_ref().map(path::root) == Some(dir.clone());
+                let waiting = async { present.wait_for(is_present).await.is_ok() };
+                if end.run_until_cancelled(waiting).await != Some(true) {
+                    return;
+                }
+                let problem = problem_of(dir.clone()).await;
                 if end.is_cancelled() {
                     return;
                 }
@@ -180,6 +188,10 @@ impl Manager {
         self.notes.set(UNLISTED, text);
     }
 
+    pub fn writer(&self) -> WriterHandle {
+        self.shared.writer.clone()
+    }
+
     /// The logs that were read, with the position in each.
     pub fn sources(&self) -> Sources {
         self.shared.writer.positions.clone()
@@ -196,29 +208,29 @@ impl Manager {
         self.tasks.wait().await;
         self.stop_writer.cancel();
         let _ = blocking(move || self.thread.join()).await;
-        [MOUNT, UNLISTED].iter().for_each(|about| self.notes.clear(about));
+        [MOUNT, UNLISTED, writer::ARCHIVE, writer::DISK].iter().for_each(|about| self.notes.clear(about));
     }
 }
 
 /// Why the directory of the files cannot be trusted with them.
-async fn problem_of(dir: PathBuf, mode: u32) -> Option<String> {
+async fn problem_of(dir: PathBuf) -> Option<String> {
     let checked = blocking(move || {
-        // If it cannot be created, the first file reports why.
-        let _ = cluster_daemon::os::files::create_dirs(&dir, mode);
         let error = mount::check(&dir).err().filter(|_| dir.is_dir())?;
         Some(format!("aggregated files: {}", Chain(&error)))
     });
     checked.await.ok().flatten()
 }
 
-fn output_of(home: &Home, settings: &Settings, nodes: Option<BTreeSet<String>>) -> Output {
+fn output_of(home: &Home, logd: &Logd, settings: &Settings, nodes: Option<BTreeSet<String>>) -> Output {
     let options = FileOptions {
         file: settings.file_mode.0,
         dir: settings.dir_mode.0,
         max_open: usize::try_from(settings.max_open).unwrap_or(usize::MAX),
         max_idle: settings.max_idle.get(),
     };
-    Output { pattern: settings.logfile.of_manager(&home.node), options, nodes }
+    let of_logs = logd.logs.values().filter_map(|log| log.retention);
+    let longest_retention = settings.retention.map(|retention| of_logs.fold(retention, Ord::max).get());
+    Output { pattern: settings.logfile.of_manager(&home.node), options, nodes, longest_retention }
 }
 
 fn rules_of(home: &Home, logd: &Logd, settings: &Settings) -> Rules {
@@ -226,6 +238,7 @@ fn rules_of(home: &Home, logd: &Logd, settings: &Settings) -> Rules {
         pattern: settings.logfile.of_manager(&home.node),
         compress: settings.compress,
         retention: settings.retention.map(|retention| retention.get()),
+        max_bytes: settings.max_size.map(|size| size.bytes()),
         logs: logd.logs.iter().map(|(name, log)| (name.clone(), log.retention.map(|own| own.get()))).collect(),
         file_mode: settings.file_mode.0,
     }

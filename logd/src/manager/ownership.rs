@@ -156,6 +156,13 @@ impl Ownership {
         locked(&self.table).lock(&root(pattern))
     }
 
+    /// Forgets all locks and claims, because their file system is gone.
+    pub fn unlock(&self) {
+        let mut table = locked(&self.table);
+        table.locks.clear();
+        table.owned.clear();
+    }
+
     /// Makes this manager the owner of the files that the lines of a log go to.
     pub fn claim(&self, pattern: &PathPattern, names: &Names) -> Result<(), OwnershipError> {
         let stem = Stem::of(pattern, names);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cluster_api::backoff::Backoff;
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
-use cluster_documents::schema::logd::MASTER;
+use cluster_documents::schema::logd::{MASTER, PathPattern};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,7 +21,7 @@ use super::ownership::OwnershipError;
 use super::state::SourceKey;
 use super::writer::{Work, WriterHandle, about_files};
 use crate::path::Names;
-use crate::wire::protocol::{BLOCK_BYTES, JournalPosition, Request, Response};
+use crate::wire::protocol::{BLOCK_BYTES, JournalPosition, Request, Response, records};
 use crate::wire::{Client, ClientError, Credentials};
 
 /// Blocks of [`BLOCK_BYTES`] that all streams together may hold, pulled and not yet written. At the limit,
@@ -223,6 +223,7 @@ impl Stream {
                 Ok(()) => {}
                 Err(ClientError::Disconnected { .. }) => break,
                 Err(error) => {
+                    self.mark_behind(None);
                     let message = error.to_string();
                     if message != reported {
                         tracing::warn!(log = self.source.log, error = message, "a log cannot be read; retrying");
@@ -233,28 +234,50 @@ impl Stream {
             let _ = self.end.run_until_cancelled(tokio::time::sleep(BACKOFF.start * 10)).await;
         }
         [about, about_files(&self.source)].iter().for_each(|about| self.shared.writer.notes.clear(about));
+        locked(&self.shared.writer.metrics.behind).remove(&self.source);
         // Free the number at the node. If the connection has ended, there is nothing to free.
         let _ = tokio::time::timeout(BACKOFF.end, self.client.request(Request::Close { stream: self.number })).await;
     }
 
-    /// Waits while another manager owns the files for this log's lines: they stay at the node.
+    /// Records for searches that lines are not written yet, with the time of the first one if it is known.
+    fn mark_behind(&self, since_us: Option<u64>) {
+        let mut behind = locked(&self.shared.writer.metrics.behind);
+        let known = behind.entry(self.source.clone()).or_default();
+        *known = known.or(since_us);
+    }
+
+    /// Waits while the archive is missing, or another manager owns the files for this log's lines. They stay at the
+    /// node.
     async fn wait_for_files(&self, about: &str) {
-        while let Err(error) = self.claim().await {
+        while let Err(error) = self.claim(self.wait_for_archive().await).await {
+            self.mark_behind(None);
             self.shared.writer.notes.set(about, &format!("lines wait at their nodes: {error}"));
             tokio::time::sleep(CLAIM_INTERVAL).await;
         }
         self.shared.writer.notes.clear(about);
+        let mut behind = locked(&self.shared.writer.metrics.behind);
+        if behind.get(&self.source) == Some(&None) {
+            behind.remove(&self.source);
+        }
+    }
+
+    /// Returns the pattern of the files once they are present. The writer reports why they are not.
+    async fn wait_for_archive(&self) -> PathPattern {
+        let mut present = self.shared.writer.present.clone();
+        let pattern = present.wait_for(Option::is_some).await.ok().and_then(|pattern| pattern.clone());
+        match pattern {
+            Some(pattern) => pattern,
+            // The writer has ended, and the stream is about to be cancelled.
+            None => std::future::pending().await,
+        }
     }
 
     /// Makes this manager the owner of the files for this log's lines.
-    async fn claim(&self) -> Result<(), ClaimError> {
+    async fn claim(&self, pattern: PathPattern) -> Result<(), ClaimError> {
         let SourceKey { node, log } = self.source.clone();
         let names = Names { log, node, subcluster: self.client.subcluster().to_owned() };
-        let writer = self.shared.writer.clone();
-        let claimed = blocking(move || {
-            let pattern = writer.output.borrow().pattern.clone();
-            writer.ownership.claim(&pattern, &names)
-        });
+        let ownership = self.shared.writer.ownership.clone();
+        let claimed = blocking(move || ownership.claim(&pattern, &names));
         claimed.await.map_err(ClaimError::Task)?.map_err(|error| match error {
             OwnershipError::Owned { .. } => ClaimError::Owned(error),
             error => ClaimError::Failed(error),
@@ -285,7 +308,6 @@ impl Stream {
         if committed.is_none() && position.next > 1 {
             self.record_gap(true).await;
         }
-        let mut is_first_block = true;
         let mut jump = moved.is_some();
         let mut position = position;
         // The node may have missed the checkpoint of an earlier commit.
@@ -317,7 +339,7 @@ impl Stream {
             let response = self.client.request(Request::Pull { stream: self.number, max_bytes, wait_ms }).await?;
             let Response::Records(block) = response else { return Err(self.client.unexpected(&response)) };
             more = block.more;
-            if std::mem::take(&mut is_first_block) && !block.gaps.is_empty() {
+            if !block.gaps.is_empty() {
                 self.record_gap(false).await;
             }
             let to = JournalPosition { next: block.next, segment_created_us: block.segment_created_us, ..position };
@@ -329,6 +351,8 @@ impl Stream {
                 } else if receipt.await.is_err() {
                     return Ok(());
                 }
+            } else if pending.is_empty() {
+                locked(&self.shared.writer.metrics.behind).remove(&self.source);
             }
         }
     }
@@ -337,11 +361,9 @@ impl Stream {
     async fn record_gap(&self, is_new_source: bool) {
         let (source, writer) = (self.source.clone(), self.shared.writer.clone());
         let begun_us = self.shared.begun_us.filter(|_| is_new_source);
+        let pattern = self.wait_for_archive().await;
         let recorded = blocking(move || {
-            let (pattern, dir_mode) = {
-                let output = writer.output.borrow();
-                (output.pattern.clone(), output.options.dir)
-            };
+            let dir_mode = writer.output.borrow().options.dir;
             if is_new_source && coverage::has_files(&pattern, &source) {
                 return Ok(());
             }
@@ -376,11 +398,15 @@ impl Stream {
         }
         let refused = |message: String| ClientError::Refused { node: self.source.node.clone(), message };
         let to = JournalPosition { next: block.next, segment_created_us: block.segment_created_us, ..from };
+        let more = block.more;
         let unpacked = blocking(move || block.unpack()).await;
         let raw = unpacked.map_err(|error| refused(error.to_string()))?.map_err(|error| refused(error.to_string()))?;
+        if let Some((time_us, _)) = records(&raw).next() {
+            self.mark_behind(Some(time_us));
+        }
         let (done, receipt) = oneshot::channel();
         let subcluster = self.client.subcluster().to_owned();
-        let work = Work { source: self.source.clone(), subcluster, from, to, jump, raw, done, permit };
+        let work = Work { source: self.source.clone(), subcluster, from, to, jump, more, raw, done, permit };
         Ok(self.shared.writer.work.send(work).await.is_ok().then_some(receipt))
     }
 }

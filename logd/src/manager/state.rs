@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use logd_journal::{Batch, Journal, JournalError, Options, Retention};
+use logd_journal::{Batch, Item, Journal, JournalError, Options, Retention};
 
 use crate::wire::protocol::JournalPosition;
 
@@ -86,6 +86,18 @@ impl State {
     /// The committed positions of all sources.
     pub fn sources(&self) -> &BTreeMap<SourceKey, JournalPosition> {
         &self.sources
+    }
+
+    /// The time of the last commit, or now if that is unknown. `None` if no line was ever written.
+    pub fn committed_us(&self) -> Option<u64> {
+        if self.sources.is_empty() {
+            return None;
+        }
+        let mut reader = self.journal.reader(self.journal.synced().saturating_sub(1));
+        match reader.next_item() {
+            Ok(Some(Item::Record(record))) => Some(record.time_us),
+            _ => Some(crate::path::now_us()),
+        }
     }
 
     /// A file that the writer owns.

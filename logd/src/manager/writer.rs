@@ -5,7 +5,8 @@
 //! files, and then commits the lengths of all files together with the positions of all sources. Only after
 //! that are the blocks acknowledged and the nodes' subscribers moved. A block that does not start at its
 //! source's position was read by a stream that did not know of another one's block. It is discarded, and the
-//! stream starts again. So is a block whose files cannot be opened: its lines wait at their node.
+//! stream starts again. So is a block whose archive is missing or full, or whose files cannot be opened: its lines
+//! wait at their node.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -14,16 +15,19 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cluster_api::error::Chain;
+use cluster_api::sync::locked;
 use cluster_documents::schema::logd::PathPattern;
-use logd_journal::JournalError;
+use logd_journal::{JournalError, Space};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::files::{Claims, FileError, FileOptions, Files, truncate_uncommitted};
+use super::identity::{ArchiveError, Identity};
 use super::ownership::{Ownership, Stem, stem_of_file};
 use super::state::{Changes, SourceKey, State};
 use crate::notes::Notes;
-use crate::path::{Names, as_regex, render};
+use crate::path::{Names, as_regex, render, root};
 use crate::wire::protocol::{JournalPosition, records};
 
 /// Capacity of the queue. The memory of the blocks is limited by the streams' permits, not here.
@@ -36,6 +40,12 @@ const RETRY: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the writer owns a file after closing it.
 const RELEASE_AFTER: Duration = Duration::from_secs(60);
+/// The disk counts as full for so long after it has refused a block. Streams try again every second.
+const FULL_FOR: Duration = Duration::from_secs(3);
+/// A larger block is of a log that is flooded or far behind.
+const QUIET_BLOCK_BYTES: usize = 32 << 10;
+/// What the note about a missing archive is about.
+pub(crate) const ARCHIVE: &str = "the archive";
 /// What the note about a full disk is about.
 pub(crate) const DISK: &str = "the disk of the aggregated files";
 
@@ -50,6 +60,8 @@ pub struct Work {
     pub to: JournalPosition,
     /// The block may start anywhere, because the journal was replaced.
     pub jump: bool,
+    /// The source has more records behind it.
+    pub more: bool,
     /// The records, decompressed.
     pub raw: Bytes,
     /// Limits the memory of all blocks.
@@ -65,6 +77,8 @@ pub struct Output {
     pub options: FileOptions,
     /// The nodes that the manager reads; `None` until that is known.
     pub nodes: Option<BTreeSet<String>>,
+    /// The age at which the files of all logs have expired; `None`: never.
+    pub longest_retention: Option<Duration>,
 }
 
 /// What a writer shares with the rest of its manager.
@@ -95,6 +109,8 @@ pub struct ManagerMetrics {
     pub full: AtomicBool,
     /// The nodes whose logs cannot be read, with the reason.
     pub unreachable: Mutex<BTreeMap<String, String>>,
+    /// The sources with lines that are not written yet, and the time of the first one if it is known.
+    pub behind: Mutex<BTreeMap<SourceKey, Option<u64>>>,
 }
 
 /// The positions of all sources as of the last commit.
@@ -107,6 +123,9 @@ pub struct WriterHandle {
     pub positions: Sources,
     pub metrics: Arc<ManagerMetrics>,
     pub output: watch::Receiver<Output>,
+    /// The pattern whose archive is present. Nothing is created below another one.
+    pub present: watch::Receiver<Option<PathPattern>>,
+    pub identity: Identity,
     pub ownership: Ownership,
     pub notes: Notes,
 }
@@ -137,10 +156,26 @@ pub struct Writer {
     notes: Notes,
     /// The pattern and the nodes for which all other files were given up.
     released: Option<(PathPattern, BTreeSet<String>)>,
+    identity: Identity,
+    present: watch::Sender<Option<PathPattern>>,
+    /// Uncommitted lines were truncated since the archive appeared.
+    is_recovered: bool,
+    /// When the disk last refused a block.
+    full_at: Option<Instant>,
+}
+
+/// The blocks of one commit, whose lines are buffered.
+#[derive(Default)]
+struct Accepted {
+    blocks: Vec<Work>,
+    /// The position of each block's source before that block.
+    before: Vec<JournalPosition>,
+    lines: u64,
+    bytes: u64,
 }
 
 impl Writer {
-    /// Opens the state, truncates uncommitted lines, and starts the thread.
+    /// Opens the state and starts the thread.
     pub fn start(
         dir: &Path,
         node: &str,
@@ -148,8 +183,6 @@ impl Writer {
     ) -> Result<(WriterHandle, std::thread::JoinHandle<()>), WriterError> {
         let Context { output, claims, ownership, notes, stop, failed } = context;
         let state = State::open(dir, node)?;
-        // Of the writer before this one.
-        notes.clear(DISK);
         let metrics = Arc::new(ManagerMetrics::default());
         let positions: HashMap<_, _> =
             state.sources().iter().map(|(source, position)| (source.clone(), *position)).collect();
@@ -159,7 +192,11 @@ impl Writer {
             claims.claim_for_writer(path);
         }
         let (work, queue) = mpsc::channel(QUEUE_BLOCKS);
+        let identity = Identity::load(dir, &state);
+        let present = watch::Sender::new(None);
         let handle = WriterHandle {
+            present: present.subscribe(),
+            identity: identity.clone(),
             work,
             positions: committed,
             metrics: metrics.clone(),
@@ -167,7 +204,7 @@ impl Writer {
             ownership: ownership.clone(),
             notes: notes.clone(),
         };
-        let mut writer = Self {
+        let writer = Self {
             state,
             files: Files::new(claims),
             output,
@@ -180,17 +217,15 @@ impl Writer {
             ownership,
             notes,
             released: None,
+            identity,
+            present,
+            is_recovered: false,
+            full_at: None,
         };
-        // The same manager may still run on another machine, or the network file system may think so.
-        let is_free = writer.lock();
-        if is_free {
-            writer.truncate_uncommitted()?;
-        }
         let runtime = tokio::runtime::Handle::current();
         let thread = std::thread::Builder::new().name("log-manager".into()).spawn(move || {
-            let ran = if is_free { Ok(true) } else { writer.wait_for_lock(&queue) };
-            if let Err(error) = ran.and_then(|ready| if ready { writer.run(queue, &runtime) } else { Ok(()) }) {
-                tracing::error!(error = %cluster_api::error::Chain(&error), "aggregated files cannot be written");
+            if let Err(error) = writer.run(queue, &runtime) {
+                tracing::error!(error = %Chain(&error), "aggregated files cannot be written");
                 failed.cancel();
             }
         });
@@ -198,25 +233,39 @@ impl Writer {
         Ok((handle, thread))
     }
 
-    /// False while another process of this manager writes the files.
-    fn lock(&self) -> bool {
-        // Not in one statement: a new configuration would wait for the file system.
-        let pattern = self.output.borrow().pattern.clone();
-        self.ownership.lock(&pattern).is_ok()
+    /// Returns how files are written, if they may be written now.
+    fn prepare(&mut self) -> Option<Output> {
+        let output = self.output.borrow_and_update().clone();
+        // The configuration that started the manager may still be refused.
+        output.nodes.as_ref()?;
+        if let Err(error) = self.identity.ensure(&output, &self.ownership) {
+            self.leave_archive(&error);
+            return None;
+        }
+        // The same manager may still run on another machine, or the network file system may think so. The streams
+        // report that.
+        if !self.is_recovered && self.ownership.lock(&output.pattern).is_ok() {
+            if let Err(error) = self.truncate_uncommitted() {
+                self.notes.set(ARCHIVE, &format!("lines wait at their nodes: {}", Chain(&error)));
+                return None;
+            }
+            self.is_recovered = true;
+        }
+        self.notes.clear(ARCHIVE);
+        if self.present.borrow().as_ref() != Some(&output.pattern) {
+            self.paths.clear();
+            self.present.send_replace(Some(output.pattern.clone()));
+        }
+        self.is_recovered.then_some(output)
     }
 
-    /// Returns once the lock is free and the files are ready; false if the manager ends first. The streams
-    /// report why they wait.
-    fn wait_for_lock(&mut self, queue: &mpsc::Receiver<Work>) -> Result<bool, WriterError> {
-        while !self.lock() {
-            // The queue is closed if the configuration that started the manager was refused.
-            if self.stop.is_cancelled() || queue.is_closed() {
-                return Ok(false);
-            }
-            std::thread::sleep(RETRY);
-        }
-        self.truncate_uncommitted()?;
-        Ok(true)
+    /// Closes everything in an archive that cannot be used. It may return as another mount.
+    fn leave_archive(&mut self, error: &ArchiveError) {
+        self.present.send_replace(None);
+        self.notes.set(ARCHIVE, &format!("lines wait at their nodes: {}", Chain(error)));
+        self.files.close_surplus(0);
+        self.ownership.unlock();
+        self.is_recovered = false;
     }
 
     /// Truncates files to their last commit, except for those that another manager took over meanwhile.
@@ -266,98 +315,130 @@ impl Writer {
                 tokio::select! {
                     biased;
                     () = self.stop.cancelled() => None,
-                    work = tokio::time::timeout(CHECK_INTERVAL, queue.recv()) => Some(work),
+                    Ok(()) = self.output.changed() => Some(Vec::new()),
+                    work = queue.recv() => work.map(|first| vec![first]),
+                    () = tokio::time::sleep(CHECK_INTERVAL) => Some(Vec::new()),
                 }
             });
-            match next {
-                None | Some(Ok(None)) => return Ok(()),
-                Some(Err(_)) => {}
-                Some(Ok(Some(first))) => {
-                    let max_open = self.output.borrow().options.max_open;
-                    let mut bytes = first.raw.len();
-                    let mut blocks = vec![first];
-                    // A block has one source, and so rarely more than one file.
-                    while bytes < COMMIT_BYTES
-                        && blocks.len() < max_open
-                        && let Ok(work) = queue.try_recv()
-                    {
-                        bytes += work.raw.len();
-                        blocks.push(work);
-                    }
-                    if !self.commit(blocks)? {
-                        return Ok(());
-                    }
-                    self.files.close_surplus(max_open);
-                }
+            let Some(mut blocks) = next else { return Ok(()) };
+            let Some(output) = self.prepare() else {
+                blocks.into_iter().for_each(|work| self.discard(work));
+                continue;
+            };
+            gather(&mut blocks, &mut queue, output.options.max_open);
+            if !blocks.is_empty() && !self.commit(blocks, &output)? {
+                return Ok(());
             }
+            self.files.close_surplus(output.options.max_open);
             if checked.elapsed() >= CHECK_INTERVAL {
                 checked = Instant::now();
-                let options = self.output.borrow().options;
-                self.files.close_idle(options);
+                self.files.close_idle(output.options);
                 self.release_closed()?;
                 self.release_unread();
                 self.metrics.open_files.store(self.files.count() as u64, Ordering::Relaxed);
+                if self.full_at.take_if(|full_at| full_at.elapsed() >= FULL_FOR).is_some() {
+                    self.metrics.full.store(false, Ordering::Relaxed);
+                    self.notes.clear(DISK);
+                }
             }
         }
     }
 
-    /// Writes and commits blocks. False if the daemon stops while the disk is full.
-    fn commit(&mut self, blocks: Vec<Work>) -> Result<bool, WriterError> {
-        let output = self.output.borrow_and_update().clone();
-        let mut sources = Vec::new();
-        let mut acks = Vec::new();
-        let (mut lines, mut bytes) = (0, 0);
+    /// Writes and commits blocks. False if the daemon stops while the disk of its state is full.
+    fn commit(&mut self, blocks: Vec<Work>, output: &Output) -> Result<bool, WriterError> {
+        let accepted = self.accept(blocks, output);
+        // Crash safety depends on this order: new files are committed before they are written, lines are
+        // synced before the positions behind them are committed, and blocks are acknowledged last.
+        let new = Changes { sources: Vec::new(), files: self.files.unrecorded(&self.state) };
+        if !self.commit_state(&new)? {
+            return Ok(false);
+        }
+        let files = match self.files.write() {
+            Ok(files) => files,
+            Err(error) if error.is_full() => {
+                self.report_full(&root(&output.pattern));
+                self.roll_back(accepted);
+                return Ok(true);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let sources = accepted.blocks.iter().map(|work| (work.source.clone(), work.to)).collect();
+        if !self.commit_state(&Changes { sources, files })? {
+            return Ok(false);
+        }
+        self.metrics.late_lines.fetch_add(self.files.late_lines(), Ordering::Relaxed);
+        self.files.committed();
+        self.metrics.lines.fetch_add(accepted.lines, Ordering::Relaxed);
+        self.metrics.bytes.fetch_add(accepted.bytes, Ordering::Relaxed);
+        self.metrics.commits.fetch_add(1, Ordering::Relaxed);
+        self.publish();
+        accepted.blocks.into_iter().for_each(|work| self.acknowledge(work));
+        Ok(true)
+    }
+
+    /// Buffers the lines of the blocks that can be written, and discards the others.
+    fn accept(&mut self, blocks: Vec<Work>, output: &Output) -> Accepted {
+        let root = root(&output.pattern);
+        let space = Space::of(&root);
+        let mut accepted = Accepted::default();
         for work in blocks {
-            let position = self.positions.get(&work.source).copied();
-            if position.is_some_and(|position| position != work.from) && !work.jump {
+            let position = self.positions.get(&work.source).copied().unwrap_or(work.from);
+            if position != work.from && !work.jump {
                 tracing::debug!(source = ?work.source, "discarded a block that does not start at its source's position");
+                continue;
+            }
+            if space.free_bytes < accepted.bytes + work.raw.len() as u64 + kept_bytes(space, &work) {
+                self.report_full(&root);
+                self.discard(work);
                 continue;
             }
             // The stream claimed its files before it read, but `logfile` may have changed since.
             let is_owner = self.ownership.claim(&output.pattern, &names_of(&work)).is_ok();
             let runs = self.runs_of(&work, &output.pattern);
-            if !is_owner || !self.open_files(&work.source, &runs, output.options)? {
-                // The blocks behind it are discarded, too, and a new `logfile` counts at once.
-                self.positions.entry(work.source.clone()).or_insert(work.from);
-                self.paths.remove(&work.source);
+            if !is_owner || !self.open_files(&work.source, &runs, output) {
+                self.discard(work);
                 continue;
             }
             if output.nodes.as_ref().is_some_and(|nodes| !nodes.contains(&work.source.node)) {
                 // The last blocks of a node that is no longer read may claim files that were given up.
                 self.released = None;
             }
-            let mut rest = records(&work.raw).inspect(|(_, line)| bytes += line.len() as u64 + 1);
+            let mut rest = records(&work.raw).inspect(|(_, line)| accepted.bytes += line.len() as u64 + 1);
             for (path, count) in runs {
                 self.files.add(&path, rest.by_ref().take(count));
-                lines += count as u64;
+                accepted.lines += count as u64;
             }
+            drop(rest);
             self.positions.insert(work.source.clone(), work.to);
-            sources.push((work.source, work.to));
-            acks.push(work.done);
+            accepted.before.push(position);
+            accepted.blocks.push(work);
         }
-        // Crash safety depends on this order: new files are committed before they are written, lines are
-        // synced before the positions behind them are committed, and blocks are acknowledged last.
-        let new = Changes { sources: Vec::new(), files: self.files.unrecorded(&self.state) };
-        if self.retry_while_full(|writer| writer.state.commit(new.clone()))?.is_none() {
-            return Ok(false);
+        accepted
+    }
+
+    /// Leaves the lines of a block at their node. The blocks behind it are discarded, too.
+    fn discard(&mut self, work: Work) {
+        self.positions.entry(work.source).or_insert(work.from);
+    }
+
+    /// The same for blocks that could not be written.
+    fn roll_back(&mut self, accepted: Accepted) {
+        self.files.discard();
+        for (work, before) in accepted.blocks.into_iter().zip(accepted.before).rev() {
+            self.positions.insert(work.source, before);
         }
-        let Some(files) = self.retry_while_full(|writer| writer.files.write())? else { return Ok(false) };
-        let changes = Changes { sources, files };
-        let committed = self.retry_while_full(|writer| writer.state.commit(changes.clone()))?;
-        if committed.is_none() {
-            return Ok(false);
+    }
+
+    fn acknowledge(&self, work: Work) {
+        if work.more {
+            let last_us = records(&work.raw).last().map(|(time_us, _)| time_us);
+            // The stream removes its entry when it ends.
+            locked(&self.metrics.behind).entry(work.source).and_modify(|since_us| *since_us = last_us);
+        } else {
+            locked(&self.metrics.behind).remove(&work.source);
         }
-        self.metrics.late_lines.fetch_add(self.files.late_lines(), Ordering::Relaxed);
-        self.files.committed();
-        self.metrics.lines.fetch_add(lines, Ordering::Relaxed);
-        self.metrics.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.metrics.commits.fetch_add(1, Ordering::Relaxed);
-        self.publish();
-        for done in acks {
-            // The stream may have ended meanwhile.
-            let _ = done.send(());
-        }
-        Ok(true)
+        // The stream may have ended meanwhile.
+        let _ = work.done.send(());
     }
 
     /// The files of a block's lines in their order, each with its number of lines.
@@ -388,63 +469,42 @@ impl Writer {
         path
     }
 
-    /// Opens the files of a block. False if one cannot be opened, or if the daemon stops while the disk is full.
-    fn open_files(
-        &mut self,
-        source: &SourceKey,
-        runs: &[(PathBuf, usize)],
-        options: FileOptions,
-    ) -> Result<bool, WriterError> {
-        let opened = self.retry_while_full(|writer| {
-            runs.iter().try_for_each(|(path, _)| writer.files.open(path, &writer.state, options))
-        });
-        match opened {
-            Ok(opened) => {
-                self.notes.clear(&about_files(source));
-                Ok(opened.is_some())
-            }
-            Err(WriterError::File(error)) => {
+    /// Opens the files of a block. False if one cannot be opened.
+    fn open_files(&mut self, source: &SourceKey, runs: &[(PathBuf, usize)], output: &Output) -> bool {
+        let opened = runs.iter().try_for_each(|(path, _)| self.files.open(path, &self.state, output.options));
+        match &opened {
+            Ok(()) => self.notes.clear(&about_files(source)),
+            Err(error) if error.is_full() => self.report_full(&root(&output.pattern)),
+            Err(error) => {
                 self.notes.set(&about_files(source), &format!("lines wait at their nodes: {}", error.obstacle()));
-                Ok(false)
             }
-            Err(error) => Err(error),
+        }
+        opened.is_ok()
+    }
+
+    /// Commits changes once there is free space. False if the daemon stops first.
+    fn commit_state(&mut self, changes: &Changes) -> Result<bool, WriterError> {
+        loop {
+            match self.state.commit(changes.clone()) {
+                Ok(()) => return Ok(true),
+                Err(JournalError::DiskFull { path, .. } | JournalError::SyncFailed { path, .. }) => {
+                    self.report_full(path.parent().unwrap_or(&path));
+                }
+                Err(error) => return Err(error.into()),
+            }
+            if self.stop.is_cancelled() {
+                return Ok(false);
+            }
+            self.files.close_deleted();
+            std::thread::sleep(RETRY);
         }
     }
 
-    /// Retries a step until there is free space; `None` if the daemon stops first.
-    fn retry_while_full<T, E: Into<WriterError>>(
-        &mut self,
-        mut step: impl FnMut(&mut Self) -> Result<T, E>,
-    ) -> Result<Option<T>, WriterError> {
-        loop {
-            let error = match step(self) {
-                Ok(value) => {
-                    if self.metrics.full.swap(false, Ordering::Relaxed) {
-                        self.notes.clear(DISK);
-                    }
-                    return Ok(Some(value));
-                }
-                Err(error) => error.into(),
-            };
-            let full = match &error {
-                WriterError::File(failure) => failure.is_full(),
-                WriterError::State(error) => error.is_retryable() || matches!(error, JournalError::SyncFailed { .. }),
-            };
-            if !full {
-                return Err(error);
-            }
-            if !self.metrics.full.swap(true, Ordering::Relaxed) {
-                let error = cluster_api::error::Chain(&error);
-                self.notes.set(
-                    DISK,
-                    &format!("the disk is full: nodes keep their lines until there is free space ({error})"),
-                );
-            }
-            if self.stop.is_cancelled() {
-                return Ok(None);
-            }
-            std::thread::sleep(RETRY);
-        }
+    fn report_full(&mut self, dir: &Path) {
+        self.full_at = Some(Instant::now());
+        self.metrics.full.store(true, Ordering::Relaxed);
+        let note = format!("the disk is full: nodes keep their lines until there is free space in {}", dir.display());
+        self.notes.set(DISK, &note);
     }
 
     fn publish(&self) {
@@ -465,7 +525,7 @@ impl Writer {
         let expired: Vec<PathBuf> = quiet.map(|(path, _)| path.clone()).collect();
         let files = expired.iter().map(|path| (path.clone(), None)).collect();
         let changes = Changes { sources: Vec::new(), files };
-        if self.retry_while_full(|writer| writer.state.commit(changes.clone()))?.is_some() {
+        if self.commit_state(&changes)? {
             for path in expired {
                 self.closed_since.remove(&path);
                 self.files.claims().release_writer(&path);
@@ -473,6 +533,24 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+/// Adds the waiting blocks to a commit. A block has one source, and so rarely more than one file.
+fn gather(blocks: &mut Vec<Work>, queue: &mut mpsc::Receiver<Work>, max_open: usize) {
+    let mut bytes: usize = blocks.iter().map(|work| work.raw.len()).sum();
+    while bytes < COMMIT_BYTES
+        && blocks.len() < max_open
+        && let Ok(work) = queue.try_recv()
+    {
+        bytes += work.raw.len();
+        blocks.push(work);
+    }
+}
+
+/// The free space that a block has to leave. The archive uses a part of the reserve, because it frees the journals,
+/// which may have filled the same disk. A flooded log stops first, so that the others go on.
+fn kept_bytes(space: Space, work: &Work) -> u64 {
+    if work.raw.len() > QUIET_BLOCK_BYTES { space.reserve_bytes / 4 * 3 } else { space.reserve_bytes / 2 }
 }
 
 /// What the note about files that cannot be opened is about.

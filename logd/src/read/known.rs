@@ -2,6 +2,7 @@
 //! without lines.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use cluster_daemon::control::Failure;
 use cluster_documents::hint::nearest;
@@ -10,7 +11,9 @@ use cluster_documents::schema::logd::{PathPattern, PathPiece};
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
+use super::lacks::Lacks;
 use crate::manager::catalog::{find, has_any};
+use crate::manager::identity;
 use crate::manager::scope::Scope;
 use crate::path::Names;
 
@@ -24,6 +27,20 @@ pub struct Files {
     pub nodes: Vec<String>,
     #[serde(default)]
     pub subclusters: Vec<String>,
+    /// The directory of the manager's state.
+    #[serde(default)]
+    pub state: Option<PathBuf>,
+    #[serde(default)]
+    pub lacks: Lacks,
+}
+
+impl Files {
+    /// Adds to a filter what it needs to know of the manager. Blocks on the disk.
+    pub fn complete(&self, filter: &mut Filter) {
+        filter.known_logs.clone_from(&self.logs);
+        filter.former = self.state.as_deref().map(identity::former).unwrap_or_default().into();
+        filter.lacks.clone_from(&self.lacks);
+    }
 }
 
 /// Names that a hint lists.
@@ -53,7 +70,8 @@ pub fn check_names(pattern: &PathPattern, filter: &Filter, configured: &Files) -
     }
     let is_unseen = |node: &&String| {
         let scope = Scope { nodes: std::slice::from_ref(*node), ..Scope::default() };
-        !configured.nodes.contains(node) && !has_any(pattern, &scope)
+        let is_in_former = || filter.former.iter().any(|former| !former.find(&scope).is_empty());
+        !configured.nodes.contains(node) && !has_any(pattern, &scope) && !is_in_former()
     };
     let unseen: Vec<String> = filter.nodes.iter().filter(is_unseen).cloned().collect();
     check("node", &unseen, &configured.nodes, || in_files(pattern, &PathPiece::Node, |names| names.node))?;

@@ -8,6 +8,7 @@
 
 pub mod context;
 pub mod known;
+pub mod lacks;
 pub mod matcher;
 mod needles;
 pub mod page;
@@ -25,11 +26,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use cluster_documents::schema::logd::PathPattern;
+use cluster_documents::schema::logd::{PathPattern, PathPiece};
 
 use crate::manager::catalog::{AggregatedFile, find_in};
+use crate::manager::identity::Former;
 use crate::manager::index::timeline::Timeline;
 use crate::manager::scope::Scope;
+use lacks::Lacks;
 use matcher::Matcher;
 use position::{Cursor, Position, id_of};
 use source::{Source, Wanted};
@@ -46,6 +49,9 @@ pub struct Filter {
     pub subclusters: Vec<String>,
     /// See [`Scope::known_logs`].
     pub known_logs: Vec<String>,
+    /// The manager's former patterns, whose files are searched too.
+    pub former: Arc<[Former]>,
+    pub lacks: Lacks,
     /// Inclusive, microseconds since 1970.
     pub since_us: Option<u64>,
     /// Exclusive.
@@ -56,6 +62,12 @@ impl Filter {
     fn scope<'a>(&'a self, logs: &'a [String]) -> Scope<'a> {
         let Self { nodes, subclusters, known_logs, since_us, until_us, .. } = self;
         Scope { logs, nodes, subclusters, known_logs, since_us: *since_us, until_us: *until_us }
+    }
+
+    /// False if the files of a pattern mix selected nodes with others.
+    fn applies_to(&self, pattern: &PathPattern) -> bool {
+        (self.nodes.is_empty() || pattern.has(&PathPiece::Node))
+            && (self.subclusters.is_empty() || pattern.has(&PathPiece::Subcluster))
     }
 
     pub fn in_time(&self, time_us: u64) -> bool {
@@ -107,7 +119,10 @@ pub fn files(pattern: &PathPattern, filter: &Filter) -> Vec<AggregatedFile> {
 
 /// The same for these logs instead of that of the filter.
 pub fn files_of(pattern: &PathPattern, logs: &[String], filter: &Filter) -> Vec<AggregatedFile> {
-    let mut files = find_in(pattern, &filter.scope(logs));
+    let scope = filter.scope(logs);
+    let former = filter.former.iter().filter(|former| filter.applies_to(former.pattern()));
+    let mut files: Vec<AggregatedFile> = former.flat_map(|former| former.find(&scope)).collect();
+    files.extend(find_in(pattern, &scope));
     // Compression must not change the order. While it ends, a file is there twice, with one time.
     files.sort_by(|a, b| (a.plain_name(), a.compressed).cmp(&(b.plain_name(), b.compressed)));
     let time = |file: &AggregatedFile| file.present().and_then(|(_, found)| found.modified()).ok();

@@ -11,8 +11,7 @@ use serde::Serialize;
 use super::context::{Context, Print};
 use super::matcher::{Matcher, Options};
 use super::position::{Cursor, Position};
-use super::{Filter, Line, Scan, files};
-use crate::manager::coverage::complete_since;
+use super::{Filter, Line, Scan, files, lacks};
 use crate::path::rfc3339_local;
 
 /// The default and the maximum number of lines of a page.
@@ -67,6 +66,9 @@ pub struct Page {
     /// The manager lacks lines of the range that are older than this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub complete_since: Option<String>,
+    /// Why the manager may lack further lines.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<String>,
 }
 
 impl Row {
@@ -117,9 +119,14 @@ impl Selection {
     /// Reads the selected lines in time order, up to the limits of a page. Blocks.
     pub fn page(&self, pattern: &PathPattern) -> std::io::Result<Page> {
         let (started, mut bytes) = (Instant::now(), 0);
-        let complete_since = complete_since(pattern, &self.filter.log, self.filter.since_us);
-        let mut page =
-            Page { lines: VecDeque::new(), more: None, has_earlier: false, unread: Vec::new(), complete_since };
+        let mut page = Page {
+            lines: VecDeque::new(),
+            more: None,
+            has_earlier: false,
+            unread: Vec::new(),
+            complete_since: lacks::complete_since(pattern, &self.filter),
+            lacks: lacks::notes(&self.filter),
+        };
         let (lines, more, unread) = (&mut page.lines, &mut page.more, &mut page.unread);
         let mut dropped = None;
         let mut context = Context::new(self.context, self.context);

@@ -91,6 +91,10 @@ impl Program {
         self.0.id()
     }
 
+    pub fn has_ended(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_some()
+    }
+
     /// Kills it with SIGKILL.
     pub fn kill(self) {
         drop(self);

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
+use cluster_api::daemons::logd::without_file_origin;
 use cluster_api::sync::locked;
 use jiff::tz::TimeZone;
 use logd_journal::{Item, JournalError, Reader, Record, View};
@@ -49,7 +50,7 @@ struct Batch {
 impl Batch {
     fn add(&mut self, record: &Record<'_>, is_backlog: bool, matcher: &mut Matcher, machine: &TimeZone) {
         let (received, first) = ((record.time_us / 1_000_000) as i64, self.matches.len());
-        let line = String::from_utf8_lossy(record.payload);
+        let line = String::from_utf8_lossy(without_file_origin(record.payload));
         matcher.line(&line, record.sequence, received, &mut self.matches);
         for (index, found) in self.matches.iter_mut().enumerate().skip(first) {
             // Unless the line names its time.
@@ -292,7 +293,7 @@ fn report_age(service: &Service, series: &str, age_s: i64) {
 }
 
 fn time_in(record: &Record<'_>, zone: &TimeZone) -> Option<LineTime> {
-    line_time(&String::from_utf8_lossy(record.payload), (record.time_us / 1_000_000) as i64, zone)
+    line_time(&String::from_utf8_lossy(without_file_origin(record.payload)), (record.time_us / 1_000_000) as i64, zone)
 }
 
 /// Locks without waiting; `None` while another thread has the lock.
@@ -329,7 +330,10 @@ fn skip_before(
     {
         if let Item::Record(record) = item {
             let is_backlog = backlog.includes(&record);
-            matcher.skip(&String::from_utf8_lossy(record.payload), (record.time_us / 1_000_000) as i64);
+            matcher.skip(
+                &String::from_utf8_lossy(without_file_origin(record.payload)),
+                (record.time_us / 1_000_000) as i64,
+            );
             times.extend(time_in(&record, &zone).map(|time| LineTime { is_backlog, ..time }));
         }
     }

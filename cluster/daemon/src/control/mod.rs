@@ -12,6 +12,7 @@
 
 mod client;
 pub(crate) mod declaration;
+pub(crate) mod disks;
 pub mod probe;
 pub mod programs;
 mod reload;

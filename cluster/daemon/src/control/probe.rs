@@ -4,14 +4,13 @@
 //! but a change of its text only from time to time.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::join_all;
-use nix::sys::statvfs::{FsFlags, statvfs};
 use tokio::time::{Instant, timeout};
 
-use super::{ControlError, call, run_dir};
+use super::{ControlError, call, disks, run_dir};
 use crate::os::panics::{self, Panic};
 use cluster_api::diagnosis::{Condition, DaemonState};
 use cluster_api::symptoms::{self, Symptom};
@@ -22,8 +21,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 const TEXT_INTERVAL: Duration = Duration::from_secs(30);
 /// Thousands of addresses may have the same symptom. The others are counted.
 const MAX_PER_CODE: usize = 20;
-/// With less free space, a disk counts as full.
-const MIN_FREE_BYTES: u64 = 256 << 10;
 
 /// Observes one machine.
 #[derive(Debug)]
@@ -47,7 +44,8 @@ impl Probe {
             symptoms.extend(answer.unwrap_or_default());
         }
         let dirs = self.dirs.clone();
-        symptoms.extend(blocking(move || of_machine(&dirs)).await.unwrap_or_default());
+        let programs: Vec<String> = daemons.keys().cloned().collect();
+        symptoms.extend(blocking(move || of_machine(&dirs, &programs)).await.unwrap_or_default());
         self.update(bounded(symptoms), Instant::now());
         Condition { daemons, symptoms: self.symptoms.clone(), ..Condition::default() }
     }
@@ -83,28 +81,14 @@ async fn ask(program: &str) -> Result<Vec<Symptom>, DaemonState> {
 }
 
 /// Returns the symptoms that no running program reports. Blocks.
-fn of_machine(dirs: &[PathBuf]) -> Vec<Symptom> {
-    let mut symptoms: Vec<Symptom> = dirs.iter().filter_map(|dir| of_disk(dir)).collect();
+fn of_machine(dirs: &[PathBuf], programs: &[String]) -> Vec<Symptom> {
+    let mut symptoms: Vec<Symptom> = dirs.iter().filter_map(|dir| disks::symptom_of(dir)).collect();
+    symptoms.extend(programs.iter().filter_map(|program| disks::recorded(program)));
     for Panic { program, place } in panics::recent(&run_dir()) {
         let message = format!("{program} has panicked at {place}");
         symptoms.push(Symptom::new("program-panicked", program, message));
     }
     symptoms
-}
-
-fn of_disk(dir: &Path) -> Option<Symptom> {
-    let disk = statvfs(dir).ok()?;
-    let free_bytes = disk.blocks_available().saturating_mul(disk.fragment_size());
-    let (code, what) = if disk.flags().contains(FsFlags::ST_RDONLY) {
-        ("disk-read-only", "is mounted read-only")
-    } else if disk.blocks() > 0 && free_bytes < MIN_FREE_BYTES {
-        ("disk-full", "is full")
-    } else if disk.files() > 0 && disk.files_available() == 0 {
-        ("disk-full", "has no free inodes")
-    } else {
-        return None;
-    };
-    Some(Symptom::new(code, dir.display().to_string(), format!("the file system of {} {what}", dir.display())))
 }
 
 fn bounded(mut symptoms: Vec<Symptom>) -> Vec<Symptom> {

@@ -209,7 +209,10 @@ pub mod logd {
         "the lines of one mail on all nodes, from the files of a manager",
         &[LOG, required("id", Text), SINCE, UNTIL, flag("json")],
     );
-    pub(super) static ALL: &[&Declaration] = &[&LOGS, &LAG, &TAIL, &GREP, &TRACE, &METRICS];
+    /// Servers send it only for a client that has `control` over the whole repository: it gives up stored lines.
+    pub static ACCEPT_LOSS: Declaration =
+        change("accept-loss", "have a manager begin a new archive, because its files are lost for good", &[]);
+    pub(super) static ALL: &[&Declaration] = &[&LOGS, &LAG, &TAIL, &GREP, &TRACE, &ACCEPT_LOSS, &METRICS];
 }
 
 const fn read(name: &'static str, help: &'static str, arguments: &'static [Argument]) -> Declaration {

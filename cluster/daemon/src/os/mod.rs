@@ -2,7 +2,11 @@
 //!
 //! Non-goals: anything that needs a document, a certificate or a server.
 
+#[doc(hidden)]
+pub mod data_owner;
 pub mod files;
+#[doc(hidden)]
+pub mod fstab;
 pub mod listen;
 pub mod mounts;
 pub mod new_files;

@@ -84,17 +84,22 @@ fn read_recent(path: &Path) -> Option<Panic> {
     if path.extension()? != EXTENSION {
         return None;
     }
+    let Record { place } = serde_json::from_slice(&read_record(path, MAX_AGE)?).ok()?;
+    Some(Panic { program: path.file_stem()?.to_str()?.to_owned(), place })
+}
+
+/// Reads a small file beside the control sockets, unless it is too old.
+pub(crate) fn read_record(path: &Path, max_age: Duration) -> Option<Vec<u8>> {
     // The server's user may write to the directory, so root neither follows a link there nor waits for a pipe.
     let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).ok()?;
     // A record from the future counts as new.
     let age = file.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
-    if age > MAX_AGE {
+    if age > max_age {
         return None;
     }
     let mut json = Vec::new();
     file.take(MAX_RECORD_BYTES).read_to_end(&mut json).ok()?;
-    let Record { place } = serde_json::from_slice(&json).ok()?;
-    Some(Panic { program: path.file_stem()?.to_str()?.to_owned(), place })
+    Some(json)
 }
 
 #[cfg(test)]

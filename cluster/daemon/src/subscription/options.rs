@@ -7,9 +7,11 @@ use clap::Args;
 
 use super::{Settings, Subscription, Wanted};
 use crate::client::{ApiClient, SERVERS_FILE};
+use crate::control::disks;
 use crate::enroll::Renewer;
 use crate::identity::{ClusterKey, IdentityError, ReloadingIdentity, check_node_name, default_dir};
 use crate::os::files::{self, FileError};
+use crate::os::fstab;
 use crate::os::shutdown::Shutdown;
 use cluster_api::error::Chain;
 use cluster_api::{ClientError, ServerUrl};
@@ -101,6 +103,8 @@ impl DaemonOptions {
         let node = self.node_of(identity.as_deref())?;
         let cluster_key = self.cluster_key.as_deref().map(ClusterKey::load).transpose()?;
         let data = self.data.clone().unwrap_or_else(|| default_data(program, &node));
+        disks::record(program, &data);
+        fstab::refuse_unmounted(&data)?;
         files::create_dirs(&data, 0o755)?;
         // The subscription reads its cache from the data directory, so the lock comes first.
         let lock = DirLock::acquire(&data, &Owner::current(program, &node))?;
@@ -127,6 +131,7 @@ impl DaemonOptions {
             (None, None) => return Err(no_source().into()),
         };
         maintain_identity(identity.as_ref(), client.as_ref(), shutdown);
+        shutdown.spawn(disks::watch(program.into(), data.clone(), shutdown.token()));
         Ok(Daemon { node, subcluster, data, identity, client, cluster_key, subscription, lock })
     }
 

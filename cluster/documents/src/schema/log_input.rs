@@ -35,10 +35,10 @@ impl Input {
     /// True if a key of the log applies to this kind of input.
     pub(super) fn takes(&self, key: &str) -> bool {
         match self {
-            Self::File(_) => matches!(key, "exclude" | "multiline" | "max_quiet"),
+            Self::File(_) => matches!(key, "exclude" | "multiline" | "max_quiet" | "origin"),
             Self::Unix(_) | Self::Fifo(_) => key == "multiline",
             Self::SyslogUdp(_) | Self::SyslogTcp(_) | Self::SyslogTls(_) | Self::SyslogUnix(_) => key == "original",
-            Self::Journald => false,
+            Self::Journald => key == "origin",
         }
     }
 

@@ -34,6 +34,7 @@ pub struct RawLog {
     pub exclude: Option<Vec<FilePattern>>,
     pub multiline: Option<Multiline>,
     pub original: Option<bool>,
+    pub origin: Option<bool>,
     pub text: Option<PathPattern>,
     pub subscribers: Option<Vec<String>>,
     pub max_backlog: Option<HumanSize>,
@@ -79,6 +80,7 @@ pub struct RawManager {
     pub max_idle: Option<HumanDuration>,
     pub compress: Option<Compression>,
     pub retention: Option<HumanDuration>,
+    pub max_size: Option<HumanSize>,
     pub node: Option<BTreeMap<String, RawManagerNode>>,
 }
 
@@ -118,6 +120,8 @@ pub struct Log {
     pub multiline: Option<Multiline>,
     /// Syslog lines name their sender and contain the original message.
     pub original: bool,
+    /// Lines name their followed file, or their unit of systemd.
+    pub origin: bool,
     /// The file of a plain text copy.
     pub text: Option<PathPattern>,
     /// The subscribers of the journal.
@@ -157,6 +161,8 @@ pub struct Manager {
     pub compress: Compression,
     /// The retention of completed files; `None`: unlimited.
     pub retention: Option<HumanDuration>,
+    /// The size of all files beyond which the oldest completed ones are deleted; `None`: unlimited.
+    pub max_size: Option<HumanSize>,
     /// Overrides for single nodes.
     pub nodes: BTreeMap<String, ManagerNode>,
 }
@@ -246,6 +252,7 @@ fn resolve_logs(raw: BTreeMap<String, RawLog>, check: &mut Checker<'_>) -> BTree
             ("max_quiet", raw.max_quiet.map(|_| "file:…")),
             ("multiline", raw.multiline.as_ref().map(|_| "file:…, fifo:… or unix:…")),
             ("original", raw.original.map(|_| "syslog:…")),
+            ("origin", raw.origin.map(|_| "file:… or journald")),
         ] {
             if let Some(input) = input.filter(|_| !raw.input.as_ref().is_some_and(|input| input.takes(key))) {
                 check.refuse(&path.key(key), format!("{key} has an effect only with input = \"{input}\""));
@@ -275,6 +282,7 @@ fn resolve_logs(raw: BTreeMap<String, RawLog>, check: &mut Checker<'_>) -> BTree
                 exclude: raw.exclude.unwrap_or_default(),
                 multiline: raw.multiline,
                 original: raw.original.unwrap_or_default(),
+                origin: raw.origin.unwrap_or_default(),
                 text: raw.text,
                 subscribers,
                 max_backlog,
@@ -350,6 +358,9 @@ fn resolve_manager(
         check.refuse(&path.key("max_open"), "max_open must be at least 1");
     }
     check_retention(raw.retention, path, check);
+    if raw.max_size.is_some_and(|size| size < HumanSize::from_mib(1)) {
+        check.refuse(&path.key("max_size"), "max_size must be at least 1MiB");
+    }
     let mut nodes = BTreeMap::new();
     for (node, raw) in raw.node.unwrap_or_default() {
         let path = path.key("node").key(&node);
@@ -373,6 +384,7 @@ fn resolve_manager(
         max_idle: raw.max_idle.unwrap_or(HumanDuration::from_secs(60)),
         compress: raw.compress.unwrap_or_default(),
         retention: raw.retention,
+        max_size: raw.max_size,
         nodes,
     }
 }

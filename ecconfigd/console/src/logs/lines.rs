@@ -32,6 +32,9 @@ struct Lines {
     /// The manager lacks what is older than this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     complete_since: Option<String>,
+    /// Why the manager may lack further lines.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lacks: Vec<String>,
     /// The files that the manager could not read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unread: Vec<String>,
@@ -97,6 +100,9 @@ impl Page for Lines {
             @if let Some(time) = &self.complete_since {
                 p.note { "This manager has all lines only since " (short(time)) ". Another manager may have the earlier lines." }
             }
+            @for lack in &self.lacks {
+                p.note { "Note: " (lack) "." }
+            }
             @if let Some(time) = &self.searched_until {
                 p.note { "The search took too long and ended at " (short(time)) ". Search a shorter time, or for whole words without context." }
             }
@@ -159,6 +165,7 @@ impl Lines {
         self.unread = remainder.unread;
         self.searched_until = remainder.more_since;
         self.complete_since = remainder.complete_since;
+        self.lacks = remainder.lacks;
         self.manager.clone_from(&told.node);
         Ok(())
     }

@@ -11,7 +11,6 @@ use super::writer::Writer;
 use super::{READ_BYTES, Tailer};
 use crate::input::lines::Encoding;
 use crate::log::Closed;
-use crate::path::now_us;
 
 impl Tailer {
     /// Reads a text to its end, and stores the position under the inode of the original. Returns its last bytes.
@@ -28,7 +27,7 @@ impl Tailer {
         let rest = if is_start { self.begin_generation(path, encoding)? } else { Vec::new() };
         let mut is_rest_stored = !rest.is_empty();
         let mut batch = Batch::new();
-        entries.feed(&rest, |entry| self.feed.push(&mut batch, now_us(), entry));
+        entries.feed(&rest, self.feed.lines_of(path, &mut batch));
         let mut base = text.position;
         // The bytes before the position, and those of incomplete entries.
         let (mut window, mut start) = (std::mem::take(&mut text.tail), text.position);
@@ -45,8 +44,7 @@ impl Tailer {
             });
             let skipped = if base == 0 { mark_bytes.min(read) } else { 0 };
             base += skipped as u64;
-            let now = now_us();
-            let counts = entries.feed(&buffer[skipped..read], |entry| self.feed.push(&mut batch, now, entry));
+            let counts = entries.feed(&buffer[skipped..read], self.feed.lines_of(path, &mut batch));
             self.feed.count_truncated(counts.truncated);
             window.extend_from_slice(&buffer[..read]);
             // The position behind so many bytes of `entries`, and its place in the window.
@@ -68,7 +66,7 @@ impl Tailer {
                     entries.finish(|_| {});
                     next_rest = waiting;
                 } else {
-                    self.feed.count_truncated(entries.finish(|entry| self.feed.push(&mut batch, now, entry)).truncated);
+                    self.feed.count_truncated(entries.finish(self.feed.lines_of(path, &mut batch)).truncated);
                 }
             }
 

@@ -12,6 +12,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use cluster_api::daemons::logd::without_file_origin;
 use logd_journal::{Batch, Item};
 use memchr::{memchr_iter, memmem, memrchr, memrchr_iter};
 
@@ -43,7 +44,7 @@ impl Tailer {
             (other.renamed.is_some() && had_its_name) || other.former_path.as_ref() == Some(&new.path)
         };
         let mut end = None;
-        for former in self.files.values().filter(is_former) {
+        for former in self.moved_files().map(|(_, file)| file).filter(is_former) {
             let same_start = begins_like(&new.file, &former.head);
             if same_start && new.is_being_written() {
                 return Ok(false);
@@ -104,7 +105,7 @@ impl Tailer {
         let (mut reader, mut text) = (journal.reader(journal.synced().saturating_sub(RECENT_RECORDS)), Vec::new());
         while let Ok(Some(item)) = reader.next_item() {
             if let Item::Record(record) = item {
-                text.extend_from_slice(record.payload);
+                text.extend_from_slice(without_file_origin(record.payload));
                 text.push(b'\n');
             }
             if text.len() as u64 > SEARCHED_BYTES {

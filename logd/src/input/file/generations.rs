@@ -24,7 +24,6 @@ use super::{QUIET_PERIOD, TailedFile, Tailer};
 use crate::input::entries::ENTRY_QUIET;
 use crate::input::lines::Encoding;
 use crate::log::{Closed, SourcePosition};
-use crate::path::now_us;
 
 const REST_KEY: &[u8] = b"file:rest:";
 /// The longest rest: with its header, it has to fit into the journal's metadata. A longer one is emitted as it is.
@@ -52,6 +51,12 @@ pub(super) fn store_rest(batch: &mut Batch, path: &Path, rest: &[u8]) {
     if let Err(error) = batch.set_metadata(&key, &SourcePosition::now(0).encode(rest)) {
         tracing::warn!(path = %path.display(), %error, "the end of a rotated file cannot be stored: a crash may lose it");
     }
+}
+
+fn by_rank<'a>(files: impl Iterator<Item = (&'a Inode, &'a TailedFile)>) -> Vec<Inode> {
+    let mut files: Vec<_> = files.collect();
+    files.sort_by_cached_key(|(_, file)| file.rank());
+    files.into_iter().map(|(inode, _)| *inode).collect()
 }
 
 impl TailedFile {
@@ -104,9 +109,7 @@ impl Tailer {
 
     /// Some of the followed files, in the order in which they are read.
     pub(super) fn ranked(&self, is_wanted: impl Fn(&TailedFile) -> bool) -> Vec<Inode> {
-        let mut files: Vec<(&Inode, &TailedFile)> = self.files.iter().filter(|(_, file)| is_wanted(file)).collect();
-        files.sort_by_cached_key(|(_, file)| file.rank());
-        files.into_iter().map(|(inode, _)| *inode).collect()
+        by_rank(self.files.iter().filter(|(_, file)| is_wanted(file)))
     }
 
     /// Ends the former generations of a name, because another one begins, and returns what that one continues.
@@ -115,7 +118,7 @@ impl Tailer {
             let waits = file.has_open_entry() || file.has_incomplete_line();
             waits && file.original_path == path && (file.renamed.is_some() || file.path != path) && !file.is_behind()
         };
-        for inode in self.ranked(is_former) {
+        for inode in by_rank(self.moved_files().filter(|(_, file)| is_former(file))) {
             self.end_generation(inode, path)?;
         }
         let rest = if encoding == Encoding::Utf8 { self.rests.remove(path) } else { None };
@@ -131,11 +134,13 @@ impl Tailer {
             // Its writer still has this file.
             return Ok(());
         }
-        let (mut batch, now) = (Batch::new(), now_us());
+        let mut batch = Batch::new();
         let rest = if is_cut || !file.has_incomplete_line() { file.give_rest() } else { None };
         match rest {
             Some(rest) => self.keep_rest(&mut batch, path, rest),
-            None => self.feed.count_truncated(file.finish(|entry| self.feed.push(&mut batch, now, entry)).truncated),
+            None => {
+                self.feed.count_truncated(file.finish(self.feed.lines_of(&file.original_path, &mut batch)).truncated)
+            }
         }
         let positions = self.position_for(&mut batch, inode, State::Open);
         self.store(batch, positions.as_slice())
@@ -161,9 +166,9 @@ impl Tailer {
 
     fn emit_rest(&mut self, batch: &mut Batch, path: &Path) {
         let Some(rest) = self.rests.remove(path) else { return };
-        let (mut entries, now) = (self.splitting.from(Encoding::Utf8, b""), now_us());
-        entries.feed(&rest.bytes, |entry| self.feed.push(batch, now, entry));
-        entries.finish(|entry| self.feed.push(batch, now, entry));
+        let mut entries = self.splitting.from(Encoding::Utf8, b"");
+        entries.feed(&rest.bytes, self.feed.lines_of(path, batch));
+        entries.finish(self.feed.lines_of(path, batch));
         store_rest(batch, path, b"");
     }
 
@@ -189,8 +194,9 @@ impl Tailer {
                 file.active = true;
                 continue;
             }
-            let (mut batch, now, is_over) = (Batch::new(), now_us(), file.is_over);
-            let counts = file.finish(|entry| self.feed.push(&mut batch, now, entry));
+            let mut batch = Batch::new();
+            let is_over = file.is_over;
+            let counts = file.finish(self.feed.lines_of(&file.original_path, &mut batch));
             self.feed.count_truncated(counts.truncated);
             self.send(batch, inode, if is_over { State::Finished } else { State::Open })?;
             if is_over {

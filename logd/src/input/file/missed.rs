@@ -237,6 +237,7 @@ impl Tailer {
         file.real_path.clone_from(&found.path);
         file.path.clone_from(&found.path);
         self.files.insert(found.inode, file);
+        self.update_lookup(found.inode);
     }
 
     /// Removes the old positions of files that are not followed any more, which rotation would accumulate.

@@ -17,6 +17,7 @@ mod events;
 mod generations;
 mod headers;
 mod kinship;
+mod lookup;
 mod missed;
 mod nearby;
 mod pattern;
@@ -42,10 +43,11 @@ use super::Feed;
 use super::lines::Encoding;
 use crate::log::problems::Kind;
 use crate::log::{Closed, Receipt};
-use crate::path::{Names, now_us};
+use crate::path::Names;
 use dates::Dates;
 use events::Watch;
 use generations::{Rest, store_rest};
+use lookup::Lookup;
 use missed::Rotated;
 use pattern::Pattern;
 use position::{Inode, Mark, Position, Repeated, State, key_of};
@@ -55,6 +57,8 @@ use tailed::{Look, Splitting, TailedFile};
 
 /// The size of a read, which becomes one chunk for the log's writer.
 const READ_BYTES: usize = 128 << 10;
+/// The chunks of a new file that are read in a row. A round over all files is then a small part of the cost.
+const FIRST_CHUNKS: usize = 8;
 /// Chunks that may wait for their acknowledgement.
 const MAX_UNACKNOWLEDGED: usize = 4;
 /// How long a deleted file must be quiet before it is closed: processes that have it open continue to write
@@ -95,6 +99,7 @@ struct Tailer {
     dates: Dates,
     splitting: Splitting,
     files: BTreeMap<Inode, TailedFile>,
+    lookup: Lookup,
     /// Compressed files that match the pattern. With another name, the inode may be that of a new log.
     archives: BTreeMap<Inode, PathBuf>,
     /// Length and time of files of former dates that were read and closed. They are opened again if they change.
@@ -124,6 +129,7 @@ impl Tailer {
             feed,
             splitting,
             files: BTreeMap::new(),
+            lookup: Lookup::default(),
             archives: BTreeMap::new(),
             complete: BTreeMap::new(),
             lost: Vec::new(),
@@ -244,6 +250,7 @@ impl Tailer {
             }
             file.check_renamed(self.feed.max_quiet);
         }
+        self.lookup = Lookup::of(&self.files);
         let real_dirs = self.files.values().filter_map(|file| file.real_path.parent().map(Path::to_path_buf));
         let mut dirs: Vec<PathBuf> = found.dirs.into_iter().chain(real_dirs).collect();
         dirs.sort();
@@ -300,12 +307,8 @@ impl Tailer {
                 // It has grown, or only its time has changed.
                 _ if was_closed && stored.path == path => (stored.mark, false),
                 Repeated::Perhaps if was_closed || !self.was_rotated(&file, &stored) => {
-                    self.feed.log.problems.may_be_missing(format!(
-                        "{} is longer than when logd was stopped; if it was truncated in between, its first {} bytes, \
-                         which were read earlier, are missing once",
-                        path.display(),
-                        stored.mark.position
-                    ));
+                    // Only a truncation followed by the very same first lines would look like this, too.
+                    tracing::info!(log = self.feed.log.name(), path = %path.display(), "it has grown while logd was stopped");
                     (stored.mark, false)
                 }
                 // A new file with the first words and the inode of one that is gone.
@@ -344,22 +347,42 @@ impl Tailer {
     /// Reads one chunk of every active file, unless an earlier generation has more. New ones wait until the others
     /// are read, because only then it is clear whether they are copies. True if there is more to read.
     fn read_all(&mut self) -> Result<bool, Closed> {
-        let (mut more, mut behind) = (false, Vec::new());
+        let mut more = false;
+        // A file that was read may have more, which a new one could be a copy of.
+        let mut is_unsettled = false;
+        let mut behind = Vec::new();
         for inode in self.ranked(|file| file.active || file.is_just_renamed() || file.is_suspicious()) {
-            let Some(file) = self.files.get(&inode) else { continue };
+            let Some(file) = self.files.get(&inode).filter(|_| !self.feed.stop.is_cancelled()) else { continue };
+            let was_new = file.is_new;
             // Others may always have more.
-            let may_be_copy = file.is_new && more && file.grown.elapsed() < COPY_PERIOD;
+            let may_be_copy = was_new && is_unsettled && file.grown.elapsed() < COPY_PERIOD;
             let mut earlier = behind.iter().filter_map(|inode| self.files.get(inode));
             if may_be_copy || earlier.any(|earlier| earlier.precedes(file)) {
                 continue;
             }
-            let has_read = self.read(inode)?;
-            more |= has_read;
-            if has_read && self.files.get(&inode).is_some_and(TailedFile::is_behind) {
+            if !self.read_chunks(inode, if was_new { FIRST_CHUNKS } else { 1 })? {
+                continue;
+            }
+            more = true;
+            let file = self.files.get(&inode);
+            let is_read_whole = was_new && file.is_some_and(|file| file.offset > 0 && !file.is_behind());
+            is_unsettled |= !is_read_whole;
+            if file.is_some_and(TailedFile::is_behind) {
                 behind.push(inode);
             }
         }
         Ok(more)
+    }
+
+    /// Reads a file while it is behind, up to so many chunks. True if it had something.
+    fn read_chunks(&mut self, inode: Inode, most: usize) -> Result<bool, Closed> {
+        let has_read = self.read(inode)?;
+        for _ in 1..most {
+            if !has_read || !self.files.get(&inode).is_some_and(TailedFile::is_behind) || !self.read(inode)? {
+                break;
+            }
+        }
+        Ok(has_read)
     }
 
     fn read(&mut self, inode: Inode) -> Result<bool, Closed> {
@@ -389,7 +412,7 @@ impl Tailer {
             rest = self.begin_generation(&path, encoding)?;
         }
         let Some(file) = self.files.get_mut(&inode) else { return Ok(false) };
-        let (mut batch, now) = (Batch::new(), now_us());
+        let mut batch = Batch::new();
         let counts = match look {
             Look::Nothing => {
                 file.active = false;
@@ -402,14 +425,15 @@ impl Tailer {
             Look::Data(range) => {
                 // Lines of the usual 200 bytes grow by an eighth as records.
                 batch.reserve(range.len() + range.len() / 8);
-                file.take(rest, &self.buffer[range], |entry| self.feed.push(&mut batch, now, entry))
+                file.take(rest, &self.buffer[range], self.feed.lines_of(&file.original_path, &mut batch))
             }
             Look::Blank(end) => {
-                let counts = file.finish(|entry| self.feed.push(&mut batch, now, entry));
+                let counts = file.finish(self.feed.lines_of(&file.original_path, &mut batch));
                 file.skip_to(end);
                 counts
             }
         };
+        self.update_lookup(inode);
         self.feed.count_truncated(counts.truncated);
         self.send(batch, inode, State::Open)?;
         Ok(true)

@@ -28,7 +28,7 @@ use super::position::{COPY_BYTES, MARK_BYTES, Mark, Position, State, inode_of, k
 use super::rotated::{Text, is_rotated_name};
 use super::{COPY_PERIOD, Inode, TailedFile, Tailer};
 use crate::log::{Closed, SourcePosition};
-use crate::path::{now_us, rfc3339_local};
+use crate::path::rfc3339_local;
 
 /// A text that was read in part, and is not in its file any more.
 #[derive(Debug)]
@@ -167,8 +167,7 @@ impl Tailer {
         let (path, log, mut batch) = (file.path.clone(), &self.feed.log, Batch::new());
         if !copy.as_ref().is_some_and(|found| found.has_rest) {
             // What is known of its last line.
-            let now = now_us();
-            file.finish(|entry| self.feed.push(&mut batch, now, entry));
+            file.finish(self.feed.lines_of(&file.original_path, &mut batch));
             if began_with_rest {
                 self.rests.remove(&lost.path);
                 store_rest(&mut batch, &lost.path, b"");
@@ -223,8 +222,8 @@ impl Tailer {
             let is_successor = other.path == new.path || other.former_path.as_ref() == Some(&new.path);
             !is_successor && other.renamed.is_none() && is_copy(new, &head, found.len(), other)
         };
-        let mut others = self.files.iter().filter(|(other, _)| **other != inode).map(|(_, file)| file);
-        let original = others.find(is_original).map(|other| other.path.clone());
+        let others = self.files_beginning_like(&head).filter(|(other, _)| **other != inode);
+        let original = others.map(|(_, file)| file).find(is_original).map(|other| other.path.clone());
         let Some(original) = original else { return true };
         let Some(new) = self.files.get_mut(&inode) else { return false };
         if new.length != found.len() {
@@ -248,6 +247,7 @@ impl Tailer {
         let mut copy = copy.ok()?;
         let position = copy.position(State::Open);
         self.files.insert(inode, copy);
+        self.update_lookup(inode);
         Some(position)
     }
 

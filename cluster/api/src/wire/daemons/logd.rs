@@ -132,4 +132,25 @@ pub struct Remainder {
     /// The manager lacks lines of the range that are older than this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_since: Option<String>,
+    /// Why the manager may lack further lines of the search, such as a node that it cannot reach.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<String>,
+}
+
+/// How a line of a followed file begins with `origin = true`. The file's path and [`ORIGIN_END`] follow.
+#[doc(hidden)]
+pub const FILE_ORIGIN: &str = "[origin@32473 file=\"";
+/// The same for the structured data of an entry of journald, with its unit.
+#[doc(hidden)]
+pub const UNIT_ORIGIN: &str = "[origin@32473 unit=\"";
+/// A name has no quotation mark, so the first one ends it.
+#[doc(hidden)]
+pub const ORIGIN_END: &str = "\"] ";
+
+/// Returns a stored line as it was in its followed file.
+#[doc(hidden)]
+pub fn without_file_origin(line: &[u8]) -> &[u8] {
+    let Some(rest) = line.strip_prefix(FILE_ORIGIN.as_bytes()) else { return line };
+    let name_bytes = rest.iter().take_while(|byte| **byte != b'"').count();
+    rest[name_bytes..].strip_prefix(ORIGIN_END.as_bytes()).unwrap_or(line)
 }

@@ -33,6 +33,8 @@ pub struct RawBlocked {
     pub nftables: Option<String>,
     pub firewall: Option<bool>,
     pub ports: Option<Vec<u16>>,
+    pub drop_open: Option<bool>,
+    pub drop_forwarded: Option<bool>,
 }
 
 /// Whose events count together.
@@ -77,6 +79,10 @@ pub struct Blocked {
     pub firewall: bool,
     /// The ports that this table closes; empty: all.
     pub ports: Vec<u16>,
+    /// This table also drops the connections that an address opened before its block.
+    pub drop_open: bool,
+    /// This table also drops what the machine forwards, such as to containers.
+    pub drop_forwarded: bool,
 }
 
 impl Default for Blocked {
@@ -88,6 +94,8 @@ impl Default for Blocked {
             nftables: None,
             firewall: false,
             ports: Vec::new(),
+            drop_open: false,
+            drop_forwarded: false,
         }
     }
 }
@@ -162,8 +170,22 @@ pub(super) fn resolve_blocked(raw: RawBlocked, check: &mut Checker<'_>) -> Block
         }
         _ => {}
     }
-    let (never, ports) = (raw.never.unwrap_or_default(), raw.ports.unwrap_or_default());
-    Blocked { never, max_blocks, max_watched, nftables: raw.nftables, firewall, ports }
+    for (key, value) in [("drop_open", raw.drop_open), ("drop_forwarded", raw.drop_forwarded)] {
+        if value.is_some() && raw.firewall.is_none() {
+            let message = format!("{key} applies only to the table that cidr keeps itself");
+            check.refuse_with_hint(&path.key(key), message, "set firewall = true");
+        }
+    }
+    Blocked {
+        never: raw.never.unwrap_or_default(),
+        max_blocks,
+        max_watched,
+        nftables: raw.nftables,
+        firewall,
+        ports: raw.ports.unwrap_or_default(),
+        drop_open: raw.drop_open.unwrap_or_default(),
+        drop_forwarded: raw.drop_forwarded.unwrap_or_default(),
+    }
 }
 
 /// `across` applies unless the alarm has that key.

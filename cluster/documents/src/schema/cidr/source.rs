@@ -41,7 +41,7 @@ impl LogSource {
 #[serde(rename_all = "kebab-case")]
 pub enum Ready {
     Sshd,
-    /// The following three together.
+    /// Failed logins, attempts to relay, refused clients and the verdicts of postscreen.
     Postfix,
     PostfixSasl,
     PostfixRejects,
@@ -49,6 +49,8 @@ pub enum Ready {
     Dovecot,
     Exim,
     Nginx,
+    /// `Sshd`, and connections that end without an accepted key.
+    SshdKeys,
 }
 
 pub(super) fn resolve(raw: &RawSeries, path: &KeyPath, check: &mut Checker<'_>) -> Option<LogSource> {

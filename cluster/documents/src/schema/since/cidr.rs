@@ -19,6 +19,8 @@ pub(super) const NEW_KEYS: &[NewKey] = &[
     cluster_blocks(&["blocked", "max_watched"]),
     cluster_blocks(&["blocked", "firewall"]),
     cluster_blocks(&["blocked", "ports"]),
+    NewKey { document: DocumentKind::Cidr, path: &["blocked", "drop_open"], feature: Feature::WiderBlocks },
+    NewKey { document: DocumentKind::Cidr, path: &["blocked", "drop_forwarded"], feature: Feature::WiderBlocks },
 ];
 
 const fn cluster_blocks(path: &'static [&'static str]) -> NewKey {
@@ -56,5 +58,20 @@ pub(super) fn check_days(document: &Document, reached: &Reached) -> Findings {
             findings.push(Finding::at_location(location, message).with_key(path));
         });
     }
+    findings
+}
+
+/// Refuses the ready patterns that programs of the cluster do not know.
+pub(super) fn check_ready_patterns(document: &Document, reached: &Reached) -> Findings {
+    let mut findings = Findings::new();
+    let needed = Feature::WiderBlocks.version();
+    visit(&document.root, &KeyPath::ROOT, &["series", "*", "use"], &mut |path, location| {
+        let value = document.root.get(path).map(|item| &item.value);
+        if needed > reached.version && matches!(value, Some(Value::String(name)) if name == "sshd-keys") {
+            let message =
+                format!("\"sshd-keys\" needs cluster version {needed}, and the cluster is at {}", reached.version);
+            findings.push(Finding::at_location(location, message).with_key(path));
+        }
+    });
     findings
 }

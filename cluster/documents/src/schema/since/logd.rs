@@ -17,6 +17,8 @@ pub(super) const NEW_KEYS: &[NewKey] = &[
     NewKey { document: DocumentKind::Logd, path: &["log", "*", "max_connections"], feature: Feature::LogRetention },
     NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "timeout"], feature: Feature::LogRetention },
     NewKey { document: DocumentKind::Logd, path: &["sinks", "*", "max_aside"], feature: Feature::LogRetention },
+    NewKey { document: DocumentKind::Logd, path: &["log", "*", "origin"], feature: Feature::LogStorage },
+    NewKey { document: DocumentKind::Logd, path: &["managers", "*", "max_size"], feature: Feature::LogStorage },
 ];
 
 /// New texts in the values of older keys of `logd.toml`.

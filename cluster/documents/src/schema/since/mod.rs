@@ -33,6 +33,9 @@ pub fn check(kind: DocumentKind, document: &Document, reached: &Reached) -> Find
         DocumentKind::Logd => logd::check_values(document, reached),
         _ => Findings::new(),
     };
+    if kind == DocumentKind::Cidr {
+        cidr::check_ready_patterns(document, reached).into_iter().for_each(|finding| findings.push(finding));
+    }
     let new_keys = NEW_KEYS.iter().chain(cidr::NEW_KEYS).chain(duravip::NEW_KEYS).chain(logd::NEW_KEYS);
     for new in new_keys.filter(|new| new.document == kind && new.feature.version() > reached.version) {
         visit(&document.root, &KeyPath::ROOT, new.path, &mut |path, location| {
@@ -100,5 +103,17 @@ mod tests {
         };
         assert_eq!(at(1), ["managers.m1.logfile", "sinks.a.url", "sinks.a.every"]);
         assert_eq!(at(2), [""; 0]);
+    }
+
+    #[test]
+    fn wider_blocks_wait_for_version_4() {
+        let text = "[series.a]\nuse = \"sshd-keys\"\n[series.b]\nuse = \"sshd\"\n[blocked]\ndrop_open = true\n";
+        let document = Document::parse("default/cidr.toml", text.as_bytes()).unwrap();
+        let at = |version| {
+            let findings = check(DocumentKind::Cidr, &document, &Reached { version, obstacle: None });
+            findings.into_iter().map(|finding| finding.key).collect::<Vec<_>>()
+        };
+        assert_eq!(at(3), ["series.a.use", "blocked.drop_open"]);
+        assert_eq!(at(4), [""; 0]);
     }
 }

@@ -82,6 +82,11 @@ kinds! {
         "A log takes no more lines, because its disk is full",
         "Free disk space on {NODE}. The log then continues by itself.")
         .reported();
+    LOG_ARCHIVE_MISSING = bad("log-archive-missing", topic::LOGS,
+        "A log manager does not find its files, or cannot write them",
+        "Mount their file system for writing on {NODE}. The manager then continues by itself. If the files are lost \
+         for good, run `logd accept-loss` on {NODE}.")
+        .reported();
     LOG_BLOCKED = bad("log-blocked", topic::LOGS,
         "A log takes no more lines, because its backlog is full",
         "Start the reader that is behind, which `logd logs` on {NODE} shows, or raise `max_backlog`.")
@@ -130,7 +135,8 @@ kinds! {
         .reported();
     COUNTS_UNDELIVERED = warn("counts-undelivered", topic::BLOCKS,
         "Counts do not reach their server",
-        "Start cidr on the servers of `cidr.toml`, and let {NODE} reach them.")
+        "Start cidr on the servers of `cidr.toml`, and let {NODE} reach them. If the message names a disk, free space \
+         on it or mount it.")
         .reported();
     SERIES_NEVER_MATCHED = warn("series-never-matched", topic::BLOCKS,
         "A series has matched no line in the hour since cidr started",

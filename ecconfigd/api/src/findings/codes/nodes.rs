@@ -89,6 +89,10 @@ kinds! {
         "A directory that has to be written is read-only",
         "Look for disk errors with `dmesg` on {NODE}, and mount the file system of {SUBJECT} for writing.")
         .reported();
+    DISK_NOT_MOUNTED = bad("disk-not-mounted", topic::DISK,
+        "The file system with a daemon's data is not mounted",
+        "Mount the file system of {SUBJECT} on {NODE}. The daemon then starts by itself.")
+        .reported();
     DISK_FULL = bad("disk-full", topic::DISK,
         "A directory that has to be written is full",
         "Free space in the file system of {SUBJECT} on {NODE}.")

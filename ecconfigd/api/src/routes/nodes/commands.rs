@@ -286,7 +286,10 @@ impl App {
             self.may_maintain(caller, &nodes).await?;
         }
         if command.declaration == &programs::duravip::RECOVER {
-            self.may_recover(caller, &nodes)?;
+            self.may_override(caller, &nodes, Feature::DuravipRecovery, "run `duravip recover` as root on the member")?;
+        }
+        if command.declaration == &programs::logd::ACCEPT_LOSS {
+            self.may_override(caller, &nodes, Feature::LogStorage, "run `logd accept-loss` as root on the manager")?;
         }
         if command.declaration == &programs::logd::TRACE {
             self.core.rollouts().require_plans()?;
@@ -321,11 +324,12 @@ impl App {
         Ok(())
     }
 
-    /// A recovery overrides the quorum that protects all addresses of a subcluster.
-    fn may_recover(&self, caller: &Caller, nodes: &[NodeName]) -> Result<(), ApiError> {
-        if !self.core.supports(Feature::DuravipRecovery) {
-            let message = format!("this needs cluster version {}", Feature::DuravipRecovery.version());
-            return Err(ApiError::new(Code::NotPossible, message).hint("run `duravip recover` as root on the member"));
+    /// Overriding DuraVIP's quorum, or giving up an archive of logs, concerns a whole subcluster. The hint is for a
+    /// cluster that lacks the feature.
+    fn may_override(&self, caller: &Caller, nodes: &[NodeName], feature: Feature, hint: &str) -> Result<(), ApiError> {
+        if !self.core.supports(feature) {
+            let message = format!("this needs cluster version {}", feature.version());
+            return Err(ApiError::new(Code::NotPossible, message).hint(hint));
         }
         for node in nodes {
             // The empty path is the repository's root.

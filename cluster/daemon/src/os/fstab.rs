@@ -1,17 +1,29 @@
 //! Finds mount points of `/etc/fstab` that have no file system now.
 //!
-//! The directory of such a mount point exists and is empty. A store that was created there would hide the
-//! real counts, and its own would vanish with the next mount.
+//! The directory of such a mount point exists and is empty. Data that is written there takes the place of the
+//! real data, and is hidden by the next mount.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::os::mounts::{self, Mount};
+use super::files::FileError;
+use super::mounts::{self, Mount};
 
 /// The mount point that contains `dir` and is not mounted. Blocks on the disk.
 pub fn unmounted(dir: &Path) -> Option<PathBuf> {
     let fstab = fs::read_to_string("/etc/fstab").ok()?;
     missing_mount(&fstab, &mounts::read().ok()?, &resolved(dir))
+}
+
+/// Refuses to begin a directory of data below a mount point that is not mounted. A directory that has data stays in
+/// use, because `/etc/fstab` may be outdated.
+pub fn refuse_unmounted(dir: &Path) -> Result<(), FileError> {
+    if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Ok(());
+    }
+    let Some(mount) = unmounted(dir) else { return Ok(()) };
+    let source = std::io::Error::other(format!("{} is in /etc/fstab, but is not mounted", mount.display()));
+    Err(FileError::Io { action: "use", path: dir.into(), source })
 }
 
 /// The path without links, as the kernel lists mounts. The end of the path need not exist.

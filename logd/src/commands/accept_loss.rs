@@ -1,0 +1,31 @@
+//! `logd accept-loss`.
+
+use clap::Args;
+use cluster_daemon::command_line::Failure;
+use cluster_daemon::control::call;
+use cluster_daemon::delegation::programs::logd::ACCEPT_LOSS;
+use serde_json::Value;
+
+use super::print;
+use crate::control::messages::{AcceptedLoss, PROGRAM};
+
+/// Have this manager begin a new archive, because its files are lost for good
+///
+/// A manager that does not find its files writes nothing, and the nodes keep their lines. If only a file system is
+/// missing, mount it instead. After this command, searches say since when the manager has all lines.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  logd accept-loss")]
+pub struct AcceptLoss {}
+
+impl AcceptLoss {
+    pub async fn run(self, json: bool) -> Result<(), Failure> {
+        let answer = call(PROGRAM, ACCEPT_LOSS.name, Value::Null).await?;
+        if json {
+            return print(&format!("{answer}\n"));
+        }
+        let accepted: AcceptedLoss = serde_json::from_value(answer)
+            .map_err(|error| Failure::new(format!("the daemon sent a malformed response: {error}")))?;
+        accepted.lost.iter().try_for_each(|dir| print(&format!("Gave up the files in {}\n", dir.display())))
+    }
+}

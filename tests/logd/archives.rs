@@ -1,0 +1,114 @@
+//! A manager's archive that is missing or has moved, and searches that say what they lack.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use lab::logs::{Client, Lab, check_exactly_once, text};
+use lab::{eventually, fails, ok};
+
+const CONF: &str = "[log.mail]\n[managers.m1]\nlogfile = \"{out}/%{l}/%{n}\"\n";
+
+/// A node and its manager, which has ten lines.
+fn lab_with_lines() -> (Lab, Client) {
+    let mut lab = Lab::new(&["n1", "m1"], CONF);
+    lab.start("n1");
+    lab.start("m1");
+    let mut client = Client::new(lab.socket("n1", "mail"), "one");
+    client.send_until(10);
+    wait_until_delivered(&lab);
+    (lab, client)
+}
+
+fn wait_until_delivered(lab: &Lab) {
+    eventually("the manager has all lines", || (lab.lag("n1", "master") == 0).then_some(()));
+}
+
+fn wait_for_note(lab: &Lab, expected: &str) {
+    eventually(expected, || text(&lab.run("m1", &["grep", "one", "mail"])).contains(expected).then_some(()));
+}
+
+/// Leaves what a mount point looks like without its file system.
+fn unmount(lab: &mut Lab) {
+    lab.stop("m1");
+    fs::rename(lab.path("out"), lab.path("away")).unwrap();
+    fs::create_dir(lab.path("out")).unwrap();
+    lab.start("m1");
+    lab.wait_for_symptoms("m1", &[("log-archive-missing", "")]);
+}
+
+#[test]
+fn missing_archive_is_awaited() {
+    let (mut lab, mut client) = lab_with_lines();
+    unmount(&mut lab);
+    client.send_until(20);
+    wait_for_note(&lab, "lacks the files that this manager has written");
+    assert_eq!(lab.lag("n1", "master"), 10);
+
+    // This fails unless the mount point is still empty.
+    fs::rename(lab.path("away"), lab.path("out")).unwrap();
+    wait_until_delivered(&lab);
+    lab.wait_for_symptoms("m1", &[]);
+    check_exactly_once(&lab.lines("mail/n1"), &BTreeMap::from([("one".to_owned(), 20)]));
+}
+
+#[test]
+fn accepted_loss_begins_a_new_archive() {
+    let (mut lab, mut client) = lab_with_lines();
+    assert!(fails(lab.command("m1").arg("accept-loss")).contains("is not missing"));
+    unmount(&mut lab);
+    client.send_until(11);
+    ok(lab.command("m1").arg("accept-loss"));
+    wait_until_delivered(&lab);
+    assert_eq!(lab.lines("mail/n1"), ["one 11"]);
+    wait_for_note(&lab, "has all lines of mail only since 2");
+}
+
+#[test]
+fn deleting_files_by_hand_stops_nothing() {
+    let (mut lab, mut client) = lab_with_lines();
+    lab.stop("m1");
+    fs::remove_dir_all(lab.path("out/mail")).unwrap();
+    lab.start("m1");
+    client.send_until(11);
+    wait_until_delivered(&lab);
+    assert_eq!(lab.lines("mail/n1"), ["one 11"]);
+}
+
+#[test]
+fn searches_cover_a_former_logfile() {
+    let (mut lab, mut client) = lab_with_lines();
+    lab.configure(&CONF.replace("{out}", "{dir}/new"));
+    eventually("the new archive", || lab.path("new").exists().then_some(()));
+    client.send_until(20);
+    wait_until_delivered(&lab);
+    assert_eq!(lab.lines("mail/n1").len(), 10);
+    let found: Vec<String> = ok(lab.command("m1").args(["cat", "mail"])).lines().map(str::to_owned).collect();
+    check_exactly_once(&found, &BTreeMap::from([("one".to_owned(), 20)]));
+}
+
+#[test]
+fn searches_name_unreachable_nodes() {
+    let (mut lab, _) = lab_with_lines();
+    lab.stop("n1");
+    wait_for_note(&lab, "the manager cannot reach n1");
+    assert_eq!(text(&lab.run("m1", &["cat", "mail", "--node", "m1"])), "");
+    lab.start("n1");
+    eventually("the note ends", || lab.run("m1", &["cat", "mail"]).stderr.is_empty().then_some(()));
+}
+
+#[test]
+fn data_of_another_node_is_refused() {
+    let (mut lab, _) = lab_with_lines();
+    lab.stop("n1");
+    lab.stop("m1");
+    fs::remove_dir_all(lab.path("m1/data")).unwrap();
+    fs::rename(lab.path("n1/data"), lab.path("m1/data")).unwrap();
+    lab.spawn("m1", &[]);
+    assert!(!eventually("the daemon exits", || lab.exited("m1")).success());
+    assert!(lab.log("m1").contains("has the data of the node n1, not of m1; to take over"));
+
+    // Former releases name no node.
+    fs::remove_file(lab.path("m1/data/node")).unwrap();
+    lab.start("m1");
+    assert_eq!(fs::read_to_string(lab.path("m1/data/node")).unwrap(), "m1\n");
+}
