@@ -22,6 +22,7 @@ use std::time::Duration;
 use cluster_api::sync::locked;
 use cluster_daemon::os::{files, fstab};
 use cluster_documents::schema::logd::PathPattern;
+use nix::sys::statvfs::{FsFlags, statvfs};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{AggregatedFile, find, find_in, has_any};
@@ -46,6 +47,8 @@ pub enum ArchiveError {
     Missing { root: PathBuf },
     #[error("{} is in /etc/fstab, but is not mounted", mount.display())]
     NotMounted { mount: PathBuf },
+    #[error("the file system of {} is mounted read-only", root.display())]
+    ReadOnly { root: PathBuf },
     #[error("{}", .0.obstacle())]
     Unwritable(FileError),
     #[error(transparent)]
@@ -107,7 +110,7 @@ impl Identity {
     pub fn ensure(&self, output: &Output, ownership: &Ownership) -> Result<(), ArchiveError> {
         let mut record = locked(&self.record);
         let next = match &*record {
-            Some(known) if known.current.pattern == output.pattern => return known.current.verify(),
+            Some(known) if known.current.pattern == output.pattern => return known.current.verify_writable(),
             Some(known) => known.clone().changed_to(output, ownership)?,
             None if self.may_adopt(output) => Record::new(&output.pattern),
             None => return Err(ArchiveError::Missing { root: root(&output.pattern) }),
@@ -245,6 +248,16 @@ impl Location {
 
     fn verify(&self) -> Result<(), ArchiveError> {
         if self.is_present() { Ok(()) } else { Err(ArchiveError::Missing { root: self.root() }) }
+    }
+
+    fn verify_writable(&self) -> Result<(), ArchiveError> {
+        self.verify()?;
+        let root = self.root();
+        // Without an identity, only the directories below the root need to be writable.
+        if self.id.is_some() && statvfs(&root).is_ok_and(|disk| disk.flags().contains(FsFlags::ST_RDONLY)) {
+            return Err(ArchiveError::ReadOnly { root });
+        }
+        Ok(())
     }
 
     fn create(&mut self, dir_mode: u32) -> Result<(), ArchiveError> {
