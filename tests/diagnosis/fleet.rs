@@ -186,6 +186,13 @@ impl Fleet {
         self.programs.remove(&(node.into(), unit.into()));
     }
 
+    /// Starts a program again if it has ended, as systemd does.
+    pub fn supervise(&mut self, node: &str, unit: &str) {
+        if self.programs.get_mut(&(node.into(), unit.into())).is_none_or(Program::has_ended) {
+            self.restart(node, unit);
+        }
+    }
+
     pub fn signal(&self, node: &str, unit: &str, signal: Signal) {
         lab::signal(self.programs[&(node.into(), unit.into())].pid(), signal);
     }

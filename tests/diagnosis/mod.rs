@@ -1,7 +1,9 @@
 //! One diagnosis: what breaks is named everywhere, its remedy works, and a healthy cluster has no finding.
 
+mod disks;
 mod faults;
 mod fleet;
+mod takeover;
 
 use std::time::{Duration, Instant};
 
