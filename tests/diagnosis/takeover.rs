@@ -6,7 +6,7 @@ use lab::network::in_own_network;
 use super::fleet::{Fleet, wait};
 
 const GUIDE: &str = include_str!("../../docs/guides/take-over.md");
-const HUB: &str = "[node.n1]\nduravip = false\n[node.hub]\naddress = '127.0.0.1'\n";
+const HUB: &str = "[node.n1]\nduravip = false\n[node.hub]\naddress = '192.0.2.2'\n";
 const COUNTS: &str = "[servers]\nnodes = ['hub']\n[as_logger]\nlog_interval = '1s'\n";
 
 /// The guide's text with the names of the fleet, whose `hub` is the manager and the CIDR server.
@@ -20,6 +20,7 @@ fn guide(fleet: &Fleet) -> String {
 /// The dead node `web` has a line and a count that it could not deliver.
 fn fleet_with_a_dead_node() -> Fleet {
     let mut fleet = Fleet::start(1);
+    fleet.sh("ip address add 192.0.2.2/32 dev lo");
     fleet.enroll("hub");
     fleet.restart("hub", "eccfg-agent");
     fleet.commit("global/cluster.toml", &format!("{HUB}[node.web]\naddress = '192.0.2.1'"));

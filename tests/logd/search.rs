@@ -100,8 +100,9 @@ fn other_machines_search_with_a_login() {
     assert!(refused.contains("login") && !refused.contains("postfix"), "{refused}");
 
     // The first manager by name does not answer.
-    let silent = "[managers.a1]\nsubscriber = \"a1\"\nlogfile = \"/nonexistent/%{l}\"\n";
-    server.commit("default", "Two managers", &[("default/logd.toml", &format!("{conf}{silent}"))]).unwrap();
+    let conf = conf.replace(LOGS, "[log.mail]\nsubscribers = [\"a1\", \"n1\"]\n");
+    let conf = format!("{conf}[managers.a1]\nlogfile = \"/nonexistent/%{{l}}\"\n");
+    server.commit("default", "Two managers", &[("default/logd.toml", &conf)]).unwrap();
     let found = eventually("the other manager is asked", || {
         let found = text(&logged_in().args(["grep", "removed", "mail"]).output().unwrap());
         found.contains("asking the next manager").then_some(found)
