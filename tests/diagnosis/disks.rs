@@ -137,7 +137,9 @@ fn play_cell(fleet: &mut Fleet, row: &Row, (fault, code): (Fault, &str), moment:
     let (cause, repair) = match fault {
         Fault::Full => (format!("cat /dev/zero > {dir}/filler || true"), format!("rm {dir}/filler")),
         Fault::ReadOnly => (format!("mount --bind -o ro {dir} {dir}"), format!("umount -l {dir}")),
-        Fault::Unmounted => (format!("umount {dir}"), format!("test -z \"$(ls -A {dir})\"; mount --bind disk {dir}")),
+        Fault::Unmounted => {
+            (format!("umount -l {dir}"), format!("test -z \"$(ls -A {dir})\"; mount --bind disk {dir}"))
+        }
     };
     let silence = silence_of(row.unit).filter(|_| fault == Fault::ReadOnly);
     let is_expected = |found: &str| found == code || Some(found) == silence;
