@@ -57,7 +57,7 @@ packages_bring_only_what_boots() {
   deb clock 1 '' clock.service
   deb rotate 1 '' rotate.timer
   deb rival 1 '' rival.service
-  for version in 1 2; do deb shop $version 'Depends: rotate, rival\nConflicts: clock\n' shop.service; done
+  for version in 1 2 3; do deb shop $version 'Depends: rotate, rival\nConflicts: clock\n' shop.service; done
   dpkg --install /srv/own/clock1.deb
   echo 'deb [trusted=yes] file:/srv/own ./' > /etc/apt/sources.list.d/machine.list
   start
@@ -95,6 +95,15 @@ packages_bring_only_what_boots() {
   undo
   dpkg-query --show shop | has 2
   has_finding package-differs
+
+  # A version whose program ends at once.
+  mkdir -p /etc/systemd/system/shop.service.d
+  printf '[Service]\nExecStart=\nExecStart=false\n' > /etc/systemd/system/shop.service.d/crash.conf
+  shop 3 "replaces = ['clock']\non_removal = 'retire'"
+  sed -i "s/settle = '0s'/settle = '10s'/" ~/conf/default/services.toml
+  fails commit | has 'verify of shop'
+  rm /etc/systemd/system/shop.service.d/crash.conf
+  systemctl daemon-reload
 
   rm ~/conf/default/services.toml
   commit

@@ -79,6 +79,10 @@ impl Expected {
         let database = manager.database();
         for entry in self.versions.iter().filter(|entry| !database.has(entry, manager)) {
             let name = Package::of(entry).name;
+            // It is being installed, or is broken.
+            if database.unfinished.contains(name) {
+                continue;
+            }
             let installed = database.versions.get(name).map_or("none", String::as_str);
             let message = format!("services.toml names {entry}, and the installed version is {installed}");
             found.push(Symptom::new("package-differs", name, message));

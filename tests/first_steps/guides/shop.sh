@@ -54,6 +54,6 @@ describe() {
   local files=(/etc/{shop,logins,haproxy/haproxy.cfg,nftables.conf,ssh/sshd_config.d,sudoers.d,systemd/system/*.service}
     /var/lib/shop /home/alice/.ssh)
   find "${files[@]}" -printf '%p %u:%g %m\n' -type f -exec sha256sum {} + | sort
-  ss --listening --numeric --tcp --no-header | awk '{ print $4 }' | sort
+  ss --listening --numeric --tcp --no-header | awk '{ print $4 }' | sed 's/^10\.78\.0\.[0-9]*/own/' | sort
   nft list table inet shop
 }

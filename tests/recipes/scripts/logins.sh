@@ -18,6 +18,14 @@ not health
 chmod 700 /home/alice/.ssh
 test -d /home/bob
 
+echo 'a key of bob' > /home/alice/.ssh/authorized_keys2; not health
+chmod 777 /home/alice; usermod --shell /usr/sbin/nologin alice
+echo '# again' >> logins/people.toml; accept
+test ! -e /home/alice/.ssh/authorized_keys2
+not health; usermod --shell /bin/bash alice
+not health; chmod 755 /home/alice
+health
+
 person daemon true > logins/more.toml; refuse 'account of the system'
 person alice false > logins/people.toml; refuse 'no person with a key and sudo'
 as alice sudo --non-interactive true

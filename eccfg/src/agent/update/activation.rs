@@ -245,6 +245,7 @@ impl Commands {
         {
             locked(&self.reloaded).insert(service.name.clone(), since_boot());
         }
+        let is_upgraded = is_forward && !managed.upgraded_units(service).await.is_empty();
         let units = match self.load(service, activation, managed, steps).await? {
             Loaded::Done(units) => units,
             // There is nothing to verify.
@@ -255,8 +256,13 @@ impl Commands {
         if is_forward {
             failure = self.set_up(service, Moment::AfterReload, target, steps).await?;
         }
-        if failure.is_none() && !service.verify.is_empty() && !service.is_idle {
-            let report = verify::hold(&self.verify_step(service, target), service.settle, units, &self.stop).await;
+        if failure.is_none() && (is_upgraded || !service.verify.is_empty()) && !service.is_idle {
+            let mut step = self.verify_step(service, target);
+            // No check has seen the new program, so its units at least have to stay up.
+            if step.argv.is_empty() {
+                step.argv.push("true".into());
+            }
+            let report = verify::hold(&step, service.settle, units, &self.stop).await;
             failure = self.record_step(report, steps).await?;
         }
         if let Some(reached) = reached.filter(|_| failure.is_none())

@@ -173,7 +173,12 @@ impl Order {
         if own.is_empty() || ran.has_timed_out() {
             return Err(self.explain(&ran, None, &after.unfinished));
         }
-        let why = format!("the installation of {} has not finished: {}", own.join(", "), self.reason(&ran));
+        let why = format!(
+            "installing {} has left {} unfinished: {}",
+            self.packages.join(" "),
+            own.join(", "),
+            self.reason(&ran)
+        );
         Err(Obstacle::Refused { why, output: ran.tail() })
     }
 

@@ -1,6 +1,8 @@
 //! What lets one person in: the keys in the home, the expiry of the account, and the groups that give sudo.
 
 use std::ops::RangeInclusive;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use nix::unistd::{Group, User};
 use serde::{Deserialize, Serialize};
@@ -13,9 +15,10 @@ const PERSONAL_IDS: RangeInclusive<u32> = 1000..=60_000;
 const ADMIN_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
 /// The day of an expiry that has passed. It refuses every kind of login, which a locked password does not.
 const EXPIRED: &str = "1";
-const READ_KEYS: &str = r#"cat "$0/.ssh/authorized_keys""#;
-const WRITE_KEYS: &str =
-    r#"umask 077; mkdir -p "$0/.ssh"; cd "$0/.ssh"; cat >.new; sync .new; mv .new authorized_keys"#;
+/// sshd reads both files.
+const READ_KEYS: &str = r#"cat "$0/.ssh/authorized_keys" "$0/.ssh/authorized_keys2""#;
+const WRITE_KEYS: &str = r#"umask 077; mkdir -p "$0/.ssh"; cd "$0/.ssh"; cat >.new; sync .new; mv .new authorized_keys
+    rm -f authorized_keys2"#;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Access {
@@ -62,6 +65,21 @@ impl Account {
             keys: attempt(&self.as_owner(READ_KEYS).each_ref().map(String::as_str))?.stdout,
             expiry: shadow.split(':').nth(7).unwrap_or_default().to_owned(),
             admin_groups: ADMIN_GROUPS.into_iter().filter(is_member).map(str::to_owned).collect(),
+        })
+    }
+
+    /// Says what else keeps sshd from letting the person in.
+    pub(super) fn obstacle(&self) -> Result<Option<&'static str>> {
+        let shadow = run(&["getent", "shadow", &self.0.name])?.stdout;
+        let is_open = |path: &Path| path.metadata().is_ok_and(|found| found.mode() & 0o002 != 0);
+        Ok(if self.0.shell.ends_with("nologin") || self.0.shell.ends_with("false") {
+            Some("has no shell")
+        } else if shadow.split(':').nth(2) == Some("0") {
+            Some("has to change the password first")
+        } else if is_open(&self.0.dir) || is_open(&self.0.dir.join(".ssh")) {
+            Some("has a home that everybody may write")
+        } else {
+            None
         })
     }
 

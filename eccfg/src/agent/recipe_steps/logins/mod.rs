@@ -70,7 +70,11 @@ pub(super) fn probe(step: &Step) -> Result {
     let people = list::read(Path::new(list::DIRECTORY))?;
     let mut differences = Vec::new();
     for (name, given) in read_record()? {
-        let access = Account::find(&name)?.map(|account| account.access()).transpose()?;
+        let account = Account::find(&name)?;
+        if let Some(account) = account.as_ref().filter(|_| step.kind == Kind::Health && people.contains_key(&name)) {
+            differences.extend(account.obstacle()?.map(|obstacle| format!("{name} {obstacle}")));
+        }
+        let access = account.map(|account| account.access()).transpose()?;
         match (people.get(&name), access) {
             (Some(_), None) => differences.push(format!("{name} has no account")),
             (Some(person), Some(access)) => {

@@ -86,12 +86,12 @@ impl Turns<'_> {
         };
         let mut lines = why.lines().map(printable);
         let drained = if node.undrains { ", and stays drained" } else { "" };
-        let message = format!(
-            "{} has stopped at the step {}{drained}: {}",
-            node.name,
-            node.step,
-            lines.next().unwrap_or_default()
-        );
+        let event = if has_begun {
+            format!("has stopped at the step {}{drained}", node.step)
+        } else {
+            "is not maintained".into()
+        };
+        let message = format!("{} {event}: {}", node.name, lines.next().unwrap_or_default());
         let record = |maintenance: &mut Maintenance| {
             maintenance.nodes[at] = node;
             maintenance.failure = Some(message.clone());
