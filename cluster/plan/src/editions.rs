@@ -6,7 +6,7 @@ use std::time::Instant;
 use cluster_documents::{Files, MemoryFiles, Overlay};
 use cluster_templates::{Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
 
-use crate::{Change, NodeSpec, PlanError, ServiceDiff};
+use crate::{Change, NodeSpec, PlanError, ServiceDiff, Usage};
 
 #[derive(Debug, Default)]
 pub struct Corrections {
@@ -33,7 +33,8 @@ pub fn corrections(files: &dyn Files, nodes: &[NodeSpec], deadline: Instant) -> 
                 return Ok(Corrections { is_incomplete: true, ..found });
             }
             let path = &file.file().source.path;
-            if !found.templates.contains(path) && file.differs().unwrap_or(true) {
+            let is_used = file.file().key.usage != Usage::LeftOut;
+            if is_used && !found.templates.contains(path) && file.differs().unwrap_or(true) {
                 found.templates.insert(path.clone());
             }
         }

@@ -34,8 +34,8 @@ pub struct Options {
     #[arg(long, value_name = "SERVICE", requires = "vault_password_file")]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     vault_service: Vec<String>,
-    /// Leave vault files out, although other values may take the place of theirs
-    #[arg(long, requires = "ansible", conflicts_with = "vault_password_file")]
+    /// Leave out the vault files that are not decrypted, although other values may take the place of theirs
+    #[arg(long, requires = "ansible")]
     skip_vault: bool,
 }
 
@@ -86,6 +86,8 @@ impl Draft {
         let documents: Documents = layers.documents.drain(..).map(|(path, text)| (root.join(path), text)).collect();
         let mut paths: Vec<PathBuf> = documents.iter().map(|(path, _)| path.clone()).collect();
         paths.extend(layers.secrets.keys().map(|name| root.join(path_of(name))));
+        // A secret of the subcluster would hide one of `global`.
+        paths.extend(layers.secrets.keys().map(|name| root.join(cluster_api::GLOBAL).join(path_of(name))));
         refuse_existing(&paths, force)?;
 
         let mut draft = Self { layers, listing, root, documents, nodes: Vec::new() };
@@ -118,6 +120,12 @@ impl Draft {
         for (name, node) in &self.layers.nodes {
             if let Some((_, entry)) = known.iter().find(|(known, _)| known == name) {
                 self.layers.notes.extend(disagreements(name, entry, node));
+                let theirs = entry.subcluster.as_deref().unwrap_or(DEFAULT_SUBCLUSTER);
+                if theirs != subcluster.as_deref().unwrap_or(DEFAULT_SUBCLUSTER) {
+                    self.layers
+                        .notes
+                        .push(format!("{name} is in the subcluster {theirs}, so groups and hostvars lack it"));
+                }
                 continue;
             }
             let entry = [(name.clone(), RawNode { subcluster: subcluster.clone(), ..node.clone() })].into();
@@ -150,7 +158,8 @@ impl Draft {
             return Ok(());
         }
         let former = if path.exists() { read(&path)? } else { NEWEST_RULES.to_owned() };
-        let has_order = present.edition == Edition::Second && former.contains("group_order");
+        let has_order = present.edition == Edition::Second
+            && former.parse::<toml::Table>().is_ok_and(|table| table.contains_key("group_order"));
         let mut text = if has_order { NEWEST_RULES.to_owned() } else { format!("{}\n", former.trim_end()) };
         if present.edition == Edition::First {
             text += "edition = 2\n";
@@ -196,6 +205,12 @@ impl Draft {
             let message = "the vault values become secrets, and those need a service; nothing was written";
             return Err(CommandError::usage(message, "name each service that may use them with --vault-service"));
         }
+        // The values go to the repository of that working copy.
+        let root = self.root.canonicalize().ok();
+        if cx.working_copy_if_any()?.is_none_or(|wc| wc.root().canonicalize().ok() != root) {
+            let message = "secrets can be imported only into the working copy in use; nothing was written";
+            return Err(CommandError::usage(message, "run the import there, and without --to"));
+        }
         let values: Vec<_> = secrets.values().map(|secret| (secret.name.as_str(), &secret.value)).collect();
         let versions = secret::store_for_variables(&values, cx).await?;
         for (secret, version) in secrets.values().zip(versions) {
@@ -227,7 +242,7 @@ fn refuse_doubts(doubts: &[String]) -> Result<(), CommandError> {
         return Ok(());
     }
     Err(CommandError::Refused {
-        message: "without the password of the vault, values may be wrong; nothing was written".into(),
+        message: "a vault is not imported, so values may be wrong; nothing was written".into(),
         findings: doubts.to_vec(),
         hint: Some("--vault-password-file FILE makes secrets of the values, and --skip-vault accepts the risk".into()),
     })

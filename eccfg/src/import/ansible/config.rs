@@ -95,6 +95,9 @@ impl Setting {
     fn remark(&self) -> Option<String> {
         let is_harmless = self.key.split('_').any(|word| HARMLESS.split(' ').any(|harmless| harmless == word));
         match (self.key.as_str(), self.value.as_str()) {
+            (key @ ("remote_port" | "remote_user"), _) => {
+                Some(format!("{key} is not imported; set {} if a template uses it", key.replace("remote", "ansible")))
+            }
             _ if is_harmless || !SECTIONS.contains(&self.section.as_str()) => None,
             ("hash_behaviour", "replace") => None,
             ("hash_behaviour", _) => {

@@ -64,10 +64,21 @@ pub fn import(project: &Project) -> Result<Layers> {
     let roles = roles::read(&config.role_paths, &mut loader)?;
     let plays = Plays::scan(&project.directory, &directories, &roles)?;
 
+    let unread: Vec<&PathBuf> = plays.vaults.iter().filter(|path| !loader.has_read(path)).collect();
     let (vaults, of_files) = loader.finish();
     notes.extend(of_files);
     notes.extend(roles::notes(&roles, &ranks.names()));
     notes.extend(plays.notes());
+    for name in ["ansible_ssh_port", "ansible_ssh_user"].into_iter().filter(|name| ranks.names().contains(name)) {
+        notes.push(format!("Ansible derives {} from {name}, and templates here do not", name.replace("_ssh", "")));
+    }
     let read = layers::Input { inventory: &inventory, ranks: &ranks, roles: &roles, plays: &plays };
-    Layers::new(&read, config.inventories, vaults.into_secrets(), notes)
+    let mut layers = Layers::new(&read, config.inventories, vaults.into_secrets(), notes)?;
+    layers.doubts.extend(unread.iter().map(|path| {
+        format!(
+            "{} is a vault that only a play or a task loads, so any value that it replaces is wrong",
+            path.display()
+        )
+    }));
+    Ok(layers)
 }

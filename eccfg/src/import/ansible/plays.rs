@@ -8,23 +8,14 @@ use cluster_plan::templates::yaml::read_value;
 use minijinja::Value;
 
 use super::Result;
-use super::files::{canonical, entries, extension_of, name_of, read};
+use super::files::{canonical, entries, extension_of, files_in, may_be_yaml, name_of, read};
 use super::inventory::Inventory;
 use super::roles::Role;
 use super::values::{Variables, entries_of, items_of, listed, text_of};
 
 /// These directories have no plays and no tasks of the project.
-const SKIPPED: [&str; 9] = [
-    "ansible_collections",
-    "defaults",
-    "files",
-    "molecule",
-    "node_modules",
-    "site-packages",
-    "templates",
-    "tests",
-    "vars",
-];
+const SKIPPED: [&str; 7] =
+    ["ansible_collections", "files", "molecule", "node_modules", "site-packages", "templates", "tests"];
 const LISTS_OF_TASKS: [&str; 7] = ["tasks", "pre_tasks", "post_tasks", "handlers", "block", "rescue", "always"];
 /// The keys beside a role's name that are no variables.
 const ROLE_KEYWORDS: [&str; 9] =
@@ -39,6 +30,10 @@ pub(super) struct Plays {
     /// The words in the templates of all roles.
     words: BTreeSet<String>,
     remarks: Vec<String>,
+    /// The directories that have plays.
+    directories: BTreeSet<PathBuf>,
+    /// Vault files that a play or a task may load.
+    pub vaults: Vec<PathBuf>,
 }
 
 impl Plays {
@@ -52,6 +47,7 @@ impl Plays {
         // Each directory with the role that it belongs to.
         let mut rest: Vec<_> = roles.iter().map(|role| (role.directory.clone(), Some(role))).collect();
         rest.push((project.to_owned(), None));
+        let mut unread = Vec::new();
         while let Some((directory, role)) = rest.pop() {
             for path in entries(&directory)? {
                 let name = name_of(&path);
@@ -60,7 +56,10 @@ impl Plays {
                 } else if name == "group_vars" || name == "host_vars" {
                     if !imported.contains(&canonical(&directory)) {
                         plays.remark(&path, "is not read: it is beside neither the inventory nor ansible.cfg");
+                        unread.push(path);
                     }
+                } else if name == "vars" || name == "defaults" {
+                    plays.find_vaults(&path)?;
                 } else if ["vars_plugins", "filter_plugins", "test_plugins"].contains(&name) {
                     plays.remark(&path, "has plugins, which do not run here");
                 } else if !SKIPPED.contains(&name)
@@ -71,6 +70,13 @@ impl Plays {
                 }
             }
         }
+
+        for path in unread {
+            if path.parent().is_some_and(|parent| plays.directories.contains(parent)) {
+                plays.find_vaults(&path)?;
+            }
+        }
+        plays.judge_variables_of(project, &imported);
 
         let missing = listed(plays.uses.keys().filter(|used| !roles.iter().any(|role| role.name == **used)));
         if !missing.is_empty() {
@@ -103,6 +109,23 @@ impl Plays {
         hosts
     }
 
+    fn find_vaults(&mut self, directory: &Path) -> Result<()> {
+        let files = files_in(directory, &|path| path.is_dir() || may_be_yaml(path))?;
+        self.vaults.extend(files.into_iter().filter(|path| is_vault(path)));
+        Ok(())
+    }
+
+    /// The project's own directory is the last of `imported`. Ansible reads it only for a play or an inventory there.
+    fn judge_variables_of(&mut self, project: &Path, imported: &[PathBuf]) {
+        let has_inventory = imported.iter().filter(|directory| **directory == canonical(project)).count() > 1;
+        if has_inventory || self.directories.is_empty() || self.directories.contains(project) {
+            return;
+        }
+        for path in ["group_vars", "host_vars"].map(|name| project.join(name)).iter().filter(|path| path.is_dir()) {
+            self.remark(path, "is imported, but Ansible reads it only for playbooks beside it, and there are none");
+        }
+    }
+
     fn remark(&mut self, path: &Path, text: &str) {
         self.remarks.push(format!("{} {text}", path.display()));
     }
@@ -111,13 +134,20 @@ impl Plays {
         if !["yml", "yaml"].contains(&extension_of(path)) || !path.is_file() {
             return;
         }
+        if is_vault(path) {
+            return self.vaults.push(path.to_owned());
+        }
         let file = path.display().to_string();
         let Ok(document) = read(path).and_then(|text| read_value(&file, &text)) else {
             return self.remark(path, "cannot be read, and may set variables");
         };
         let place = role.map_or(file, |role| format!("the role {}", role.name));
         for entry in items_of(&document) {
-            self.scan_entry(&place, &entries_of(&entry));
+            let entry = entries_of(&entry);
+            if entry.contains_key("hosts") {
+                self.directories.extend(path.parent().map(Path::to_owned));
+            }
+            self.scan_entry(&place, &entry);
         }
         if let Some(dependencies) = entries_of(&document).get("dependencies").filter(|_| role.is_some()) {
             self.scan_roles(&place, dependencies, None);
@@ -180,6 +210,10 @@ impl Plays {
     fn add(&mut self, place: &str, way: &str, names: impl IntoIterator<Item = String>) {
         self.setters.entry(place.to_owned()).or_default().entry(way.to_owned()).or_default().extend(names);
     }
+}
+
+fn is_vault(path: &Path) -> bool {
+    read(path).is_ok_and(|text| text.starts_with("$ANSIBLE_VAULT"))
 }
 
 /// Whether an option of the module `template` is one that a `#jinja2:` line has to replace.

@@ -70,6 +70,10 @@ impl Loader {
         files_in(path, &counts)?.iter().map(|file| self.file(file, owner)).collect()
     }
 
+    pub fn has_read(&self, path: &Path) -> bool {
+        self.files.contains_key(&canonical(path))
+    }
+
     fn note(&mut self, note: String) {
         if !self.notes.contains(&note) {
             self.notes.push(note);
@@ -103,6 +107,12 @@ impl Loader {
             if BUILT_IN.contains(&variable.as_str()) {
                 self.note(format!(
                     "{}: templates have a built-in {variable}; write vars.{variable} for yours",
+                    source.name
+                ));
+            }
+            if storage == Storage::VaultFile && value.kind() == ValueKind::Map {
+                self.note(format!(
+                    "{}: the keys of {variable} are no secrets, and are written as they are",
                     source.name
                 ));
             }

@@ -88,6 +88,8 @@ pub(super) fn with_password<'c>(command: &'c mut Command, file: &Path) -> &'c mu
 
 /// Runs a program of Ansible. A failure has only the first line of its error, because further lines quote files.
 pub(super) fn output_of(command: &mut Command) -> std::io::Result<Vec<u8>> {
+    // Ansible copies what it prints to the log file of `ansible.cfg`.
+    command.env("ANSIBLE_LOG_PATH", "/dev/null").env("ANSIBLE_DEBUG", "0");
     let output = command.env("ANSIBLE_NOCOLOR", "1").env("ANSIBLE_VERBOSITY", "0").output()?;
     if output.status.success() {
         return Ok(output.stdout);

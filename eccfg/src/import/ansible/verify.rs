@@ -77,7 +77,10 @@ impl Listing {
             let ours = variables_in(root, &search_path, &mut files)?;
             differences.extend(self.compare_variables(host, &ours, &secrets));
         }
-        differences.extend(self.compare_groups(layers, nodes, dialect));
+        // A note has named the nodes that the inventory lacks.
+        let mut imported = nodes.to_vec();
+        imported.retain(|(name, _)| layers.nodes.iter().any(|(other, _)| other == name));
+        differences.extend(self.compare_groups(layers, &imported, dialect));
         Ok(differences)
     }
 
