@@ -86,6 +86,8 @@ impl Reserve {
     fn admit_at_reserve(&mut self, journal: &Journal, bytes: u64, space: Space) -> Result<()> {
         // Only a sealed segment is removed when it is consumed.
         journal.seal_beyond(space.allowance_bytes() / 4)?;
+        // No new segment begins while appends are refused, and so none would expire.
+        journal.apply_retention()?;
         let size_bytes = journal.size_bytes();
         self.base_bytes = self.base_bytes.min(size_bytes);
         if size_bytes - self.base_bytes < space.allowance_bytes() && bytes <= space.free_bytes / 2 {

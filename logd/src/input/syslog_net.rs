@@ -195,9 +195,9 @@ pub(super) fn start_tcp(feed: &Feed, address: SocketAddr, tls: Option<TlsAccepto
             feed.spawn(async move {
                 let host = from.ip().to_canonical().to_string();
                 match tls {
-                    None => serve(stream, &connection_feed, &host).await,
+                    None => serve(stream, |stream| stream, &connection_feed, &host).await,
                     Some(tls) => match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-                        Ok(Ok(stream)) => serve(stream, &connection_feed, &host).await,
+                        Ok(Ok(stream)) => serve(stream, |stream| stream.get_ref().0, &connection_feed, &host).await,
                         Ok(Err(error)) => tracing::debug!(%from, %error, "no TLS"),
                         Err(_) => tracing::debug!(%from, "no TLS in time"),
                     },
@@ -216,7 +216,12 @@ fn keep_alive(stream: &TcpStream) {
     let _ = setsockopt(stream, sockopt::TcpKeepCount, &6);
 }
 
-async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, feed: &Feed, host: &str) {
+async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    mut stream: S,
+    socket: fn(&S) -> &TcpStream,
+    feed: &Feed,
+    host: &str,
+) {
     let mut messages = Messages::new(feed);
     let mut frames = Frames::new(feed.max_line_bytes);
     let mut buffer = vec![0; READ_BYTES];
@@ -234,7 +239,10 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, feed: &Feed, hos
         }
     }
     frames.finish(|message| messages.add(message, host, false));
-    if messages.finish().await && ended {
+    if !messages.finish().await {
+        // A reset, because a waiting sender would take a plain end for a confirmation.
+        let _ = setsockopt(socket(&stream), sockopt::Linger, &nix::libc::linger { l_onoff: 1, l_linger: 0 });
+    } else if ended {
         // Tells a waiting sender that everything was accepted. Others are gone already.
         let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.shutdown()).await;
     }

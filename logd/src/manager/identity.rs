@@ -69,6 +69,12 @@ pub struct Former {
     location: Location,
     /// Relative to the root, and without the extensions of compressed and late files.
     files: BTreeSet<PathBuf>,
+    /// Those of them that another manager maintained. They are searched, and never removed.
+    #[serde(default)]
+    foreign: BTreeSet<PathBuf>,
+    /// The root was missing at the change. So all its files are searched, and none is removed.
+    #[serde(default)]
+    is_unrecorded: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -128,6 +134,9 @@ impl Identity {
             None => Record::new(&output.pattern),
         };
         let lost = next.locations().filter(|location| !location.is_present()).map(Location::root).collect();
+        if next.current.is_present() && !next.former.iter().all(Former::is_present) {
+            coverage::record_loss(&output.pattern, output.options.dir)?;
+        }
         next.former.retain(Former::is_present);
         if !next.current.is_present() {
             refuse_unmounted(&output.pattern)?;
@@ -290,13 +299,18 @@ impl Former {
     /// Records the files of a pattern, except where another manager has its own copy of this one's lines.
     fn record(location: Location, output: &Output, ownership: &Ownership) -> Self {
         let is_read = |node: &String| node.is_empty() || output.nodes.as_ref().is_none_or(|nodes| nodes.contains(node));
-        let belongs = |file: &AggregatedFile| {
-            !is_read(&file.names.node) || ownership.maintains(&Stem::of(&location.pattern, &file.names))
-        };
         let root = location.root();
-        let found = find(&location.pattern).into_iter().filter(belongs);
-        let files = found.filter_map(|file| Some(file.plain.strip_prefix(&root).ok()?.to_owned())).collect();
-        Self { location, files }
+        let (mut files, mut foreign) = (BTreeSet::new(), BTreeSet::new());
+        for file in find(&location.pattern) {
+            let Ok(relative) = file.plain.strip_prefix(&root) else { continue };
+            if ownership.maintains(&Stem::of(&location.pattern, &file.names)) {
+                files.insert(relative.to_owned());
+            } else if !is_read(&file.names.node) {
+                files.insert(relative.to_owned());
+                foreign.insert(relative.to_owned());
+            }
+        }
+        Self { is_unrecorded: !location.is_present(), location, files, foreign }
     }
 
     pub fn pattern(&self) -> &PathPattern {
@@ -311,9 +325,21 @@ impl Former {
     pub fn find(&self, scope: &Scope<'_>) -> Vec<AggregatedFile> {
         let root = self.location.root();
         let mut found = find_in(self.pattern(), scope);
-        found.retain(|file| file.plain.strip_prefix(&root).is_ok_and(|relative| self.files.contains(relative)));
+        found.retain(|file| self.is_unrecorded || is_among(file, &root, &self.files));
         found
     }
+
+    /// The recorded files that this manager may compress and remove.
+    pub fn find_own(&self) -> Vec<AggregatedFile> {
+        let root = self.location.root();
+        let mut found = self.find(&Scope::default());
+        found.retain(|file| !self.is_unrecorded && !is_among(file, &root, &self.foreign));
+        found
+    }
+}
+
+fn is_among(file: &AggregatedFile, root: &Path, paths: &BTreeSet<PathBuf>) -> bool {
+    file.plain.strip_prefix(root).is_ok_and(|relative| paths.contains(relative))
 }
 
 fn read(path: &Path) -> Option<Record> {
@@ -370,6 +396,22 @@ mod tests {
         assert!(!is_adopted("empty/%{l}", Some(3 * DAY)));
         assert!(!dir.join("empty").exists());
         assert!(is_adopted("empty/%{l}", Some(DAY)));
+    }
+
+    #[test]
+    fn archive_that_was_away_at_the_change_is_only_searched() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let identity = upgraded(dir);
+        let change_to = |pattern| identity.ensure(&output(dir, pattern, None), &Ownership::new("m1")).unwrap();
+        create(&dir.join("san/mail"));
+        change_to("san/%{l}");
+        std::fs::rename(dir.join("san"), dir.join("away")).unwrap();
+        change_to("local/%{l}");
+        std::fs::rename(dir.join("away"), dir.join("san")).unwrap();
+        let former = identity.remaining_former().remove(0);
+        assert!(former.find(&Scope::default()).iter().any(|file| file.path == dir.join("san/mail")));
+        assert!(former.find_own().is_empty());
     }
 
     #[test]

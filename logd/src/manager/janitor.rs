@@ -21,7 +21,6 @@ use super::identity::{Former, Identity};
 use super::index::timeline::Timeline;
 use super::index::{self, build};
 use super::ownership::{Ownership, Stem};
-use super::scope::Scope;
 use super::time_index;
 use crate::path::{as_regex, as_regex_of_log, has_time, now_us, render};
 
@@ -175,7 +174,7 @@ fn finished(rules: &Rules, ownership: &Ownership, now_us: u64) -> impl DoubleEnd
 /// The files of a former pattern that this manager maintains, and that the present pattern does not cover.
 fn former_files(rules: &Rules, former: &Former, ownership: &Ownership) -> Vec<AggregatedFile> {
     let Some(present) = as_regex(&rules.pattern) else { return Vec::new() };
-    let mut files = former.find(&Scope::default());
+    let mut files = former.find_own();
     files.retain(|file| names_of(&present, &file.path).is_none());
     maintained(former.pattern(), files, ownership)
 }
@@ -258,11 +257,6 @@ fn process(
     // Late files are small, and may get more lines.
     if found.compressed.is_some() || found.path != found.plain || age < GRACE_PERIOD {
         return Ok(());
-    }
-    // The compressed copy exists beside the file for a while. Logs shrink to less than a quarter.
-    let space = Space::of(&found.path);
-    if space.free_bytes < space.reserve_bytes / 4 + size_of(found) / 4 {
-        return Err(io::ErrorKind::StorageFull.into());
     }
     build::compress(found, extension, rules.file_mode, stop)
 }

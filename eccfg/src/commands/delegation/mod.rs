@@ -230,6 +230,10 @@ fn print(
     if cx.ui.json() {
         return Ok(cx.ui.json_line(event)?);
     }
+    if let Some(lacks) = event.ok.as_ref().and_then(only_notes) {
+        lacks.iter().for_each(|note| cx.ui.note(format!("{}: {}", event.node, cluster_api::text::printable(note))));
+        return Ok(());
+    }
     let lines = match (&event.error, event.part.as_ref().or(event.ok.as_ref())) {
         (Some(_), _) if !with_names => Vec::new(),
         // Like an answer, it may have several lines, and anything in them.
@@ -249,6 +253,15 @@ fn print(
         }
     }
     Ok(())
+}
+
+/// Returns what a manager may lack, if that is all that the end of its search says. It does not belong among the lines.
+fn only_notes(answer: &Value) -> Option<Vec<String>> {
+    answer.get("has_earlier")?;
+    let rest: cluster_api::daemons::logd::Remainder = serde_json::from_value(answer.clone()).ok()?;
+    let since = rest.complete_since.map(|time| format!("lines before {time} may be missing"));
+    let is_whole = rest.more_since.is_none() && !rest.has_earlier && rest.unread.is_empty();
+    is_whole.then(|| rest.lacks.into_iter().chain(since).collect())
 }
 
 /// Names the nodes that failed or were silent.

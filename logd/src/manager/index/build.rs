@@ -8,6 +8,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::io::{self, BufRead, BufReader, Read as _, Seek as _, Write as _};
 use std::path::Path;
 
+use logd_journal::Space;
 use tokio_util::sync::CancellationToken;
 
 use super::timeline::{Clock, Timeline};
@@ -49,6 +50,11 @@ pub fn compress(file: &AggregatedFile, extension: &str, mode: u32, stop: &Cancel
     let (mut text, mut block) = (BufReader::new(input), Vec::new());
     let (mut builder, mut compressor) = (Builder::new(file, &found, mode)?, Compressor::new(extension, &mut output)?);
     while read_block(&mut text, &mut block, stop)? {
+        // The copy exists beside the file for a while. It may use most of the reserve, since it frees more.
+        let space = Space::of(&file.path);
+        if space.free_bytes < space.reserve_bytes / 4 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let entry = compressor.add(&block)?;
         builder.add(&block, Some(entry), compressor.bytes())?;
     }
