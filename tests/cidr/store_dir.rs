@@ -59,8 +59,10 @@ fn daemon_that_starts_on_a_full_disk_blocks() {
     let top = tempfile::tempdir().unwrap();
     let conf = write_conf(&top, &[("default/cidr.toml", &format!("{SETTINGS}[series.spam]\nalarm.count = 5\n"))]);
     let disk = lab::Tmpfs::mount(&top.path().join("n1/data"), 16 << 20);
+    let mut node = Node::start(top.path(), &conf, "n1");
+    node.stop(Signal::SIGTERM);
     disk.fill();
-    let node = Node::start(top.path(), &conf, "n1");
+    node.spawn();
     node.add("spam 203.0.113.7 5\n");
     node.wait_for_blocks(&["203.0.113.7/32"]);
     disk.free();
