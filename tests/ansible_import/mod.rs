@@ -147,6 +147,21 @@ fn vault_file_without_password_needs_consent() {
 }
 
 #[test]
+fn vault_of_a_play_needs_consent() {
+    for vault in ["secrets.yml", "vars/vault.yml", "roles/app/vars/vault.yml", "plays/group_vars/all/vault.yml"] {
+        let project = Project::new(&[
+            ("hosts", "h1\n"),
+            ("plays/site.yml", "- hosts: all"),
+            ("roles/app/defaults/main.yml", "password: changeme"),
+            (vault, "$ANSIBLE_VAULT;1.1;AES256\n3030\n"),
+        ]);
+        let (status, said) = project.import(&[]);
+        assert!(status == 1 && said.contains(&format!("{vault} is a vault")), "{said}");
+        assert_eq!(project.import(&["--skip-vault"]).0, 0);
+    }
+}
+
+#[test]
 fn import_adds_the_edition_to_earlier_rules() {
     let project = Project::new(&[("hosts", "h1\n"), ("roles/app/defaults/main.yml", "a: 1")]);
     project.write("new/.templates.toml", "# ours\nrules = 'ansible'");

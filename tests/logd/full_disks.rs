@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -98,6 +100,26 @@ fn programs_are_refused_or_wait_at_the_reserve() {
     let refused = lab.metric("n1", "logd_refused_lines_total{log=\"mail\"}").unwrap();
     assert_eq!(lab.lines("mail").len() as u64 + refused, sent("lines-20"));
     assert_eq!(lab.lines("audit").len() as u64, sent("lines-2"));
+}
+
+/// A sender of logd takes a plain end for a confirmation.
+#[test]
+#[ignore = "system tier"]
+fn refused_syslog_ends_with_a_reset() {
+    let address = lab::reserve_port([127, 0, 0, 1]);
+    let conf = format!("[log.mail]\ninput = \"syslog:tcp://{address}\"\n[managers.m1]\nlogfile = \"{{out}}/%{{l}}\"\n");
+    let mut lab = Lab::new(&["n1", "m1"], &conf);
+    let _disk = Tmpfs::mount(&lab.path("n1/data"), DISK_BYTES);
+    lab.start("n1");
+    let end = || {
+        let mut stream = eventually("the input listens", || TcpStream::connect(address).ok());
+        stream.write_all(b"<1>a line\n").unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        stream.read(&mut [0]).map_err(|error| error.kind())
+    };
+    assert_eq!(end(), Ok(0));
+    fails(&mut send(&lab, "mail", 20));
+    assert_eq!(end(), Err(ErrorKind::ConnectionReset));
 }
 
 #[test]

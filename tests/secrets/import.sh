@@ -28,7 +28,10 @@ refuses "would then be wrong: password" import
 echo other >wrong
 refuses "vault.yml: ansible-vault cannot decrypt" import --vault-password-file wrong --vault-service app
 refuses "need a service" import --vault-password-file password
+printf '[defaults]\nlog_path = ansible.log\n' >old/ansible.cfg
+refuses "working copy in use" import --vault-password-file password --vault-service app --to elsewhere
 says "Differences from ansible-inventory: 0" import --vault-password-file password --vault-service app --verify
+test ! -e old/ansible.log
 grep -qx 'nodes = \["db"\]' wc/.secrets/data.password.ref.toml
 grep -qx 'nodes = \["db", "spare"\]' wc/.secrets/data.login.keys.0.ref.toml
 grep -qx 'nodes = \["spare"\]' wc/.secrets/spare.password.ref.toml
