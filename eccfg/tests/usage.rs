@@ -92,6 +92,7 @@ const COMMANDS: &[&[&str]] = &[
     &["node", "retry"],
     &["node", "discard"],
     &["node", "facts"],
+    &["node", "maintain"],
     &["membership"],
     &["info"],
     &["broadcast"],

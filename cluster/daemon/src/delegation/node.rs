@@ -457,7 +457,7 @@ mod tests {
     async fn node_checks_role_and_declaration_itself() {
         let (delegate, mut answers, updates) = delegate(0, 9);
         delegate.run(command("c1", "update", AccountRole::Reader));
-        let unknown = Delegated { command: "reboot".into(), ..command("c2", "status", AccountRole::Admin) };
+        let unknown = Delegated { command: "explode".into(), ..command("c2", "status", AccountRole::Admin) };
         delegate.run(unknown);
         let codes = [answers.recv().await.unwrap(), answers.recv().await.unwrap()].map(|answer| answer.error.unwrap());
         assert_eq!(codes.map(|failure| failure.code), ["forbidden", "unknown-command"]);
