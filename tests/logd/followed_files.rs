@@ -107,8 +107,10 @@ const ROTATIONS: [Case; 11] = [
 fn rotation_while_stopped_loses_no_line() {
     let pattern = |name: &str| if name == "dateext" { "*.log" } else { "app.log" };
     let mut logs: Vec<_> = ROTATIONS.iter().map(|(name, _)| (*name, pattern(name), "")).collect();
-    let truncated = ["banner", "removed", "same", "longer", "schedule"];
+    let truncated = ["banner", "removed", "same", "schedule"];
     logs.extend(truncated.map(|name| (name, "app.log", "")));
+    // It cannot be told from a file that has only grown, which is no finding.
+    logs.push(("longer", "app.log", ""));
     let mut lab = Lab::new(&["n1"], &conf(&logs));
     for (name, _, _) in &logs {
         fs::create_dir(lab.path(name)).unwrap();

@@ -104,12 +104,16 @@ packages_bring_only_what_boots() {
   fails commit | has 'verify of shop'
   rm /etc/systemd/system/shop.service.d/crash.conf
   systemctl daemon-reload
+  systemctl reset-failed shop
+  systemctl start shop
 
   rm ~/conf/default/services.toml
   commit
   state shop | has '<inactive'
   eventually "state clock | has '<active enabled>'"
   test ! -e /etc/shop/conf -a -d /srv/shop
+  journalctl --unit eccfg-agent > log
+  fails grep 'not yet as it was' log
 }
 
 units_and_rules_of_the_machine_stay() {

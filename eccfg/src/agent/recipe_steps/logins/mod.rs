@@ -133,7 +133,8 @@ fn write_sudoers(people: &People) -> Result {
     let admins = people.iter().filter(|(_, person)| person.sudo);
     let text: String = admins.map(|(name, _)| format!("{name} ALL=(ALL:ALL) NOPASSWD: ALL\n")).collect();
     if text.is_empty() {
-        return files::remove(Path::new(SUDOERS)).map_err(Error::from);
+        // A machine without sudo lacks the directory.
+        return if Path::new(SUDOERS).exists() { Ok(files::remove(Path::new(SUDOERS))?) } else { Ok(()) };
     }
     write(Path::new(SUDOERS), text.as_bytes(), 0o440)
 }

@@ -94,10 +94,10 @@ impl Managed {
         self.save_edit(path, source)?;
         match std::fs::read(self.former(path)) {
             Ok(former) => write(Path::new(path), &former, 0o644)?,
-            Err(_) => files::remove(Path::new(path))?,
+            Err(_) => remove(Path::new(path))?,
         }
         self.state.change(|state| drop(state.sources.remove(path)));
-        files::remove(&self.former(path))
+        remove(&self.former(path))
     }
 
     fn save_edit(&self, path: &str, known: &Source) -> Result<(), FileError> {
@@ -117,6 +117,11 @@ impl Managed {
 fn write(path: &Path, data: &[u8], mode: u32) -> Result<(), FileError> {
     files::create_dirs(path.parent().unwrap_or(Path::new("/")), 0o755)?;
     files::write_atomic(path, data, mode)
+}
+
+/// Its directory may be missing, too.
+fn remove(path: &Path) -> Result<(), FileError> {
+    if path.exists() { files::remove(path) } else { Ok(()) }
 }
 
 fn digest(data: &[u8]) -> String {
