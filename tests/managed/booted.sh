@@ -23,7 +23,7 @@ unit() {
   mkdir -p "$1"
   case $2 in
     *.timer) printf '[Timer]\nOnCalendar=yearly\n[Install]\nWantedBy=timers.target\n' ;;
-    *) printf '[Unit]\n%b\n[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=multi-user.target\n' "${3:-}" ;;
+    *) printf '[Unit]\nStartLimitIntervalSec=0\n%b\n[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=multi-user.target\n' "${3:-}" ;;
   esac > "$1/$2"
 }
 
