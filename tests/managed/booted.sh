@@ -179,7 +179,10 @@ absent_mirror_is_waited_for() {
   cat > serve <<'END'
 read -r _ path _
 while read -r line && [ "$line" != $'\r' ]; do :; done
-if [ -f "/srv/own$path" ]; then printf 'HTTP/1.0 200 OK\r\n\r\n'; cat "/srv/own$path"; else printf 'HTTP/1.0 404 No\r\n\r\n'; fi
+file=/srv/own$path status='200 OK'
+[ -f "$file" ] || file=/dev/null status='404 Not Found'
+printf 'HTTP/1.1 %s\r\nContent-Length: %s\r\nConnection: close\r\n\r\n' "$status" "$(wc -c < "$file")"
+cat "$file"
 END
   systemd-run --quiet systemd-socket-activate --accept --inetd --listen 127.0.0.1:8080 bash /root/serve
   eventually "state shop | has '<active enabled>'"
