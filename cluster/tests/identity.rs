@@ -437,3 +437,34 @@ async fn client_certificate_is_refused_as_a_server() {
         ApiClient::of_daemon(server.url(), ca, Credentials::None).unwrap().get_bytes("/", 10).await.unwrap();
     }
 }
+
+/// Knows one key.
+#[derive(Debug)]
+struct OneKey(cluster::identity::Fingerprint);
+
+impl cluster::identity::KnownKeys for OneKey {
+    fn knows(&self, peer: &Peer) -> bool {
+        peer.key == self.0
+    }
+}
+
+#[tokio::test]
+async fn dates_count_unless_the_key_is_known() {
+    use cluster::identity::{Admission, tls};
+    let trust = Trust::new();
+    let server = trust.serve("n1", Router::new()).await;
+    let expired = trust.issue("n1", DAY, OffsetDateTime::now_utc() - 10 * DAY);
+    server.identity.replace(&expired).unwrap();
+    let client = trust.identity("n2");
+    let connects = async |known: &Identity| {
+        let admission = Admission::AlsoKnown(Arc::new(OneKey(known.peer().key)));
+        let config = tls::node_client_config(client.clone(), admission).unwrap();
+        cluster::node_connection::connect_with(config, "n1", &server.address.to_string(), b"h2").await.is_ok()
+    };
+    assert!(connects(&expired).await);
+    assert!(!connects(&client.current()).await);
+    // A known key does not outlast the removal of its machine.
+    std::fs::write(client.dir().join("refused"), format!("{}\n", expired.peer().key)).unwrap();
+    client.reload().unwrap();
+    assert!(!connects(&expired).await);
+}

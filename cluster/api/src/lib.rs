@@ -4,6 +4,7 @@
 //! Non-goals: I/O, and knowledge of how values are stored.
 
 pub mod audit;
+pub mod authority;
 pub mod backoff;
 pub mod changes;
 pub mod columns;

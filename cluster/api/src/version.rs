@@ -97,6 +97,8 @@ pub enum Feature {
     LogStorage,
     /// In `cidr.toml`: the ready patterns `sshd-keys`, and blocks of open connections and of forwarded traffic.
     WiderBlocks,
+    /// The keys of nodes on record, the list of refused machines, and the rotation of the CA.
+    Authority,
 }
 
 impl Feature {
@@ -137,6 +139,7 @@ impl Feature {
             | Self::TemplateEditions
             | Self::LogStorage
             | Self::WiderBlocks
+            | Self::Authority
             | Self::PartialUpdates => 4,
         }
     }

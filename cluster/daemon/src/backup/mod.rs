@@ -45,7 +45,7 @@ pub enum Part {
     About(About),
     /// The certificate of the cluster's CA, as PEM.
     CaCertificate,
-    /// The CA's key, as PEM.
+    /// The CA's key, as PEM. During a rotation, the certificate and the key of the new CA follow.
     CaKey,
     /// The replicated state, as a snapshot. It has uploads only if entries follow.
     State,

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::identity::{IdentityError, Peer, ReloadingIdentity, tls};
+use crate::identity::{Admission, IdentityError, Peer, ReloadingIdentity, tls};
 use cluster_documents::schema::values::{Host, HostPort, ValueError};
 
 /// A connection to a node failed. The caller adds the address to the message.
@@ -43,7 +43,7 @@ pub async fn connect(
     address: &str,
     protocol: &[u8],
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
-    let config = tls::client_config(identity.current().ca_pem(), Some(identity.clone()))?;
+    let config = tls::node_client_config(identity.clone(), Admission::Present)?;
     connect_with(config, node, address, protocol).await
 }
 
@@ -54,11 +54,13 @@ pub async fn connect_to_server(
     address: &str,
     protocol: &[u8],
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
-    let config = tls::config_for_servers(identity.current().ca_pem(), Some(identity.clone()))?;
+    let config = tls::config_between_servers(identity.clone())?;
     connect_with(config, node, address, protocol).await
 }
 
-async fn connect_with(
+/// Like [`connect`], with a configuration of the caller's.
+#[doc(hidden)]
+pub async fn connect_with(
     mut config: rustls::ClientConfig,
     node: &str,
     address: &str,

@@ -4,6 +4,7 @@
 pub mod installed_units;
 mod names;
 pub mod reissue;
+mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::reissue::reissue;
+#[doc(hidden)]
+pub use self::trust::fetch_trust;
 use crate::client::ApiClient;
 use crate::identity::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest, Peer, ReloadingIdentity};
 use crate::os::files;
@@ -70,16 +73,21 @@ pub async fn renew(client: &ApiClient, current: &Identity) -> Result<Identity, I
     let body = RenewRequest { csr_pem: key.csr_pem().into() };
     let answer: RenewResponse = client.post_json("/api/v1/renew", &body).await.map_err(request)?;
     let identity = key.into_identity(&answer.certificate_pem, &answer.ca_pem)?;
-    expect_ca(&identity, current.ca_fingerprint())?;
-    expect_node(&identity, current.node())?;
+    expect_successor(&identity, current)?;
     Ok(identity)
 }
 
+/// During a rotation, a server of the old CA answers with both CAs.
 fn expect_ca(identity: &Identity, ca: Fingerprint) -> Result<(), IdentityError> {
-    if identity.ca_fingerprint() == ca {
-        return Ok(());
-    }
-    Err(IdentityError::invalid("the issued certificate", "it was not issued by the trusted CA"))
+    if Fingerprint::of_pem_bundle(identity.ca_pem()).contains(&ca) { Ok(()) } else { Err(other_ca()) }
+}
+
+fn expect_successor(identity: &Identity, former: &Identity) -> Result<(), IdentityError> {
+    if identity.shares_a_ca(former.ca_pem()) { expect_node(identity, former.node()) } else { Err(other_ca()) }
+}
+
+fn other_ca() -> IdentityError {
+    IdentityError::invalid("the issued certificate", "it was not issued by the trusted CA")
 }
 
 fn expect_node(identity: &Identity, node: &str) -> Result<(), IdentityError> {
@@ -89,7 +97,7 @@ fn expect_node(identity: &Identity, node: &str) -> Result<(), IdentityError> {
     Err(IdentityError::invalid("the issued certificate", format!("it is for the node {}, not {node}", identity.node())))
 }
 
-/// Renews a node's certificate after two thirds of its validity, or if it is not valid yet, and stores the
+/// Renews a node's certificate after two thirds of its validity, or if it is not valid now, and stores the
 /// result.
 #[derive(Debug)]
 pub struct Renewer {
@@ -107,18 +115,20 @@ impl Renewer {
         self.names_changed.clone()
     }
 
-    /// Renews with the cluster's API until `stop`, also when the cluster has other names on record for this node.
+    /// Renews with the cluster's API until `stop`, also when the cluster has other names on record for this node, or
+    /// another CA.
     pub async fn run(self, client: ApiClient, stop: CancellationToken) {
         let issue = |current: Arc<Identity>| {
             let client = client.clone();
             async move {
-                if current.peer().is_of_the_future() {
+                if current.peer().is_of_the_future() || current.peer().has_expired() {
                     return reissue(client.known_servers(), &current).await;
                 }
                 renew(&client, &current).await
             }
         };
-        tokio::join!(self.renew_when_due(issue, &stop), stop.run_until_cancelled(self.follow_names(&client)));
+        let following = async { tokio::join!(self.follow_names(&client), self.follow_trust(&client)) };
+        tokio::join!(self.renew_when_due(issue, &stop), stop.run_until_cancelled(following));
     }
 
     /// Like [`Renewer::run`], but gets certificates from `issue`: ecconfigd has the CA itself.
@@ -136,6 +146,8 @@ impl Renewer {
         Fut: Future<Output = Result<Identity, IdentityError>>,
     {
         let mut backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(3600));
+        // Without a valid certificate the node gets no commits, so it keeps asking until the servers are back.
+        let mut urgent = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
         let mut changes = self.identity.changes();
         loop {
             let wait = due_in(self.identity.current().peer()).min(MAX_SLEEP);
@@ -161,12 +173,17 @@ impl Renewer {
                 }
                 Ok(()) => {
                     backoff.reset();
+                    urgent.reset();
                     tracing::info!(until = %self.identity.current().peer().not_after, "certificate renewed");
                     continue;
                 }
                 Err(error) => self.log_failure(&error),
             }
-            if stop.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
+            let pause = match Duration::try_from(self.identity.current().peer().not_after - OffsetDateTime::now_utc()) {
+                Ok(left) => backoff.next_delay().min(left.max(Duration::from_secs(1))),
+                Err(_) => urgent.next_delay(),
+            };
+            if stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
             }
         }
@@ -200,7 +217,7 @@ impl Renewer {
         let until = self.identity.current().peer().not_after;
         let error = Chain(error);
         if until <= OffsetDateTime::now_utc() {
-            tracing::error!(%error, %until, "the certificate has expired; enroll this node again");
+            tracing::error!(%error, %until, "by this machine's clock the certificate has expired, and it is not renewed yet");
         } else {
             tracing::warn!(%error, %until, "cannot renew the certificate, will retry");
         }

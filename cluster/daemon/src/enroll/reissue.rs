@@ -1,16 +1,17 @@
-//! A new certificate for a node whose present one is not valid yet, because a clock was ahead when it was issued.
+//! A new certificate for a node whose present one is not valid now: the node was off until it expired, or a clock was
+//! ahead when it was issued.
 //!
 //! TLS refuses such a certificate, so the node cannot authenticate with it. It sends the certificate in the
 //! request, which it signs with the certificate's key: that proves as much as a handshake would. A recorded
 //! request is worth nothing without the key.
 //!
-//! Non-goals: expired certificates. A machine that was away for so long has to enrol again.
+//! The new certificate has the same key. The servers then ask the node for an ordinary renewal, with a new key.
 
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{expect_ca, expect_node};
+use super::expect_successor;
 use crate::client::{ApiClient, Credentials};
 use crate::identity::{Identity, IdentityError, Peer, peer, pem, tls};
 use cluster_api::{ReissueRequest, RenewResponse, ServerUrl};
@@ -26,25 +27,26 @@ pub struct Claim {
 
 /// Gets a new certificate for the same key.
 pub async fn reissue(servers: Vec<ServerUrl>, current: &Identity) -> Result<Identity, IdentityError> {
-    let action = "replace the certificate, which is not valid yet";
+    let action = "replace the certificate, which is not valid now";
     let failed = |source| IdentityError::Request { action, source: Box::new(source) };
     let client = ApiClient::new(servers, current.ca_pem(), Credentials::None).map_err(failed)?;
     let key = current.request_with_same_key()?;
     let body = ReissueRequest { certificate_pem: current.cert_pem().into(), csr_pem: key.csr_pem().into() };
     let answer: RenewResponse = client.post_json("/api/v1/reissue", &body).await.map_err(failed)?;
     let identity = key.into_identity(&answer.certificate_pem, &answer.ca_pem)?;
-    expect_ca(&identity, current.ca_fingerprint())?;
-    expect_node(&identity, current.node())?;
+    expect_successor(&identity, current)?;
     Ok(identity)
 }
 
-/// Verifies that the certificate is of this CA and the request of the certificate's key. The caller checks the
+/// Verifies that the certificate is of one of these CAs and the request of the certificate's key. The caller checks the
 /// dates, and whether the certificate is on record.
 pub fn verify(request: &ReissueRequest, ca_pem: &str) -> Result<Claim, IdentityError> {
     let invalid = |what: &str, why: &dyn std::fmt::Display| IdentityError::invalid(what, why);
     let leaf = pem::certificates("the certificate", request.certificate_pem.as_bytes())?.swap_remove(0);
-    let ca = pem::certificates("the CA", ca_pem.as_bytes())?.swap_remove(0);
-    tls::verify_issued_by(&leaf, &ca).map_err(|error| invalid("the certificate", &error))?;
+    let cas = pem::certificates("the CA", ca_pem.as_bytes())?;
+    if !cas.iter().any(|ca| tls::verify_issued_by(&leaf, ca).is_ok()) {
+        return Err(invalid("the certificate", &"it is not of this cluster's CA"));
+    }
     let (_, certificate) = X509Certificate::from_der(&leaf).map_err(|error| invalid("the certificate", &error))?;
     let (_, csr) =
         parse_x509_pem(request.csr_pem.as_bytes()).map_err(|error| invalid("the certificate request", &error))?;

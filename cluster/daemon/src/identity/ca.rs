@@ -1,5 +1,4 @@
-//! The cluster's certificate authority, which is created once at `init` and issues the certificates of all
-//! nodes.
+//! The cluster's certificate authority, which issues the certificates of all nodes.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
-use super::peer::{cluster_id_of, cluster_name_of, uri_of, uri_of_cluster};
+use super::peer::{cluster_id_of, cluster_name_of, subject_of, uri_of, uri_of_cluster};
 use super::{Fingerprint, IdentityError, NodeRole, check_node_name, check_subcluster_name, pem};
 use crate::os::files;
 
@@ -25,7 +24,7 @@ pub const DEFAULT_VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
 /// is backdated by that validity only; otherwise two thirds of its life, after which it is renewed, would
 /// have passed at the start.
 pub(super) const BACKDATE: time::Duration = time::Duration::days(1);
-/// Longer than the life of any machine that trusts the CA: replacing it means enrolling every node again.
+/// Longer than the life of any machine that trusts the CA.
 const CA_VALIDITY: time::Duration = time::Duration::days(30 * 365);
 
 /// The CA is valid from 2020-01-01, before any cluster was created: nothing could replace a CA that is not
@@ -108,20 +107,31 @@ impl Ca {
     }
 
     fn create_for(cluster_name: &str, key: &KeyPair) -> Result<Self, IdentityError> {
-        let cluster_id = hex::encode(random::<8>());
+        Self::self_signed("eccluster CA", cluster_name, &hex::encode(random::<8>()), key)
+    }
+
+    /// Creates another CA for the same cluster, with a new key. Its subject differs from that of all earlier ones.
+    #[doc(hidden)]
+    pub fn successor(&self) -> Result<Self, IdentityError> {
+        let key = KeyPair::generate().map_err(IdentityError::crypto("generate a CA key"))?;
+        let name = format!("eccluster CA {}", hex::encode(random::<4>()));
+        Self::self_signed(&name, &self.cluster_name(), &self.cluster_id, &key)
+    }
+
+    fn self_signed(name: &str, cluster_name: &str, cluster_id: &str, key: &KeyPair) -> Result<Self, IdentityError> {
         let now = OffsetDateTime::now_utc();
         let mut params = CertificateParams::default();
         params.not_before = (OffsetDateTime::UNIX_EPOCH + CA_VALID_FROM).min(now - BACKDATE);
         params.not_after = now + CA_VALIDITY;
         params.serial_number = Some(serial());
         params.distinguished_name = names([
-            (DnType::CommonName, "eccluster CA"),
+            (DnType::CommonName, name),
             (DnType::OrganizationName, cluster_name),
-            (DnType::OrganizationalUnitName, &cluster_id),
+            (DnType::OrganizationalUnitName, cluster_id),
         ]);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.subject_alt_names = vec![SanType::URI(ia5(&uri_of_cluster(&cluster_id))?)];
+        params.subject_alt_names = vec![SanType::URI(ia5(&uri_of_cluster(cluster_id))?)];
         let certificate = params.self_signed(key).map_err(IdentityError::crypto("sign the CA's certificate"))?;
         Self::from_pem(&certificate.pem(), &Zeroizing::new(key.serialize_pem()))
     }
@@ -175,6 +185,12 @@ impl Ca {
     /// The fingerprint by which a joining node authenticates this CA.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.certificate)
+    }
+
+    /// The [`Peer::issuer`](super::Peer::issuer) of the certificates that this CA issues.
+    #[doc(hidden)]
+    pub fn subject(&self) -> Fingerprint {
+        Fingerprint::of_bytes(&subject_of(&self.certificate))
     }
 
     pub fn cluster_id(&self) -> &str {

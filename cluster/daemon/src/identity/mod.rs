@@ -18,10 +18,11 @@
 //! | SAN DNS, IP | the names and addresses at which the node is reached |
 //! | extended key usage | server and client authentication |
 //!
-//! Non-goals: revocation lists. Membership is replicated state; servers refuse a removed node by its name,
-//! even if its certificate is valid.
+//! The servers refuse a removed node by the replicated state. All other programs refuse it by a list that the servers
+//! hand out together with the trusted CAs (`trusted.rs`).
 
 mod ca;
+mod chains;
 mod cluster_key;
 pub(crate) mod peer;
 pub(crate) mod pem;
@@ -29,15 +30,23 @@ mod reload;
 mod store;
 pub mod tls;
 mod token;
+mod trusted;
+mod verifier;
 
 use std::path::PathBuf;
 
 pub use ca::{Ca, CertChain, DEFAULT_VALIDITY, NodeCert, canonical_name};
 pub use cluster_key::ClusterKey;
+#[doc(hidden)]
+pub use peer::are_other_cas_of_cluster;
 pub use peer::{Fingerprint, Peer};
 pub use reload::ReloadingIdentity;
 pub use store::{Identity, KeyRequest};
 pub use token::{JoinToken, TokenScope, TokenSecret};
+#[doc(hidden)]
+pub use trusted::Trusted;
+#[doc(hidden)]
+pub use verifier::{Admission, KnownKeys};
 
 #[doc(hidden)]
 pub use crate::formerly_in_identity::{Renewer, enroll, enroll_with_note, reissue, renew};

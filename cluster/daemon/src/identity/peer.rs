@@ -1,5 +1,6 @@
 //! The node that a certificate names, and the fingerprint that identifies a CA.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -14,13 +15,17 @@ use super::IdentityError;
 use super::ca::BACKDATE;
 use cluster_api::NodeRole;
 
-/// The SHA-256 hash of a certificate's DER.
+/// The SHA-256 hash of the DER of a certificate, or of a part of it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
     pub fn of(certificate: &CertificateDer<'_>) -> Self {
-        Self(Sha256::digest(certificate).into())
+        Self::of_bytes(certificate)
+    }
+
+    pub(super) fn of_bytes(der: &[u8]) -> Self {
+        Self(Sha256::digest(der).into())
     }
 
     /// The fingerprints of all certificates in a PEM text; anything else in it is ignored.
@@ -73,6 +78,10 @@ pub struct Peer {
     pub fingerprint: Fingerprint,
     pub not_before: OffsetDateTime,
     pub not_after: OffsetDateTime,
+    /// The fingerprint of its public key.
+    pub key: Fingerprint,
+    /// The fingerprint of its issuer's name, which tells the CAs of one cluster apart.
+    pub issuer: Fingerprint,
 }
 
 impl Peer {
@@ -97,6 +106,8 @@ impl Peer {
             fingerprint: Fingerprint::of(der),
             not_before: validity.not_before.to_datetime(),
             not_after: validity.not_after.to_datetime(),
+            key: Fingerprint::of_bytes(certificate.public_key().raw),
+            issuer: Fingerprint::of_bytes(certificate.issuer().as_raw()),
         })
     }
 
@@ -111,6 +122,11 @@ impl Peer {
     /// Whether the certificate will only become valid: a clock was ahead when it was issued, or is behind.
     pub fn is_of_the_future(&self) -> bool {
         self.not_before > OffsetDateTime::now_utc()
+    }
+
+    /// Whether the certificate has expired by this machine's clock.
+    pub fn has_expired(&self) -> bool {
+        self.not_after <= OffsetDateTime::now_utc()
     }
 
     /// When the CA issued the certificate, which it backdates.
@@ -146,8 +162,27 @@ pub(super) fn cluster_id_of(ca: &CertificateDer<'_>) -> Result<String, IdentityE
         .ok_or_else(|| bad("it has no URI of a cluster"))
 }
 
+/// Whether two PEM texts have different CAs, all of one cluster: a rotation lies between them.
+#[doc(hidden)]
+pub fn are_other_cas_of_cluster(one: &str, other: &str) -> bool {
+    let cas = |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect::<HashSet<_>>();
+    let one = cas(one);
+    let other = cas(other);
+    let clusters: HashSet<Option<String>> = one.union(&other).map(|ca| cluster_id_of(ca).ok()).collect();
+    !one.is_empty() && !other.is_empty() && one != other && clusters.len() == 1 && !clusters.contains(&None)
+}
+
 pub(super) fn cluster_name_of(ca: &CertificateDer<'_>) -> String {
     X509Certificate::from_der(ca).map(|(_, certificate)| organization(certificate.subject())).unwrap_or_default()
+}
+
+/// The DER of a certificate's subject.
+pub(super) fn subject_of(ca: &CertificateDer<'_>) -> Vec<u8> {
+    X509Certificate::from_der(ca).map(|(_, certificate)| certificate.subject().as_raw().to_vec()).unwrap_or_default()
+}
+
+pub(super) fn end_of(ca: &CertificateDer<'_>) -> Option<OffsetDateTime> {
+    X509Certificate::from_der(ca).ok().map(|(_, certificate)| certificate.validity().not_after.to_datetime())
 }
 
 /// The host names (in lower case) and IP addresses that a certificate is valid for.

@@ -1,5 +1,6 @@
 //! Identities that are replaced at run time: each new handshake, as server or client, uses the current one.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -10,14 +11,19 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Identity, IdentityError};
+use super::chains::name_bytes;
+use super::trusted::{read_refused, write_refused};
+use super::{Fingerprint, Identity, IdentityError, Peer, Trusted};
 use crate::os::watch_dir::DirWatch;
+use cluster_api::authority::Trust;
 use cluster_api::sync::locked;
 
 /// The identity of this node; it is reloaded when the files in its directory change.
 pub struct ReloadingIdentity {
     dir: PathBuf,
     current: ArcSwap<Identity>,
+    /// The certificates and keys of removed machines.
+    refused: ArcSwap<BTreeSet<Fingerprint>>,
     changed: watch::Sender<u64>,
     /// Of two concurrent reloads, the one that has read the older files could be the last to end.
     reloading: Mutex<()>,
@@ -28,7 +34,8 @@ impl ReloadingIdentity {
     pub fn load(dir: impl Into<PathBuf>) -> Result<Arc<Self>, IdentityError> {
         let dir = dir.into();
         let current = ArcSwap::from_pointee(Identity::load(&dir)?);
-        Ok(Arc::new(Self { dir, current, changed: watch::Sender::new(0), reloading: Mutex::new(()) }))
+        let refused = ArcSwap::from_pointee(read_refused(&dir)?);
+        Ok(Arc::new(Self { dir, current, refused, changed: watch::Sender::new(0), reloading: Mutex::new(()) }))
     }
 
     pub fn current(&self) -> Arc<Identity> {
@@ -50,14 +57,19 @@ impl ReloadingIdentity {
         let _reloading = locked(&self.reloading);
         let loaded = Identity::load(&self.dir)?;
         let current = self.current();
-        if loaded.peer() == current.peer() && loaded.ca() == current.ca() {
+        let refused = read_refused(&self.dir)?;
+        let is_same = loaded.cert_pem() == current.cert_pem() && loaded.ca_pem() == current.ca_pem();
+        if is_same && refused == **self.refused.load() {
             return Ok(false);
         }
         if loaded.peer().cluster_id != current.peer().cluster_id || loaded.node() != current.node() {
             let what = self.dir.display().to_string();
             return Err(IdentityError::invalid(what, "it now has the identity of another node or cluster"));
         }
-        self.current.store(Arc::new(loaded));
+        if !is_same {
+            self.current.store(Arc::new(loaded));
+        }
+        self.refused.store(Arc::new(refused));
         self.changed.send_modify(|count| *count += 1);
         Ok(true)
     }
@@ -66,6 +78,44 @@ impl ReloadingIdentity {
     pub fn replace(&self, identity: &Identity) -> Result<(), IdentityError> {
         identity.store(&self.dir)?;
         self.reload().map(drop)
+    }
+
+    /// What this node trusts and refuses at present.
+    #[doc(hidden)]
+    pub fn trusted(&self) -> Trusted {
+        Trusted { cas: self.current().ca_fingerprints().collect(), refused: self.refused.load_full().as_ref().clone() }
+    }
+
+    /// Stores what the servers have said about CAs and removed machines, and uses it from now on. Blocks.
+    #[doc(hidden)]
+    pub fn adopt(&self, trust: &Trust) -> Result<(), IdentityError> {
+        let wanted = Trusted::of(trust);
+        let present = self.trusted();
+        if wanted.refused != present.refused {
+            write_refused(&self.dir, &wanted.refused)?;
+        }
+        if wanted.cas != present.cas {
+            Identity::store_cas(&self.dir, &trust.ca_pem)?;
+        }
+        self.reload().map(drop)
+    }
+
+    /// Whether the servers have removed or replaced the machine of a certificate. A machine never refuses itself: its
+    /// own server tells it why it was removed.
+    pub(super) fn refuses(&self, peer: &Peer) -> bool {
+        let refused = self.refused.load();
+        let is_listed = refused.contains(&peer.fingerprint) || refused.contains(&peer.key);
+        is_listed && peer.key != self.current.load().peer().key
+    }
+
+    /// Returns once a new connection of this peer would be refused, because its machine was removed or its CA has
+    /// ended. A daemon closes the peer's open connections then.
+    pub async fn until_distrusted(&self, peer: &Peer) {
+        let mut changes = self.changes();
+        while !self.refuses(peer) && self.current().trusts_issuer_of(peer) {
+            // The sender is a field of `self`, so this cannot fail.
+            let _ = changes.changed().await;
+        }
     }
 
     /// Reloads on every change of the directory, until `stop`. Errors are logged, and the current identity
@@ -100,14 +150,14 @@ impl std::fmt::Debug for ReloadingIdentity {
 }
 
 impl ResolvesServerCert for ReloadingIdentity {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.load().certified_key())
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current.load().certified_key_for(&name_bytes(hello.certificate_authorities())))
     }
 }
 
 impl ResolvesClientCert for ReloadingIdentity {
-    fn resolve(&self, _hints: &[&[u8]], _schemes: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.load().certified_key())
+    fn resolve(&self, hints: &[&[u8]], _schemes: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.current.load().certified_key_for(hints))
     }
 
     fn has_certs(&self) -> bool {

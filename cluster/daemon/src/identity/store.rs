@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DIR/current        -> g-<random>            one rename replaces key and certificate
-//! DIR/g-<random>/    key.pem (0600)  cert.pem (node, CA)  ca.pem
+//! DIR/g-<random>/    key.pem (0600)  cert.pem (node, CA)  ca.pem (the issuer first)
 //! DIR/key.pem        -> current/key.pem       stable paths for users and other programs
 //! DIR/cert.pem       -> current/cert.pem
 //! DIR/ca.pem         -> current/ca.pem
@@ -16,12 +16,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+use rustls::RootCertStore;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
 use zeroize::Zeroizing;
 
 use super::ca::random;
-use super::{Fingerprint, IdentityError, Peer, check_node_name, pem};
+use super::chains::Chains;
+use super::{Fingerprint, IdentityError, Peer, check_node_name, peer, pem};
 use crate::identity::tls;
 use crate::os::files;
 
@@ -40,8 +42,10 @@ pub struct Identity {
     key_pem: Arc<Zeroizing<String>>,
     cert_pem: Arc<str>,
     ca_pem: Arc<str>,
-    certified: Arc<CertifiedKey>,
-    ca: CertificateDer<'static>,
+    chains: Arc<Chains>,
+    /// The CAs of `ca_pem`.
+    cas: Arc<[CertificateDer<'static>]>,
+    roots: Arc<RootCertStore>,
     peer: Peer,
 }
 
@@ -131,7 +135,8 @@ impl Identity {
     }
 
     /// A certificate request for the key that this identity has.
-    pub(crate) fn request_with_same_key(&self) -> Result<KeyRequest, IdentityError> {
+    #[doc(hidden)]
+    pub fn request_with_same_key(&self) -> Result<KeyRequest, IdentityError> {
         let key = KeyPair::from_pem(&self.key_pem).map_err(IdentityError::crypto("read the node's key"))?;
         KeyRequest::for_key(&key, self.node())
     }
@@ -143,21 +148,32 @@ impl Identity {
         cert_pem: &str,
         ca_pem: &str,
     ) -> Result<Self, IdentityError> {
-        let chain = pem::certificates(what, cert_pem.as_bytes())?;
-        let ca = pem::certificates(what, ca_pem.as_bytes())?.swap_remove(0);
+        let certificates = pem::certificates(what, cert_pem.as_bytes())?;
+        let mut cas = pem::certificates(what, ca_pem.as_bytes())?;
         let key = pem::private_key(what, key_pem.as_bytes())?;
-        let peer = Peer::from_certificate(&chain[0])?;
-        tls::verify_issued_by(&chain[0], &ca).map_err(|source| IdentityError::Tls { what: what.into(), source })?;
-        let certified = CertifiedKey::from_der(chain, key, &tls::provider())
-            .map_err(|source| IdentityError::Tls { what: what.into(), source })?;
+        let chains = Chains::read(what, &certificates, &key, &cas)?;
+        // Programs that were built with a former release take the first certificate of each file.
+        cas.sort_by_key(|ca| *ca != chains.newest().ca);
+        let ca_pem: String = cas.iter().map(pem::encode_certificate).collect();
         Ok(Self {
             key_pem: Arc::new(key_pem),
-            cert_pem: cert_pem.into(),
+            cert_pem: chains.pem().into(),
+            roots: tls::roots(&ca_pem)?,
             ca_pem: ca_pem.into(),
-            certified: Arc::new(certified),
-            ca,
-            peer,
+            peer: Peer::from_certificate(&chains.newest().certified.cert[0])?,
+            chains: Arc::new(chains),
+            cas: cas.into(),
         })
+    }
+
+    /// Makes the identity in a directory trust these CAs, and no other. Its certificates of other CAs are dropped.
+    pub(super) fn store_cas(dir: &Path, ca_pem: &str) -> Result<(), IdentityError> {
+        // Read under the lock, so that a key which another program has just stored is not replaced by the former one.
+        let _lock = files::lock(&dir.join(LOCK))?;
+        let stored = Self::load(dir)?;
+        let key_pem = Zeroizing::new(stored.key_pem.to_string());
+        let changed = Self::from_pem("this node's certificate", key_pem, &stored.cert_pem, ca_pem)?;
+        if changed.ca_pem == stored.ca_pem { Ok(()) } else { changed.store_locked(dir) }
     }
 
     /// Stores the identity atomically: concurrent readers get the old or the new one, never a key with
@@ -166,6 +182,10 @@ impl Identity {
         files::create_dirs(dir, 0o755)?;
         // Otherwise one writer would remove the generation of another, also one that is in use.
         let _lock = files::lock(&dir.join(LOCK))?;
+        self.store_locked(dir)
+    }
+
+    fn store_locked(&self, dir: &Path) -> Result<(), IdentityError> {
         let name = format!("{GENERATION_PREFIX}{}", hex::encode(random::<8>()));
         let generation = dir.join(&name);
         let previous = fs::read_link(dir.join(CURRENT)).ok();
@@ -204,7 +224,7 @@ impl Identity {
 
     /// The name of the cluster that issued the certificate.
     pub fn cluster_name(&self) -> String {
-        super::peer::cluster_name_of(&self.ca)
+        peer::cluster_name_of(self.ca())
     }
 
     /// The node that the certificate identifies.
@@ -216,6 +236,7 @@ impl Identity {
         &self.peer.node
     }
 
+    /// The CAs that the node trusts: two while the cluster's CA is replaced, otherwise one.
     pub fn ca_pem(&self) -> &str {
         &self.ca_pem
     }
@@ -225,12 +246,44 @@ impl Identity {
         &self.cert_pem
     }
 
+    /// The CA that issued the certificate.
     pub fn ca(&self) -> &CertificateDer<'static> {
-        &self.ca
+        &self.chains.newest().ca
     }
 
     pub fn ca_fingerprint(&self) -> Fingerprint {
-        Fingerprint::of(&self.ca)
+        Fingerprint::of(self.ca())
+    }
+
+    /// The CA whose certificate a client gets that does not say which CAs it trusts: the old one during a rotation.
+    #[doc(hidden)]
+    pub fn default_ca_fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&self.chains.for_peer(&[]).ca)
+    }
+
+    /// When the CA expires.
+    #[doc(hidden)]
+    pub fn ca_not_after(&self) -> Option<time::OffsetDateTime> {
+        peer::end_of(self.ca())
+    }
+
+    pub(super) fn ca_fingerprints(&self) -> impl Iterator<Item = Fingerprint> {
+        self.cas.iter().map(Fingerprint::of)
+    }
+
+    /// Whether one of the CAs in a PEM text is trusted by this node.
+    #[doc(hidden)]
+    pub fn shares_a_ca(&self, ca_pem: &str) -> bool {
+        let others = Fingerprint::of_pem_bundle(ca_pem);
+        self.ca_fingerprints().any(|own| others.contains(&own))
+    }
+
+    pub(super) fn trusts_issuer_of(&self, other: &Peer) -> bool {
+        self.cas.iter().any(|ca| Fingerprint::of_bytes(&peer::subject_of(ca)) == other.issuer)
+    }
+
+    pub(super) fn roots(&self) -> Arc<RootCertStore> {
+        self.roots.clone()
     }
 
     /// True when the certificate is valid for all of these names and addresses, in the format of
@@ -245,12 +298,17 @@ impl Identity {
 
     /// The host names (in lower case) and IP addresses that the certificate is valid for.
     pub fn names(&self) -> Vec<String> {
-        self.certified.cert.first().map(super::peer::names_of).unwrap_or_default()
+        self.chains.newest().certified.cert.first().map(peer::names_of).unwrap_or_default()
     }
 
     /// Key and certificate chain for rustls.
     pub fn certified_key(&self) -> Arc<CertifiedKey> {
-        self.certified.clone()
+        self.chains.newest().certified.clone()
+    }
+
+    /// The same for a peer that has named the CAs which it trusts.
+    pub(super) fn certified_key_for(&self, trusted: &[&[u8]]) -> Arc<CertifiedKey> {
+        self.chains.for_peer(trusted).certified.clone()
     }
 }
 

@@ -3,20 +3,28 @@
 //! Session resumption is disabled. A resumed session keeps the certificate of its first handshake, so a
 //! renewed certificate would not be seen, and a removed or expired one would remain valid. Connections here
 //! are few and long, so full handshakes cost little.
+//!
+//! A configuration for an identity and that identity's own CAs follows the identity: it trusts a new CA, and refuses a
+//! removed machine, as soon as the identity does.
 
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::identity::{Fingerprint, IdentityError, NodeRole, Peer, ReloadingIdentity};
+use super::verifier::Verifier;
+use crate::identity::{Admission, Fingerprint, IdentityError, NodeRole, Peer, ReloadingIdentity};
 
 /// The protocols that servers and clients offer.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
+
+/// A cluster has two CAs at most, and a user may add some.
+const MAX_NAMED_CAS: usize = 8;
 
 /// The cryptography provider, which is passed explicitly: the process-wide default is not installed.
 pub fn provider() -> Arc<CryptoProvider> {
@@ -30,10 +38,29 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// Clients without a certificate are accepted: they authenticate by password or token.
 /// [`crate::identity::Peer::from_connection`] returns the node of a client certificate.
 pub fn server_config(identity: Arc<ReloadingIdentity>, ca_pem: &str) -> Result<ServerConfig, IdentityError> {
+    if has_only_cas_of(&identity, ca_pem) {
+        return node_server_config(identity, Admission::Present);
+    }
     let clients = WebPkiClientVerifier::builder_with_provider(roots(ca_pem)?, provider())
         .allow_unauthenticated()
         .build()
         .map_err(|error| IdentityError::invalid("client CA", error))?;
+    server_with(clients, identity)
+}
+
+/// Like [`server_config`], with the CAs of the identity.
+#[doc(hidden)]
+pub fn node_server_config(
+    identity: Arc<ReloadingIdentity>,
+    admission: Admission,
+) -> Result<ServerConfig, IdentityError> {
+    server_with(Verifier::new(identity.clone(), admission), identity)
+}
+
+fn server_with(
+    clients: Arc<dyn ClientCertVerifier>,
+    identity: Arc<ReloadingIdentity>,
+) -> Result<ServerConfig, IdentityError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(rustls::ALL_VERSIONS)
         .map_err(tls_error("the server's configuration"))?
@@ -48,7 +75,22 @@ pub fn server_config(identity: Arc<ReloadingIdentity>, ca_pem: &str) -> Result<S
 /// Configures a client that trusts only the CA in `ca_pem`, and presents the current certificate of
 /// `identity`, if given.
 pub fn client_config(ca_pem: &str, identity: Option<Arc<ReloadingIdentity>>) -> Result<ClientConfig, IdentityError> {
-    client_with(verifier_of(ca_pem)?, identity)
+    client_with(verifier_of(ca_pem, identity.as_ref())?, identity)
+}
+
+/// Like [`client_config`], with the CAs of the identity.
+#[doc(hidden)]
+pub fn node_client_config(
+    identity: Arc<ReloadingIdentity>,
+    admission: Admission,
+) -> Result<ClientConfig, IdentityError> {
+    client_with(Verifier::new(identity.clone(), admission), Some(identity))
+}
+
+/// For connections between servers. A removed server is needed until the others have agreed to do without it.
+pub(crate) fn config_between_servers(identity: Arc<ReloadingIdentity>) -> Result<ClientConfig, IdentityError> {
+    let verifier = Verifier::new(identity.clone(), Admission::AlsoRemoved);
+    client_with(Arc::new(ServersOnly { verifier, names_of_cas: Vec::new() }), Some(identity))
 }
 
 /// Like [`client_config`], for connections to ecconfigd: it accepts only a certificate with a server's role.
@@ -56,12 +98,25 @@ pub fn config_for_servers(
     ca_pem: &str,
     identity: Option<Arc<ReloadingIdentity>>,
 ) -> Result<ClientConfig, IdentityError> {
-    client_with(Arc::new(ServersOnly(verifier_of(ca_pem)?)), identity)
+    let verifier = verifier_of(ca_pem, identity.as_ref())?;
+    client_with(Arc::new(ServersOnly { verifier, names_of_cas: roots(ca_pem)?.subjects() }), identity)
 }
 
-fn verifier_of(ca_pem: &str) -> Result<Arc<WebPkiServerVerifier>, IdentityError> {
+fn verifier_of(
+    ca_pem: &str,
+    identity: Option<&Arc<ReloadingIdentity>>,
+) -> Result<Arc<dyn ServerCertVerifier>, IdentityError> {
+    if let Some(identity) = identity.filter(|identity| has_only_cas_of(identity, ca_pem)) {
+        return Ok(Verifier::new(identity.clone(), Admission::Present));
+    }
     let builder = WebPkiServerVerifier::builder_with_provider(roots(ca_pem)?, provider());
-    builder.build().map_err(|error| IdentityError::invalid("CA", error))
+    Ok(builder.build().map_err(|error| IdentityError::invalid("CA", error))?)
+}
+
+fn has_only_cas_of(identity: &ReloadingIdentity, ca_pem: &str) -> bool {
+    let own: Vec<Fingerprint> = identity.current().ca_fingerprints().collect();
+    let named = Fingerprint::of_pem_bundle(ca_pem);
+    !named.is_empty() && named.iter().all(|ca| own.contains(ca))
 }
 
 /// Configures a client that trusts only the CA with this fingerprint. The server must send the CA's
@@ -70,7 +125,8 @@ fn verifier_of(ca_pem: &str) -> Result<Arc<WebPkiServerVerifier>, IdentityError>
 /// After a successful handshake, the returned [`PinnedCa`] has the CA's certificate.
 pub fn pinned_by_fingerprint(ca: Fingerprint) -> Result<(ClientConfig, Arc<PinnedCa>), IdentityError> {
     let pinned = Arc::new(PinnedCa { fingerprint: ca, verified: OnceLock::new(), provider: provider() });
-    Ok((client_with(Arc::new(ServersOnly(pinned.clone())), None)?, pinned))
+    let verifier = ServersOnly { verifier: pinned.clone(), names_of_cas: Vec::new() };
+    Ok((client_with(Arc::new(verifier), None)?, pinned))
 }
 
 fn client_with(
@@ -95,7 +151,7 @@ fn tls_error(what: &'static str) -> impl FnOnce(rustls::Error) -> IdentityError 
     move |source| IdentityError::Tls { what: what.into(), source }
 }
 
-fn roots(ca_pem: &str) -> Result<Arc<RootCertStore>, IdentityError> {
+pub(super) fn roots(ca_pem: &str) -> Result<Arc<RootCertStore>, IdentityError> {
     let mut roots = RootCertStore::empty();
     for certificate in crate::identity::pem::certificates("CA", ca_pem.as_bytes())? {
         roots.add(certificate).map_err(tls_error("the CA"))?;
@@ -110,8 +166,10 @@ pub(crate) fn verify_issued_by(leaf: &CertificateDer<'_>, ca: &CertificateDer<'_
     let bad = |_| rustls::Error::InvalidCertificate(rustls::CertificateError::BadEncoding);
     let (_, leaf) = X509Certificate::from_der(leaf).map_err(bad)?;
     let (_, ca) = X509Certificate::from_der(ca).map_err(bad)?;
-    leaf.verify_signature(Some(ca.public_key()))
-        .map_err(|_| rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
+    if leaf.issuer().as_raw() != ca.subject().as_raw() || leaf.verify_signature(Some(ca.public_key())).is_err() {
+        return Err(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer));
+    }
+    Ok(())
 }
 
 /// Verifies servers against the fingerprint of their CA, and stores the CA's certificate.
@@ -180,7 +238,11 @@ impl ServerCertVerifier for PinnedCa {
 /// Refuses the certificates of clients. They are of the same CA, and valid for `localhost` and for addresses that a
 /// server may have had.
 #[derive(Debug)]
-struct ServersOnly(Arc<dyn ServerCertVerifier>);
+struct ServersOnly {
+    verifier: Arc<dyn ServerCertVerifier>,
+    /// The CAs that the ClientHello names, unless `verifier` names its own.
+    names_of_cas: Vec<DistinguishedName>,
+}
 
 impl ServerCertVerifier for ServersOnly {
     fn verify_server_cert(
@@ -191,7 +253,7 @@ impl ServerCertVerifier for ServersOnly {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+        let verified = self.verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         match Peer::from_certificate(end_entity) {
             Ok(peer) if peer.role == NodeRole::Client => {
                 let refusal =
@@ -203,13 +265,19 @@ impl ServerCertVerifier for ServersOnly {
         }
     }
 
+    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
+        let names = self.verifier.root_hint_subjects().unwrap_or(&self.names_of_cas);
+        // A file with all of a machine's CAs would not fit into a ClientHello.
+        (1..=MAX_NAMED_CAS).contains(&names.len()).then_some(names)
+    }
+
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -218,10 +286,10 @@ impl ServerCertVerifier for ServersOnly {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.verifier.supported_verify_schemes()
     }
 }

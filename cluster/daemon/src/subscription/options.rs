@@ -13,7 +13,6 @@ use crate::identity::{ClusterKey, IdentityError, ReloadingIdentity, check_node_n
 use crate::os::files::{self, FileError};
 use crate::os::fstab;
 use crate::os::shutdown::Shutdown;
-use cluster_api::error::Chain;
 use cluster_api::{ClientError, ServerUrl};
 use cluster_documents::SearchPath;
 use cluster_documents::search_path::SearchPathError;
@@ -179,12 +178,8 @@ pub fn default_data(program: &str, node: &str) -> PathBuf {
 fn maintain_identity(identity: Option<&Arc<ReloadingIdentity>>, client: Option<&ApiClient>, shutdown: &Shutdown) {
     let Some(identity) = identity else { return };
     let peer = identity.current().peer().clone();
-    if peer.not_after <= time::OffsetDateTime::now_utc() {
-        let error = IdentityError::Invalid {
-            what: identity.dir().display().to_string(),
-            why: format!("the certificate of {} expired at {}", peer.node, peer.not_after),
-        };
-        tracing::error!(error = %Chain(&error), "this node must be enrolled again");
+    if peer.has_expired() {
+        tracing::warn!(until = %peer.not_after, "by this machine's clock the node's certificate has expired");
     }
     shutdown.spawn(identity.clone().watch(shutdown.token()));
     if let Some(client) = client {

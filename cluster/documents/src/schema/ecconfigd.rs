@@ -7,11 +7,14 @@ use tracing_subscriber::EnvFilter;
 
 use super::boot::{MIN_TEMPLATE_MEMORY, MIN_TEMPLATE_TIME, TEMPLATE_MEMORY, TEMPLATE_TIME};
 use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
-use super::values::{HostPort, OneOrMany};
+use super::values::{Host, HostPort, OneOrMany};
 use super::{Checker, Context, DocumentKind, Schema};
 use crate::location::KeyPath;
 use cluster_api::ServerUrl;
 use cluster_api::units::{HumanDuration, HumanSize};
+
+/// A certificate has 16 further names, among them the server's own addresses.
+const MAX_CERTIFICATE_NAMES: usize = 8;
 
 /// `ecconfigd.toml` as written.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -19,6 +22,7 @@ use cluster_api::units::{HumanDuration, HumanSize};
 pub struct RawEcconfigd {
     pub listen: Option<OneOrMany<HostPort>>,
     pub advertise: Option<HostPort>,
+    pub certificate_names: Option<Vec<Host>>,
     pub log: Option<String>,
     pub console: Option<Vec<ServerUrl>>,
     pub limits: Option<RawLimits>,
@@ -45,6 +49,8 @@ pub struct Ecconfigd {
     pub listen: Vec<HostPort>,
     /// The address at which other nodes and clients reach this server.
     pub advertise: Option<HostPort>,
+    /// Further names in the server's certificate, such as that of a load balancer.
+    pub certificate_names: Vec<Host>,
     /// The log filter; overrides the one that the program was started with.
     pub log: Option<String>,
     /// Where browsers reach the servers of the cluster, if not at the servers' own addresses.
@@ -254,6 +260,8 @@ limits! {
     log_size: HumanSize = HumanSize::from_mib(256), at least HumanSize::from_mib(16);
     /// The validity of certificates that this server issues; nodes renew theirs after two thirds of it.
     certificate_life: HumanDuration = HumanDuration::from_days(90), at least HumanDuration::from_secs(10);
+    /// How long after its certificate has expired a node may still renew it.
+    certificate_grace: HumanDuration = HumanDuration::from_days(366), at least HumanDuration::from_secs(0);
     /// The time for running requests to finish when the server stops.
     shutdown_timeout: HumanDuration = HumanDuration::from_secs(10), at least HumanDuration::from_millis(10);
 }
@@ -284,6 +292,11 @@ impl Schema for Ecconfigd {
         if raw.advertise.as_ref().is_some_and(|advertise| advertise.port == 0) {
             check.refuse(&KeyPath::keys(["advertise"]), "advertise needs a port other than 0");
         }
+        let certificate_names = raw.certificate_names.unwrap_or_default();
+        if certificate_names.len() > MAX_CERTIFICATE_NAMES {
+            let message = format!("certificate_names has at most {MAX_CERTIFICATE_NAMES} names");
+            check.refuse(&KeyPath::keys(["certificate_names"]), message);
+        }
         if let Some(filter) = raw.log.as_ref().filter(|filter| filter.parse::<EnvFilter>().is_err()) {
             check.refuse(&KeyPath::keys(["log"]), format!("{filter:?} is not a log filter"));
         }
@@ -294,6 +307,7 @@ impl Schema for Ecconfigd {
         Self {
             listen,
             advertise: raw.advertise,
+            certificate_names,
             log: raw.log,
             console: raw.console.unwrap_or_default(),
             limits: Limits::resolve(raw.limits.unwrap_or_default(), check),

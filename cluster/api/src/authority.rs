@@ -1,0 +1,74 @@
+//! Whom the nodes trust, and the rotation that replaces the cluster's CA.
+
+use serde::{Deserialize, Serialize};
+
+/// The certificates that a node has to accept and to refuse.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Trust {
+    /// The cluster's CA. During a rotation the new one follows it.
+    pub ca_pem: String,
+    /// SHA-256 in hex of the certificates and public keys of machines that were removed or replaced.
+    pub refused: Vec<String>,
+    /// The node that asks has to renew its certificate now.
+    pub renew: bool,
+}
+
+/// A rotation of the CA.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct CaRotation {
+    pub step: RotationStep,
+    /// The trusted CAs. During a rotation the new one follows the old one.
+    pub ca_pem: String,
+    /// The SHA-256 fingerprint of the newest CA.
+    pub fingerprint: String,
+    /// The nodes that have not used a certificate of the new CA. The last step cuts them off.
+    pub lacking: Vec<String>,
+    /// The nodes whose key is not on record. They may have to enrol again.
+    pub unrecorded: Vec<String>,
+    /// Whether all values of secrets are encrypted with the new key.
+    pub secrets_encrypted: bool,
+    /// Why the last step is refused at present.
+    pub obstacles: Vec<String>,
+    /// What was created since the rotation began.
+    pub made_meanwhile: MadeMeanwhile,
+    /// The secrets that the holder of the old key could read, as `REPO:NAME`.
+    pub secrets: Vec<String>,
+    /// The accounts whose password hashes the holder of the old key could read.
+    pub accounts: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum RotationStep {
+    /// No rotation is running.
+    Idle,
+    /// The nodes learn the new CA, and the voters fetch its key.
+    Trusting,
+    /// The nodes get new keys and certificates.
+    Renewing,
+    /// The old CA has just ended.
+    Finished,
+}
+
+/// What an intruder may have created in order to stay.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct MadeMeanwhile {
+    pub accounts: Vec<String>,
+    /// Each with its id and its owner.
+    pub tokens: Vec<String>,
+    pub nodes: Vec<String>,
+}
+
+/// Ends the old CA.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct FinishRotationRequest {
+    /// The nodes that may be cut off. The request is refused if another one lacks the new CA.
+    #[serde(default)]
+    pub cut_off: Vec<String>,
+}

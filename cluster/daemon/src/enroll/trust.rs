@@ -1,0 +1,68 @@
+//! Keeps the CAs that a node trusts, and the machines that it refuses, equal to those of the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_api::authority::Trust;
+use cluster_api::backoff::Backoff;
+use cluster_api::error::Chain;
+use cluster_api::sync::blocking;
+
+use super::{Renewer, renew};
+use crate::client::{ApiClient, Call, StatusCode};
+use crate::identity::{Identity, IdentityError, ReloadingIdentity};
+
+/// A node hears of a removal or a rotation within this time. An unchanged answer has no body, and costs no write.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest pause while no server answers. Servers of former releases never do.
+const MAX_PAUSE: Duration = Duration::from_secs(20);
+
+impl Renewer {
+    /// Never returns.
+    pub(super) async fn follow_trust(&self, client: &ApiClient) {
+        let mut backoff = Backoff::new(CHECK_INTERVAL, MAX_PAUSE);
+        loop {
+            let pause = match self.update_trust(client).await {
+                Ok(()) => {
+                    backoff.reset();
+                    CHECK_INTERVAL
+                }
+                // Other tasks report missing servers, and the servers report a node that lacks a new CA.
+                Err(error) => {
+                    tracing::debug!(error = %Chain(&error), "the trusted CAs were not updated");
+                    backoff.next_delay()
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn update_trust(&self, client: &ApiClient) -> Result<(), IdentityError> {
+        let asked_with = self.identity.current().peer().fingerprint;
+        let Some(trust) = fetch_trust(client, &self.identity).await? else { return Ok(()) };
+        if trust.renew {
+            let mut issue = |current: Arc<Identity>| async move { renew(client, &current).await };
+            self.renew_once(&mut issue, |current| current.peer().fingerprint == asked_with).await?;
+            tracing::info!("certificate renewed, as the servers have asked");
+        }
+        Ok(())
+    }
+}
+
+/// Asks the servers whom to trust, and stores that. Returns `None` if the identity was up to date.
+#[doc(hidden)]
+pub async fn fetch_trust(
+    client: &ApiClient,
+    identity: &Arc<ReloadingIdentity>,
+) -> Result<Option<Trust>, IdentityError> {
+    let failed = |source| IdentityError::Request { action: "ask for the trusted CAs", source: Box::new(source) };
+    let call = Call::get("/api/v1/trust").header("if-none-match", &identity.trusted().tag());
+    let reply = client.send(call).await.map_err(failed)?;
+    if reply.status() == StatusCode::NOT_MODIFIED {
+        return Ok(None);
+    }
+    let trust: Trust = reply.json().await.map_err(failed)?;
+    let identity = identity.clone();
+    let stored = blocking(move || identity.adopt(&trust).map(|()| Some(trust))).await;
+    stored.map_err(|error| IdentityError::invalid("the trusted CAs", error))?
+}
