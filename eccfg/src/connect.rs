@@ -55,6 +55,12 @@ impl Context<'_> {
         let metadata = wc.map(CopyMetadata::load).transpose()?.unwrap_or_default();
         let servers = servers(&settings, &metadata, &self.environment)?;
         let identity = node_identity(&self.environment, access)?;
+        if let Some(wc) = wc {
+            let named = settings.ca.as_ref().and_then(|file| read_ca(file).ok());
+            if let Some(ca_pem) = named.or_else(|| machine::ca_pem(&self.environment)) {
+                working_copy::follow_ca(wc, &ca_pem);
+            }
+        }
         if let (Access::Node, Some(identity)) = (access, &identity) {
             let ca_pem = identity.current().ca_pem().to_owned();
             if known_ca(&settings, wc, None)?.is_some_and(|known| !is_issued_by(identity, &known)) {
@@ -221,11 +227,10 @@ fn known_ca(
     Ok(identity.map(|identity| identity.current().ca_pem().to_owned()))
 }
 
-/// True if one of the CAs in `trusted` issued `identity`. A file without any certificate passes here and is
+/// True if `identity` has one of the CAs in `trusted`. A file without any certificate passes here and is
 /// reported when it is used.
 fn is_issued_by(identity: &ReloadingIdentity, trusted: &str) -> bool {
-    let trusted = Fingerprint::of_pem_bundle(trusted);
-    trusted.is_empty() || trusted.contains(&identity.current().ca_fingerprint())
+    Fingerprint::of_pem_bundle(trusted).is_empty() || identity.current().shares_a_ca(trusted)
 }
 
 fn wrong_cluster(environment: &Environment) -> CommandError {

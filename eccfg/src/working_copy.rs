@@ -7,6 +7,7 @@
 
 use std::path::{Path, PathBuf};
 
+use cluster_daemon::identity::are_other_cas_of_cluster;
 use repos::RepoPath;
 use repos::worktree::{WorkingCopy, WorktreeError};
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,18 @@ impl CopyMetadata {
 /// The file with the CA that `wc` trusts.
 pub fn ca_file(wc: &WorkingCopy) -> PathBuf {
     wc.state_dir().join(CA_FILE)
+}
+
+/// Makes `wc`, and git in it, trust the CAs of `ca_pem` if its cluster has replaced the stored one by them. A failure is
+/// only logged: the user may not be allowed to write there.
+pub fn follow_ca(wc: &WorkingCopy, ca_pem: &str) {
+    let path = ca_file(wc);
+    let Ok(stored) = std::fs::read_to_string(&path) else { return };
+    if are_other_cas_of_cluster(&stored, ca_pem)
+        && let Err(error) = cluster_daemon::os::files::write_atomic(&path, ca_pem.as_bytes(), 0o644)
+    {
+        tracing::debug!(%error, "the working copy keeps its former CA");
+    }
 }
 
 /// The root of a working copy that is about to be created.

@@ -50,6 +50,7 @@ const COMMANDS: &[&[&str]] = &[
     &["cluster"],
     &["cluster", "version"],
     &["cluster", "new-epoch"],
+    &["cluster", "rotate-ca"],
     &["subcluster"],
     &["subcluster", "clusters"],
     &["subcluster", "create"],

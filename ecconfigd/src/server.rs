@@ -6,6 +6,7 @@
 
 mod own_certificate;
 mod renewal;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -145,7 +146,8 @@ impl Server {
         acceptor.tasks.spawn(own_certificate::watch(app.core.clone(), app.identity.clone(), app.draining.clone()));
         acceptor.tasks.spawn(ecconfigd_api::diagnosis::run(app.clone()));
         acceptor.tasks.spawn(ecconfigd_api::alerts::run(app.clone()));
-        acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, config.advertise.as_ref())));
+        acceptor.tasks.spawn(renew(app.clone(), certificate_names(&listen_on, &in_force)));
+        acceptor.tasks.spawn(trust::run(app.clone()));
         app.spawn_tasks(&acceptor.tasks);
         let readiness = app.core.watch_readiness();
         tracing::info!(node = %app.core.node_name(), cluster = app.cluster(), ?addresses, "serving");
@@ -167,6 +169,9 @@ impl Server {
             Reloaded { changed: config.limits.changed(&limits), after_restart: limits.changed(&fresh.limits) };
         reload.after_restart.extend((config.listen != fresh.listen).then_some("listen"));
         reload.after_restart.extend((config.advertise != fresh.advertise).then_some("advertise"));
+        reload
+            .after_restart
+            .extend((config.certificate_names != fresh.certificate_names).then_some("certificate_names"));
         reload.after_restart.extend((config.console != fresh.console).then_some("console"));
         reload.changed.extend((config.log != fresh.log).then_some("log"));
         reload.changed.extend((config.backup != fresh.backup).then_some("backup"));

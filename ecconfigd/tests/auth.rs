@@ -350,6 +350,9 @@ async fn superseded_certificate_is_refused_and_its_connection_closed() {
         events = events.header("accept", "text/event-stream");
         let events = events.send().await.unwrap();
         assert_eq!((events.status().as_u16(), events.headers()["x-revision"].to_str().unwrap()), (200, "1"));
+        let node = ApiClient::as_node(vec![server.url("").parse().unwrap()], identity.clone()).unwrap();
+        let renewed = cluster_daemon::enroll::renew(&node, &identity.current()).await.unwrap();
+        server.server.app().core.authority().record_use(renewed.peer()).await.unwrap();
         for number in 0..4 {
             let record = CertificateRecord {
                 serial: String::new(),

@@ -7,6 +7,7 @@ mod alerts;
 mod api;
 mod audit;
 mod auth;
+mod authority;
 mod commands;
 mod console;
 mod effects;

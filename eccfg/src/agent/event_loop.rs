@@ -454,7 +454,7 @@ impl Agent {
             && metadata.servers != self.servers()
         {
             metadata.servers = self.servers();
-            if let Err(error) = metadata.store(wc, self.cluster.client.ca_pem().as_bytes()) {
+            if let Err(error) = metadata.store(wc, self.identity.current().ca_pem().as_bytes()) {
                 tracing::warn!(error = %Chain(&error), "eccfg in the working copy does not know the new servers");
             }
         }
@@ -470,7 +470,7 @@ impl Agent {
         let servers = self.servers();
         let subcluster = wc.mounts().first().map(|mount| mount.name.clone()).unwrap_or_default();
         let metadata = CopyMetadata { servers, subcluster, node: Some(self.node.clone()), username: None };
-        if let Err(error) = metadata.store(wc, self.cluster.client.ca_pem().as_bytes()) {
+        if let Err(error) = metadata.store(wc, self.identity.current().ca_pem().as_bytes()) {
             tracing::warn!(error = %Chain(&error), "eccfg in the working copy does not know the servers; name them with --server");
         }
         // One by one: a repository that fails must not keep the others from it.

@@ -182,7 +182,13 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         // The last run may have ended before a server received it.
         reporter.send(report.clone(), accepted.partial());
     }
-    shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
+    shutdown.spawn(renewal::run(
+        Arc::clone(&identity),
+        client.clone(),
+        targets.clone(),
+        options.wc.clone(),
+        stop.clone(),
+    ));
 
     let status = AgentStatus {
         node: node.clone(),

@@ -1,10 +1,14 @@
 //! Renews the node's certificate when it is due, and when `global/cluster.toml` gives the node another address.
+//! After a rotation of the CA, it gives the new one to the working copy.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use cluster_api::sync::blocking;
 use cluster_daemon::client::ApiClient;
 use cluster_daemon::enroll::Renewer;
 use cluster_daemon::identity::ReloadingIdentity;
+use repos::worktree::WorkingCopy;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -14,11 +18,29 @@ pub(super) async fn run(
     identity: Arc<ReloadingIdentity>,
     client: ApiClient,
     targets: Targets,
+    wc: PathBuf,
     stop: CancellationToken,
 ) {
-    let renewer = Renewer::new(identity);
+    let renewer = Renewer::new(identity.clone());
     let notifying = notify_of_global(targets, renewer.names_changed());
-    tokio::join!(renewer.run(client, stop.clone()), stop.run_until_cancelled(notifying));
+    let following = async { tokio::join!(notifying, share_ca(&identity, wc)) };
+    tokio::join!(renewer.run(client, stop.clone()), stop.run_until_cancelled(following));
+}
+
+/// Plain git in the working copy reads the CA from there.
+async fn share_ca(identity: &ReloadingIdentity, wc: PathBuf) {
+    let mut changes = identity.changes();
+    let mut shared = identity.current();
+    while changes.changed().await.is_ok() {
+        let current = identity.current();
+        if std::mem::replace(&mut shared, current.clone()).ca_pem() == current.ca_pem() {
+            continue;
+        }
+        let root = wc.clone();
+        let share = move || WorkingCopy::open(&root).map(|wc| crate::working_copy::follow_ca(&wc, current.ca_pem()));
+        // A working copy that does not exist yet gets the CA when it is created.
+        drop(blocking(share).await);
+    }
 }
 
 async fn notify_of_global(mut targets: Targets, changed: Arc<Notify>) {

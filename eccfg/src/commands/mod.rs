@@ -9,6 +9,7 @@ pub mod cli;
 mod clone;
 mod cluster_commands;
 mod cluster_new_epoch;
+mod cluster_rotate_ca;
 mod cluster_version;
 mod commit;
 mod completions;

@@ -73,6 +73,8 @@ pub struct Limits {
     /// Upper bound on the waiting time that a long poll may ask for.
     pub max_wait: Duration,
     pub certificate_lifetime: Duration,
+    /// How long after its end a certificate can still be renewed.
+    pub certificate_grace: Duration,
     /// How long shutdown waits for requests in flight.
     pub shutdown_timeout: Duration,
 }
@@ -138,6 +140,7 @@ impl From<&Settings> for Limits {
             password_checks: set.password_checks as usize,
             max_wait: set.wait.get(),
             certificate_lifetime: set.certificate_life.get(),
+            certificate_grace: set.certificate_grace.get(),
             shutdown_timeout: set.shutdown_timeout.get(),
         }
     }

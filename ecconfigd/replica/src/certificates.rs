@@ -1,5 +1,6 @@
 //! What the replicated state records of an issued certificate.
 
+use cluster_daemon::identity::{IdentityError, Peer};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer as _, PEMError, X509Certificate, X509Error};
 
@@ -22,6 +23,12 @@ pub fn certificate_record(
     })
 }
 
+/// The node and the key that the first certificate of a PEM text names.
+pub fn peer_of(pem: &str) -> Result<Peer, UnreadableCertificate> {
+    let (_, pem) = parse_x509_pem(pem.as_bytes())?;
+    Ok(Peer::from_certificate(&pem.contents.as_slice().into())?)
+}
+
 /// Hash of a certificate's public key, which identifies a member that repeats its join.
 pub fn public_key_sha256(pem: &str) -> Result<[u8; 32], UnreadableCertificate> {
     use sha2::Digest as _;
@@ -37,4 +44,6 @@ pub enum UnreadableCertificate {
     Pem(#[from] x509_parser::nom::Err<PEMError>),
     #[error("the issued certificate is not X.509: {0}")]
     Der(#[from] x509_parser::nom::Err<X509Error>),
+    #[error(transparent)]
+    Fields(#[from] IdentityError),
 }

@@ -11,6 +11,7 @@
 mod accounts;
 mod alerts;
 pub mod audit;
+mod authority;
 mod backup;
 mod ca_key;
 mod catchup;
@@ -76,6 +77,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::accounts::Accounts;
 pub use self::alerts::Alerts;
 pub use self::audit::Audit;
+pub use self::authority::{Advanced, Authority};
 pub use self::backup::Backups;
 pub use self::certify::Certifier;
 pub use self::connectivity::Quorum;

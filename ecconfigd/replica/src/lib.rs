@@ -11,6 +11,7 @@
 pub mod actor;
 pub mod ahead;
 pub mod applied;
+pub mod ca_keys;
 pub mod certificates;
 mod cluster_toml;
 pub mod commit;
@@ -28,6 +29,7 @@ pub mod peer;
 pub mod raft;
 mod request;
 pub mod rollout;
+pub mod secret_key;
 #[cfg(test)]
 mod sim;
 pub mod state;

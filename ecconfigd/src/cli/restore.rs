@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::new_server::{NewServer, already_done, in_the_way, print, print_notes};
 use crate::setup::restore;
-use crate::setup::restore::RestoreError;
+use crate::setup::restore::{RestoreError, RestoredCa};
 
 /// Make a new cluster of one server from a backup.
 ///
@@ -36,6 +36,9 @@ pub struct Args {
     /// The file whose first line is the passphrase of the backup
     #[arg(long, value_name = "FILE", conflicts_with = "key")]
     passphrase_file: Option<PathBuf>,
+    /// Make a new CA, and accept no earlier certificate or token; all nodes have to enrol again
+    #[arg(long)]
+    new_ca: bool,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -60,7 +63,8 @@ pub(crate) async fn run(args: Args) -> Result<(), Failure> {
     };
     let shutdown = Shutdown::on_signals().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
     let input = Interruptible { input, stop: shutdown.token() };
-    let report = restore::restore(options, input).await.map_err(failure)?;
+    let ca = if args.new_ca { RestoredCa::New } else { RestoredCa::OfBackup };
+    let report = restore::restore_with(options, ca, input).await.map_err(failure)?;
     if args.json {
         print(&serde_json::to_string(&report).map_err(|error| Failure::new(error.to_string()))?);
     } else {

@@ -2,11 +2,11 @@
 //!
 //! That happens when the clock was ahead when the certificate was issued, or when the server was off for
 //! months. The other servers refuse such a certificate, so a voter cannot ask them for another one; but it
-//! holds the CA's key and issues one itself. That one is not on record, and the server renews it in the usual
-//! way as soon as the cluster accepts changes.
+//! holds the CA's key and issues one itself, for the key by which the other nodes know it. That certificate is not on
+//! record, and the server renews it in the usual way as soon as the cluster accepts changes.
 //!
 //! A learner does not hold the key. It proves to a voter that it has the certificate's key
-//! (`cluster_daemon::identity::reissue`), which works for a certificate of the future, but not for an expired one.
+//! (`cluster_daemon::enroll::reissue`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,10 +15,9 @@ use std::time::Duration;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_daemon::client::ServerUrl;
-use cluster_daemon::identity::reissue::reissue;
-use cluster_daemon::identity::{
-    Ca, DEFAULT_VALIDITY, Identity, IdentityError, KeyRequest, NodeCert, ReloadingIdentity,
-};
+use cluster_daemon::enroll::reissue::reissue;
+use cluster_daemon::identity::{DEFAULT_VALIDITY, Identity, IdentityError, NodeCert, ReloadingIdentity};
+use ecconfigd_replica::ca_keys;
 use ecconfigd_replica::core::Core;
 use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
@@ -39,7 +38,7 @@ pub(crate) async fn watch(core: Core, identity: Arc<ReloadingIdentity>, stop: Ca
         let Some(replaced) = stop.run_until_cancelled(replace(&core, &identity)).await else { return };
         let why = replaced.err().map(|error| Chain(&error).to_string()).unwrap_or_default();
         if !why.is_empty() && why != failed {
-            tracing::error!("this server's certificate is not valid now, and cannot be replaced: {why}");
+            tracing::error!("this server's certificate is not valid by its clock, and cannot be replaced: {why}");
         }
         failed = why;
     }
@@ -48,22 +47,22 @@ pub(crate) async fn watch(core: Core, identity: Arc<ReloadingIdentity>, stop: Ca
 async fn replace(core: &Core, identity: &Arc<ReloadingIdentity>) -> Result<(), IdentityError> {
     let failed = |error: std::io::Error| IdentityError::Invalid { what: "a task".into(), why: error.to_string() };
     let (data, own) = (core.data_dir().to_owned(), identity.clone());
-    match blocking(move || replace_invalid(&data, &own)).await.map_err(failed)? {
-        Err(IdentityError::Missing { .. }) => {}
-        done => return done,
+    // A learner has no key of the CA, and that of a voter may be damaged.
+    if blocking(move || replace_invalid(&data, &own)).await.map_err(failed)?.is_ok() {
+        return Ok(());
     }
-    let current = identity.current();
-    if !current.peer().is_of_the_future() {
-        let why = "it has expired; `eccfg node replace` lets this server join again".into();
-        return Err(IdentityError::Invalid { what: "only voters hold the CA's key".into(), why });
-    }
-    let voters = core.group().members.into_iter().filter(|member| member.voter);
-    let voters: Vec<ServerUrl> = voters.filter_map(|voter| format!("https://{}", voter.address).parse().ok()).collect();
-    let fresh = reissue(voters, &current).await?;
+    let fresh = reissue(voter_urls(core), &identity.current()).await?;
     let own = identity.clone();
     blocking(move || own.replace(&fresh)).await.map_err(failed)??;
-    tracing::warn!("this server's certificate was not valid yet; a voter has issued a new one");
+    tracing::warn!("this server's certificate was not valid at the present time; a voter has issued a new one");
     Ok(())
+}
+
+/// The other voters.
+pub(super) fn voter_urls(core: &Core) -> Vec<ServerUrl> {
+    let voters = core.group().members.into_iter().filter(|member| member.voter);
+    let others = voters.filter(|voter| voter.node.as_str() != core.node_name().as_str());
+    others.filter_map(|voter| format!("https://{}", voter.address).parse().ok()).collect()
 }
 
 fn is_valid(identity: &Identity) -> bool {
@@ -80,12 +79,12 @@ pub(crate) fn replace_invalid(data: &Path, identity: &ReloadingIdentity) -> Resu
         return Ok(());
     }
     let peer = current.peer();
-    let ca = Ca::load(data)?;
-    let key = KeyRequest::generate(&peer.node)?;
+    let ca = ca_keys::find(data, current.ca_pem())?;
+    let key = current.request_with_same_key()?;
     let names = current.names();
     let contents = NodeCert { names, ..NodeCert::new(&peer.node, &peer.subcluster, peer.role) };
     let chain = ca.issue(key.csr_pem(), &contents, DEFAULT_VALIDITY)?;
-    identity.replace(&key.into_identity(&chain.pem, &chain.ca_pem)?)?;
+    identity.replace(&key.into_identity(&chain.pem, current.ca_pem())?)?;
     tracing::warn!(
         from = %peer.not_before,
         until = %peer.not_after,

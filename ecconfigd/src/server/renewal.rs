@@ -6,11 +6,13 @@ use std::time::Duration;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_daemon::identity::{Identity, IdentityError, KeyRequest};
+use cluster_documents::schema::ecconfigd::Ecconfigd;
 use cluster_documents::schema::values::HostPort;
 use ecconfigd_api::accounts::issued_to;
 use ecconfigd_api::app::{App, CertificateRequest, Issued};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Readiness;
+use ecconfigd_replica::state::node_key;
 use time::OffsetDateTime;
 use tokio::time::Instant;
 
@@ -22,19 +24,22 @@ const RENEWAL_CHECK: Duration = Duration::from_secs(10);
 const NAMES_RETRY: Duration = Duration::from_secs(3600);
 /// Pause after a failed renewal, where the certificate remains valid for long enough.
 const RENEWAL_RETRY: Duration = Duration::from_secs(60);
+/// The longest pause while an operator waits for a rotation of the CA.
+const ROTATION_CHECK: Duration = Duration::from_secs(2);
 /// The shortest time between two renewals, however short the certificate's lifetime is.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The names that this server's own certificate must cover.
-pub(super) fn certificate_names(listen: &[HostPort], advertise: Option<&HostPort>) -> Vec<String> {
-    let mut names: Vec<String> = listen.iter().chain(advertise).map(ToString::to_string).collect();
+pub(super) fn certificate_names(listen: &[HostPort], config: &Ecconfigd) -> Vec<String> {
+    let mut names: Vec<String> = listen.iter().chain(&config.advertise).map(ToString::to_string).collect();
     names.extend(host_name());
+    names.extend(config.certificate_names.iter().map(ToString::to_string));
     names
 }
 
 /// Renews the server's own certificate until shutdown: when two thirds of its lifetime have passed, when it
-/// does not cover all names of the server (settings, host name or `cluster.toml` have changed), or when it is not
-/// on record (see [`super::own_certificate`]).
+/// does not cover all names of the server (settings, host name or `cluster.toml` have changed), when it is not
+/// on record (see [`super::own_certificate`]), or when a rotation of the CA needs a new key.
 pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
     // Issuing a certificate writes to the replicated state, which needs a server that has caught up.
     let mut readiness = app.core.watch_readiness();
@@ -58,6 +63,7 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
         let mut pause = due_in.clamp(RENEWAL_PAUSE, RENEWAL_CHECK);
         let is_due = due_in.is_zero()
             || !is_on_record(&app, &current)
+            || app.core.authority().view().needs_new_key(current.peer())
             || (names_due <= Instant::now() && !(current.covers(&names) && current.covers(address.as_slice())));
         // Its name may belong to another machine by now.
         if is_due && !app.core.quorum().was_removed() {
@@ -73,6 +79,10 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
                     names_due = Instant::now();
                 }
             }
+        }
+        // A rotation begins with a change of the identity, and needs a new key soon after.
+        if app.core.authority().view().rotation().is_some() {
+            pause = pause.min(ROTATION_CHECK);
         }
         let wait = async {
             if tokio::time::timeout(pause, changes.changed()).await.is_ok() {
@@ -121,6 +131,7 @@ pub async fn renew_now(app: &App, names: &[String]) -> Result<(), RenewalError> 
         csr_pem: key.csr_pem().to_owned(),
         names: names.to_vec(),
         as_client: false,
+        former: Some(node_key(app.identity.current().peer())),
     };
     let issued =
         app.certify(&Actor::Server, request).await.map_err(|error| RenewalError::Refused(error.lines().join("; ")))?;

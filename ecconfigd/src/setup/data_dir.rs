@@ -55,6 +55,7 @@ impl NewDataDir {
         // The files of a process that holds the lock are not ours to remove.
         let lock = DirLock::acquire(data, &Owner::current("ecconfigd", node)).inspect_err(|_| files.keep())?;
         files.expect(&Ca::key_file(data));
+        files.expect(&ecconfigd_replica::ca_keys::next_key_file(data));
         let names = [CA_FILE, CONFIG_FILE, IDENTITY_DIR, PASSWORD_FILE, KEY_FILE, FORMER_SETTINGS_DIR];
         for name in names.iter().chain(&SERVER_DIRS).chain(&SERVER_FILES) {
             files.expect(&data.join(name));

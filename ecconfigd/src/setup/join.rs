@@ -121,7 +121,8 @@ pub async fn join(options: &Options) -> Result<Report, JoinError> {
         response => response?,
     };
     let identity = key.into_identity(&response.certificate_pem, &response.ca_pem)?;
-    if identity.ca_fingerprint() != options.token.ca_fingerprint() || identity.node() != options.node {
+    let is_of_cluster = Fingerprint::of_pem_bundle(identity.ca_pem()).contains(&options.token.ca_fingerprint());
+    if !is_of_cluster || identity.node() != options.node {
         return Err(JoinError::Name("the response contains the certificate of another cluster or node".into()));
     }
     Core::prepare_joined(data, &node, response.raft_id)?;

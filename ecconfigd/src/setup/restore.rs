@@ -17,13 +17,15 @@ use cluster_daemon::backup::{About, BackupError, BackupReader, Decryption, Part}
 use cluster_daemon::identity::{self, Ca, IdentityError};
 use cluster_daemon::os::files::{self, FileError};
 use cluster_documents::schema::values::HostPort;
+use ecconfigd_replica::ca_keys;
 use ecconfigd_replica::certificates::certificate_record;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Error;
 use ecconfigd_replica::raft::wire::decode_entries;
-use ecconfigd_replica::state::{FirstServer, NewGroup, OldState, RecordsError, audit_part_path};
+use ecconfigd_replica::secret_key::Key;
+use ecconfigd_replica::state::{FirstServer, NewCa, NewGroup, OldState, RecordsError, audit_part_path};
 use repos::{PackLimits, Store};
 use serde::Serialize;
 
@@ -116,8 +118,25 @@ fn content(what: impl std::fmt::Display) -> RestoreError {
     RestoreError::Content { what: what.to_string() }
 }
 
+/// The CA of a restored cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoredCa {
+    OfBackup,
+    /// No earlier certificate or token is accepted.
+    New,
+}
+
 /// Creates a cluster from the backup that `input` reads.
 pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Result<Report, RestoreError> {
+    restore_with(options, RestoredCa::OfBackup, input).await
+}
+
+/// Like [`restore`], with a choice of the CA.
+pub async fn restore_with(
+    options: Options,
+    ca: RestoredCa,
+    input: impl Read + Send + 'static,
+) -> Result<Report, RestoreError> {
     let invalid_name = |error: &dyn std::fmt::Display| RestoreError::Name(error.to_string());
     identity::check_node_name(&options.node).map_err(|error| invalid_name(&error))?;
     let node: NodeName = options.node.parse().map_err(|error| invalid_name(&error))?;
@@ -135,7 +154,7 @@ pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Res
     Core::begin_restore(&options.data)?;
     let (name, own_address) = (node.clone(), address.to_string());
     let unpacked = blocking(move || {
-        let unpacked = unpack(backup, &options, name, own_address)?;
+        let unpacked = unpack(backup, &options, ca, name, own_address)?;
         Ok::<_, RestoreError>((unpacked, options))
     });
     let (Unpacked { about, revisions, group, state, settings, paused }, options) =
@@ -145,12 +164,7 @@ pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Res
     write_config(data, &options.listen, options.advertise.as_ref())?;
     let settings = settings::restore(data, &settings, &options.node, &about.node)?;
     Core::finish_restore(data)?;
-    let mut notes = vec![
-        "users log in with the passwords and tokens that they had then".to_owned(),
-        "other servers of the old cluster must not run any more; each joins this one with `ecconfigd join`, a token \
-         of `eccfg node token` and an empty data directory"
-            .to_owned(),
-    ];
+    let mut notes = notes_about(ca);
     notes.extend(about.notes());
     if let Some(config) = &options.config {
         let servers: Vec<String> = local_url(&options.listen).into_iter().collect();
@@ -172,6 +186,39 @@ pub async fn restore(options: Options, input: impl Read + Send + 'static) -> Res
         next: run_command(data),
         notes,
     })
+}
+
+fn notes_about(ca: RestoredCa) -> Vec<String> {
+    let servers = "other servers of the old cluster must not run any more; each joins this one with `ecconfigd join`, \
+                   a token of `eccfg node token` and an empty data directory";
+    let notes: &[&str] = match ca {
+        RestoredCa::OfBackup => &["users log in with the passwords and tokens that they had then", servers],
+        RestoredCa::New => &[
+            "the CA is new and all tokens have ended: clients need the new ca.pem, and each node has to enrol again \
+             with a token of `eccfg node token --client --node NAME`",
+            "passwords and secrets are those of the backup: replace them if an intruder could read it",
+            servers,
+        ],
+    };
+    notes.iter().map(|note| (*note).to_owned()).collect()
+}
+
+/// Writes the restored cluster's CA into the data directory, and returns it. `cas` are those of the backup: one, or
+/// during a rotation the old and the new one. Blocks.
+fn install_ca(data: &Path, mut cas: Vec<Ca>, choice: RestoredCa, state: &mut OldState) -> Result<Ca, RestoreError> {
+    if choice == RestoredCa::New {
+        let new = cas[0].successor()?;
+        let former = cas.iter().map(Key::of).collect::<Result<_, _>>()?;
+        state.new_ca = Some(NewCa { former, key: Key::of(&new)? });
+        cas = vec![new];
+    }
+    cas[0].store(data)?;
+    match cas.get(1) {
+        Some(next) => ca_keys::store_next(data, next)?,
+        // An interrupted restore may have left one.
+        None => files::remove(&ca_keys::next_key_file(data))?,
+    }
+    Ok(cas.swap_remove(0))
 }
 
 /// Finds files that the restored cluster's would replace.
@@ -200,12 +247,14 @@ struct Unpacked {
 fn unpack(
     mut backup: BackupReader<impl Read>,
     options: &Options,
+    choice: RestoredCa,
     name: NodeName,
     address: String,
 ) -> Result<Unpacked, RestoreError> {
     let data = &options.data;
     files::create_dirs(&data.join("repos"), 0o700)?;
-    let (mut about, mut certificate, mut ca, mut old) = (None, None, None, None);
+    let (mut about, mut certificate, mut old) = (None, None, None);
+    let mut cas = Vec::new();
     let mut entries = Vec::new();
     let mut settings = BTreeMap::new();
     while let Some(part) = backup.next_part()? {
@@ -221,9 +270,7 @@ fn unpack(
             Part::CaKey => {
                 let certificate = certificate.take().ok_or_else(|| content("it has no CA"))?;
                 let found = Ca::from_pem(&certificate, &pem(&mut backup)?);
-                let found = found.map_err(|error| content(Chain(&error)))?;
-                found.store(data)?;
-                ca = Some(found);
+                cas.push(found.map_err(|error| content(Chain(&error)))?);
             }
             Part::State => {
                 let io = |source| RestoreError::Io { path: data.clone(), source };
@@ -246,13 +293,14 @@ fn unpack(
             Part::Pack { repo, id, .. } => install_pack(&mut backup, data, &repo, &id)?,
         }
     }
-    let (Some(about), Some(ca), Some(mut old_file)) = (about, ca, old) else {
+    let (Some(about), Some(mut old_file), [_, ..]) = (about, old, &cas[..]) else {
         return Err(content("it lacks the state or the CA"));
     };
     if !entries.is_empty() {
         old_file = Core::replay(data, old_file, &entries).map_err(|error| content(Chain(&error)))?;
     }
-    let old = OldState::read(&mut old_file).map_err(records_error)?;
+    let mut old = OldState::read(&mut old_file).map_err(records_error)?;
+    let ca = install_ca(data, cas, choice, &mut old)?;
     let subcluster = subcluster(options, &old, &name)?;
     let addresses = options.listen.iter().chain(&options.advertise);
     let identity = issue_identity(&ca, &options.node, subcluster.as_str(), addresses)?;

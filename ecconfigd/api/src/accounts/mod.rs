@@ -9,6 +9,7 @@
 //! repository, because they replicate them all anyway. No node commits in its own name.
 
 pub mod cache;
+mod key_uses;
 mod known;
 pub mod login;
 pub mod password;
@@ -29,9 +30,8 @@ use cluster_daemon::identity::Peer;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{Author, NodeKind, NodeName, NodeRecord, RepoName, Role, TokenRecord, UserRecord};
-use ecconfigd_replica::state::Rights;
+use ecconfigd_replica::state::{Rights, View};
 use http::{HeaderMap, header};
-use time::OffsetDateTime;
 
 use crate::problem::{ApiError, Code};
 use login::{LoginError, Logins};
@@ -56,9 +56,7 @@ pub enum Authentication {
         generation: u64,
     },
     Certificate {
-        /// SHA-256 of the certificate in hex.
-        fingerprint: String,
-        not_after: OffsetDateTime,
+        peer: Arc<Peer>,
     },
 }
 
@@ -194,6 +192,7 @@ pub struct Accounts {
     core: Core,
     logins: Logins,
     sessions: session::LocalSessions,
+    pub key_uses: key_uses::KeyUses,
 }
 
 /// The contents of an `Authorization` header.
@@ -204,7 +203,12 @@ enum Credentials {
 
 impl Accounts {
     pub fn new(core: Core, password_checks: usize) -> Result<Self, PasswordError> {
-        Ok(Self { core, logins: Logins::new(password_checks)?, sessions: session::LocalSessions::default() })
+        Ok(Self {
+            core,
+            logins: Logins::new(password_checks)?,
+            sessions: session::LocalSessions::default(),
+            key_uses: key_uses::KeyUses::default(),
+        })
     }
 
     /// Identifies the caller: `None` for a request without credentials, an error for credentials that are not
@@ -255,9 +259,12 @@ impl Accounts {
                     && matches!(self.session_record(id), Ok(Some(_)))
                     && self.has_rights(name, None, rights)
             }
-            (Principal::Node { name, subcluster, .. }, Authentication::Certificate { fingerprint, not_after }) => {
-                let record = self.core.nodes().get(name).ok().filter(|record| record.subcluster == *subcluster);
-                record.is_some_and(|record| issued_to(&record, fingerprint)) && *not_after > OffsetDateTime::now_utc()
+            (Principal::Node { name, subcluster, .. }, Authentication::Certificate { peer }) => {
+                let view = self.core.authority().view();
+                let record = view.nodes.get(name).filter(|record| record.subcluster == *subcluster);
+                record.is_some_and(|record| is_on_record(&view, record, peer))
+                    && view.believes_issuer(peer)
+                    && !peer.has_expired()
             }
             _ => false,
         }
@@ -340,12 +347,33 @@ impl Accounts {
     /// registration are checked here again for every request, because a connection may outlive its
     /// certificate and its node.
     pub(crate) async fn node(&self, peer: &Peer, address: IpAddr) -> Result<Caller, ApiError> {
-        if peer.not_after <= OffsetDateTime::now_utc() {
+        if peer.has_expired() {
             let message = format!("the certificate of node {} has expired", peer.node);
             return Err(
                 ApiError::new(Code::Unauthorized, message).hint("connect with the renewed certificate, or enrol again")
             );
         }
+        let caller = self.registered_or_readmitted(peer, address).await?;
+        if let Authentication::Certificate { peer } = &caller.authentication
+            && self.core.authority().is_use_unrecorded(peer)
+        {
+            self.key_uses.add(peer);
+        }
+        Ok(caller)
+    }
+
+    /// Identifies the node behind an expired certificate, for its renewal. Only the node's present key counts.
+    pub(crate) async fn expired_node(&self, peer: &Peer, address: IpAddr) -> Result<Caller, ApiError> {
+        self.catch_up().await?;
+        let caller = self.registered(peer, address)?;
+        if !self.core.authority().view().has_present_key(peer) {
+            let message = format!("this certificate has expired, and node {} has a newer key", peer.node);
+            return Err(ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN));
+        }
+        Ok(caller)
+    }
+
+    async fn registered_or_readmitted(&self, peer: &Peer, address: IpAddr) -> Result<Caller, ApiError> {
         if let Ok(caller) = self.registered(peer, address) {
             return Ok(caller);
         }
@@ -374,12 +402,16 @@ impl Accounts {
                 format!("the node {name} belongs to {}, its certificate says {}", record.subcluster, peer.subcluster);
             return Err(ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN).certificate_revoked());
         }
-        let fingerprint = peer.fingerprint.to_string();
-        if !issued_to(&record, &fingerprint) {
+        let view = self.core.authority().view();
+        if !is_on_record(&view, &record, peer) {
             let message = format!("this certificate is not among the newest that were issued to node {name}");
             return Err(ApiError::new(Code::Forbidden, message)
                 .hint(format!("another machine may have replaced this one; {ENROL_AGAIN}"))
                 .certificate_revoked());
+        }
+        if !view.believes_issuer(peer) {
+            let message = format!("this certificate of node {name} is of a CA that is being replaced, or has ended");
+            return Err(ApiError::new(Code::Unauthorized, message).hint("connect with the renewed certificate"));
         }
         // A certificate keeps its role when its server is promoted or demoted, so the member's record decides.
         let role = match self.core.members().get(&name) {
@@ -389,11 +421,7 @@ impl Accounts {
             None => peer.role,
         };
         let principal = Principal::Node { name, subcluster: record.subcluster.clone(), role };
-        Ok(Caller {
-            principal,
-            authentication: Authentication::Certificate { fingerprint, not_after: peer.not_after },
-            address,
-        })
+        Ok(Caller { principal, authentication: Authentication::Certificate { peer: Arc::new(peer.clone()) }, address })
     }
 
     /// `None` if the account was removed meanwhile.
@@ -433,6 +461,11 @@ fn hash_of(record: &Option<UserRecord>) -> Option<&str> {
 /// registration the first node has no certificate on record.
 pub fn issued_to(record: &NodeRecord, fingerprint: &str) -> bool {
     record.certificates.is_empty() || record.certificates.iter().any(|known| known.fingerprint == fingerprint)
+}
+
+/// A node's present key counts even if failed renewals have displaced its certificate from the record.
+fn is_on_record(view: &View, record: &NodeRecord, peer: &Peer) -> bool {
+    issued_to(record, &peer.fingerprint.to_string()) || view.has_present_key(peer)
 }
 
 fn login_error(error: LoginError) -> ApiError {

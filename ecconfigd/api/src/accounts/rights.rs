@@ -43,6 +43,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         | Action::OwnAccount
         | Action::AllAccounts
         | Action::ReadAudit
+        | Action::RotateCa
         | Action::Backup => false,
     }
 }
@@ -53,6 +54,7 @@ mod tests {
     use std::sync::Arc;
 
     use cluster_api::AccountRole;
+    use cluster_daemon::identity::{Fingerprint, Peer};
     use ecconfigd_replica::entry::{Author, GrantRecord, Limits, Role};
     use ecconfigd_replica::state::Rights;
 
@@ -70,14 +72,19 @@ mod tests {
 
     fn node(role: NodeRole) -> Caller {
         let principal = Principal::Node { name: "n1".parse().unwrap(), subcluster: "default".parse().unwrap(), role };
-        Caller {
-            principal,
-            address: [10, 0, 0, 5].into(),
-            authentication: Authentication::Certificate {
-                not_after: time::OffsetDateTime::UNIX_EPOCH,
-                fingerprint: String::new(),
-            },
-        }
+        let peer = Peer {
+            cluster_id: String::new(),
+            node: "n1".into(),
+            subcluster: "default".into(),
+            role,
+            fingerprint: Fingerprint([0; 32]),
+            not_before: time::OffsetDateTime::UNIX_EPOCH,
+            not_after: time::OffsetDateTime::UNIX_EPOCH,
+            key: Fingerprint([0; 32]),
+            issuer: Fingerprint([0; 32]),
+        };
+        let authentication = Authentication::Certificate { peer: Arc::new(peer) };
+        Caller { principal, address: [10, 0, 0, 5].into(), authentication }
     }
 
     fn repo(text: &str) -> RepoName {
@@ -134,6 +141,7 @@ mod tests {
             (Action::ReadAudit, [true, false, false, false, false]),
             (Action::Renew, [false, false, false, true, true]),
             (Action::Backup, [true, false, false, false, false]),
+            (Action::RotateCa, [true, false, false, false, false]),
         ];
         for (action, expected) in table {
             let got = callers.each_ref().map(|caller| authorize(caller, action).is_ok());

@@ -100,7 +100,7 @@ impl App {
 
     /// Browsers send a host's cookies to all of its ports, so clusters on one machine need different names.
     fn cookie_name(&self) -> String {
-        let ca = self.identity.current().ca_fingerprint().to_string();
+        let ca = self.identity.current().default_ca_fingerprint().to_string();
         format!("__Host-eccluster-{}", &ca[..8])
     }
 

@@ -12,15 +12,17 @@ use bytes::Bytes;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use cluster_api::{EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, Problem, RenewResponse};
-use cluster_daemon::identity::{Ca, CertChain, IdentityError, JoinToken, NodeCert, Peer, TokenScope};
+use cluster_daemon::identity::{CertChain, IdentityError, JoinToken, NodeCert, Peer, TokenScope};
 use cluster_documents::schema::values::HostPort;
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::certificates::{certificate_record, public_key_sha256};
+use ecconfigd_replica::ca_keys::CaKeys;
+use ecconfigd_replica::certificates::{certificate_record, peer_of, public_key_sha256};
 use ecconfigd_replica::core::{Certifier, JoinMember};
-use ecconfigd_replica::entry::{CertificateRecord, EnrolmentRecord, NodeKind, NodeName, NodeRecord, RepoName};
+use ecconfigd_replica::entry::{CertificateRecord, EnrolmentRecord, NodeKey, NodeKind, NodeName, NodeRecord, RepoName};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::node_entries::reachable;
 use ecconfigd_replica::peer::{Refusal, RefusalCode};
+use ecconfigd_replica::state::node_key;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -47,6 +49,9 @@ pub enum CertificateRequest {
         /// The present certificate is a client's. It stays one, although a server may have joined under its name.
         #[serde(default)]
         as_client: bool,
+        /// The key of the present certificate. Former releases do not send it.
+        #[serde(default)]
+        former: Option<NodeKey>,
     },
 }
 
@@ -114,16 +119,19 @@ impl App {
     async fn issue(
         &self,
         actor: &Actor,
-        ca: &Ca,
+        ca: &CaKeys,
         request: CertificateRequest,
         verified_by: VerifiedBy,
     ) -> Result<Issued, ApiError> {
         match request {
             CertificateRequest::Enroll(request) => self.enroll(actor, ca, &request).await.map(Issued::Enroll),
             CertificateRequest::Join(request) => self.join(actor, ca, &request).await.map(Issued::Join),
-            CertificateRequest::Renew { node, csr_pem, names, as_client } => {
+            CertificateRequest::Renew { node, csr_pem, names, as_client, former } => {
                 let contents = self.renewal(&node, &names, as_client, &verified_by).await?;
-                let chain = self.sign(ca, &csr_pem, &contents)?;
+                let chain = self.sign_renewal(ca, &csr_pem, &contents, former.as_ref())?;
+                if let Some(former) = former {
+                    self.core.authority().record_renewal(&node, former, key_of(&chain)?).await?;
+                }
                 if contents.role != NodeRole::Client {
                     self.core.nodes().record_server_names(actor, &node, contents.names).await?;
                 }
@@ -148,7 +156,7 @@ impl App {
         text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))
     }
 
-    async fn enroll(&self, actor: &Actor, ca: &Ca, request: &EnrollRequest) -> Result<EnrollResponse, ApiError> {
+    async fn enroll(&self, actor: &Actor, ca: &CaKeys, request: &EnrollRequest) -> Result<EnrollResponse, ApiError> {
         let name = self.new_node_name(&request.node)?;
         let token = find_token(self, &name, &request.token).await?;
         let existing = self.core.nodes().all().into_iter().find(|node| node.name == name);
@@ -178,7 +186,7 @@ impl App {
         })
     }
 
-    async fn join(&self, actor: &Actor, ca: &Ca, request: &JoinRequest) -> Result<JoinResponse, ApiError> {
+    async fn join(&self, actor: &Actor, ca: &CaKeys, request: &JoinRequest) -> Result<JoinResponse, ApiError> {
         let name = self.new_node_name(&request.node)?;
         let invalid = |message: String| ApiError::new(Code::Invalid, message);
         let address: HostPort = request.address.parse().map_err(|error| invalid(format!("address: {error}")))?;
@@ -262,6 +270,9 @@ impl App {
         }
         let is_voter = self.core.members().get(node).is_some_and(|member| member.voter);
         let role = if is_voter { NodeRole::Voter } else { NodeRole::Learner };
+        // The agent of a server's machine renews the certificate, too, and does not know the server's settings.
+        let recorded = if names.is_empty() { self.core.nodes().server_names(node)? } else { Vec::new() };
+        let names = if names.is_empty() { &recorded[..] } else { names };
         let address = self.certified_address(node, None).await?.filter(|address| !names.contains(address));
         let names: Vec<String> = names.iter().cloned().chain(address).collect();
         let names = self.without_names_of_others(node, &names);
@@ -283,20 +294,38 @@ impl App {
         names.iter().filter(|name| !taken.contains(&host(name))).cloned().collect()
     }
 
-    fn sign(&self, ca: &Ca, csr_pem: &str, contents: &NodeCert) -> Result<CertChain, ApiError> {
+    fn sign(&self, ca: &CaKeys, csr_pem: &str, contents: &NodeCert) -> Result<CertChain, ApiError> {
         let signed = ca.issue(csr_pem, contents, self.limits.current().certificate_lifetime);
         signed.map_err(|error| ApiError::new(Code::Invalid, error.to_string()))
     }
 
-    /// The CA with its key, which only voters hold; `None` elsewhere. Loaded on demand: the key is added and
-    /// removed with the node's vote, and is rarely needed.
-    async fn ca(&self) -> Result<Option<Ca>, ApiError> {
-        let data = self.core.data_dir().to_owned();
-        let loaded = blocking(move || Ca::load(&data));
-        match loaded.await.map_err(|error| ApiError::internal(&error))? {
+    /// The new CA of a rotation certifies no key that the old one has certified.
+    fn sign_renewal(
+        &self,
+        ca: &CaKeys,
+        csr_pem: &str,
+        contents: &NodeCert,
+        former: Option<&NodeKey>,
+    ) -> Result<CertChain, ApiError> {
+        let chain = self.sign(ca, csr_pem, contents)?;
+        if former.map(|former| former.hash) != Some(key_of(&chain)?.hash) {
+            return Ok(chain);
+        }
+        let signed = ca.issue_old(csr_pem, contents, self.limits.current().certificate_lifetime);
+        signed.map_err(|error| ApiError::new(Code::Invalid, error.to_string()))
+    }
+
+    /// The CAs with their keys, which only voters hold; `None` elsewhere, and if this voter's copy is damaged. Loaded
+    /// on demand: the keys are added and removed with the node's vote, and are rarely needed.
+    async fn ca(&self) -> Result<Option<CaKeys>, ApiError> {
+        let core = self.core.clone();
+        match blocking(move || core.authority().keys()).await.map_err(|error| ApiError::internal(&error))? {
             Ok(ca) => Ok(Some(ca)),
             Err(IdentityError::Missing { .. }) => Ok(None),
-            Err(error) => Err(ApiError::internal(&cluster_api::error::Chain(&error))),
+            Err(error) => {
+                tracing::error!(error = %cluster_api::error::Chain(&error), "the CA's key cannot be used");
+                Ok(None)
+            }
         }
     }
 }
@@ -385,6 +414,10 @@ fn certificate_for(name: &NodeName, subcluster: &RepoName, role: NodeRole, addre
 
 fn reached_at(certificate: NodeCert, names: &[String]) -> NodeCert {
     names.iter().take(MAX_NAMES).fold(certificate, |certificate, name| certificate.with_address(name))
+}
+
+fn key_of(chain: &CertChain) -> Result<NodeKey, ApiError> {
+    Ok(node_key(&peer_of(&chain.pem).map_err(|error| ApiError::internal(&error))?))
 }
 
 fn issued(chain: &CertChain) -> Result<CertificateRecord, ApiError> {

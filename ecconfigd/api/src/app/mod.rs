@@ -1,6 +1,7 @@
 //! The state that all requests share, and what handlers ask of it besides the replica.
 
 mod authentication;
+pub(crate) mod authority;
 mod certified_addresses;
 pub(crate) mod certify;
 mod client_names;

@@ -28,6 +28,8 @@ pub(crate) struct AddressGroup {
     pub without_owner: BTreeSet<IpAddr>,
     /// The members of DuraVIP, without witnesses.
     pub members: Vec<String>,
+    /// The members with the witnesses.
+    pub voters: Vec<String>,
 }
 
 /// The commit of each repository that has one.
@@ -101,7 +103,8 @@ impl AddressGroup {
         }
         let without_owner = owners::without_owner(addresses.clone(), members.iter().copied(), &layers);
         let members = members.iter().map(|member| member.name.clone()).collect();
-        Ok(Self { subcluster, addresses, without_owner, members })
+        let voters = cluster.members_of(subcluster.as_str()).map(|member| member.name.clone()).collect();
+        Ok(Self { subcluster, addresses, without_owner, members, voters })
     }
 }
 

@@ -18,7 +18,6 @@ use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::version::Feature;
 use cluster_daemon::backup::{BadKey, Encryption};
-use cluster_daemon::identity::Ca;
 use cluster_daemon::os::files;
 use cluster_documents::schema::ecconfigd::BackupSchedule;
 use ecconfigd_replica::core::{Core, Readiness};
@@ -183,7 +182,7 @@ fn make(
     let encryption = Encryption::new(&schedule.recipients, passphrase.as_ref().map(|text| text.as_str()))?;
     files::create_dirs(directory, 0o700)?;
     let io = |source| ScheduleError::Directory { path: directory.clone(), source };
-    let ca = Ca::load(core.data_dir()).map_err(WriteError::Ca)?;
+    let ca = super::write::ca_keys(core)?.current;
     let id: String = ca.cluster_id().chars().take(ID_CHARS).collect();
     let suffix = format!("-{id}.age");
     // Several servers may share the directory. No name has a tilde, so none is the beginning of another one.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use cluster_api::BackupGaps;
 use cluster_daemon::backup::{About, BackupError, BackupWriter, Encryption, Part};
 use cluster_daemon::identity::{Ca, IdentityError};
+use ecconfigd_replica::ca_keys::CaKeys;
 use ecconfigd_replica::core::{Core, RateLimit};
 use ecconfigd_replica::entry::{RepoName, rfc3339};
 use ecconfigd_replica::raft::Entry;
@@ -39,6 +40,8 @@ pub enum WriteError {
     NoCaKey,
     #[error("the CA cannot be read")]
     Ca(#[source] IdentityError),
+    #[error("the CA was replaced meanwhile; try again")]
+    CaChanged,
     #[error("the state cannot be read")]
     State(#[from] StateError),
     #[error("the repository {repo} cannot be read")]
@@ -86,12 +89,14 @@ fn write_in_background(
     received: Option<Vec<Entry>>,
     begin: impl FnOnce(&About),
 ) -> Result<About, WriteError> {
-    let ca = Ca::load(core.data_dir()).map_err(|error| match error {
-        IdentityError::Missing { .. } => WriteError::NoCaKey,
-        error => WriteError::Ca(error),
-    })?;
+    let earlier = ca_keys(core)?;
     let time_ms = ecconfigd_replica::environment::now_ms();
     let copy = core.backups().copy_state()?;
+    let keys = ca_keys(core)?;
+    // The copy may be from before the end of a rotation, and need the old key.
+    if keys.current.subject() != earlier.current.subject() {
+        return Err(WriteError::CaChanged);
+    }
     // After the copy, for which commits wait. A failure costs speed only.
     let _ = rustix::process::nice(NICENESS);
     let (audit, missing): (Vec<&AuditPart>, Vec<_>) =
@@ -102,13 +107,15 @@ fn write_in_background(
     let behind = received.into_iter().flatten().filter(|entry| entry.log_id.index > copy.index());
     let behind: Vec<Entry> = behind.collect();
     let gaps = BackupGaps { without_quorum, unconfirmed: behind.len() as u64, missing_audit };
-    let about = about(core, &ca, &copy, time_ms, gaps);
+    let about = about(core, &keys.current, &copy, time_ms, gaps);
     begin(&about);
     let paced = Paced { out, rate: RateLimit::new(core.backups().bytes_per_s()) };
     let mut backup = BackupWriter::new(paced, encryption).map_err(WriteError::Encryption)?;
     backup.part(&Part::About(about.clone()), |out| serde_json::to_writer(out, settings).map_err(io::Error::from))?;
-    backup.part(&Part::CaCertificate, |out| out.write_all(ca.certificate_pem().as_bytes()))?;
-    backup.part(&Part::CaKey, |out| out.write_all(ca.key_pem().as_bytes()))?;
+    for ca in [&keys.current].into_iter().chain(&keys.next) {
+        backup.part(&Part::CaCertificate, |out| out.write_all(ca.certificate_pem().as_bytes()))?;
+        backup.part(&Part::CaKey, |out| out.write_all(ca.key_pem().as_bytes()))?;
+    }
     if behind.is_empty() {
         backup.part(&Part::State, |out| copy.write(out).map_err(WriteError::State))?;
     } else {
@@ -123,6 +130,14 @@ fn write_in_background(
     }
     backup.finish()?;
     Ok(about)
+}
+
+/// Blocks.
+pub(super) fn ca_keys(core: &Core) -> Result<CaKeys, WriteError> {
+    core.authority().keys().map_err(|error| match error {
+        IdentityError::Missing { .. } => WriteError::NoCaKey,
+        error => WriteError::Ca(error),
+    })
 }
 
 fn about(core: &Core, ca: &Ca, copy: &StateCopy, time_ms: u64, gaps: BackupGaps) -> About {

@@ -5,9 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_api::diagnosis::{Condition, DaemonState};
+use cluster_api::error::Chain;
 use cluster_api::symptoms::Symptom;
 use cluster_api::sync::blocking;
 use cluster_daemon::control::probe::Probe;
+use cluster_daemon::identity::IdentityError;
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::{NodeName, ReportRecord};
 use ecconfigd_replica::error::{Error, Result};
@@ -104,6 +106,7 @@ pub(super) async fn report_own(app: &App) {
             let message = "ecconfigd.toml is invalid: the server's log has the line and the reason";
             symptoms.push(Symptom::new(codes::SERVER_SETTINGS_REFUSED.code, "", message));
         }
+        symptoms.extend(damaged_ca_key(&app.core).await);
         let condition = probe.observe(&daemons, symptoms).await;
         let change = |stored: &mut Stored| {
             stored.has_webhook = app.webhook.load().is_some();
@@ -113,6 +116,17 @@ pub(super) async fn report_own(app: &App) {
             tracing::debug!(%error, "this server's condition is stored later");
         }
     }
+}
+
+/// A voter that cannot use its copy of the CA's key issues no certificates, decrypts no secrets, and makes no backups.
+async fn damaged_ca_key(core: &Core) -> Option<Symptom> {
+    core.members().get(core.node_name()).filter(|own| own.voter)?;
+    let core = core.clone();
+    let message = match blocking(move || core.authority().keys()).await.ok()?.err()? {
+        IdentityError::Missing { .. } => "this voter lacks the CA's key".to_owned(),
+        error => format!("this voter's copy of the CA cannot be used: {}", Chain(&error)),
+    };
+    Some(Symptom::new(codes::CA_KEY_DAMAGED.code, "", &message))
 }
 
 async fn load(core: &Core, node: &NodeName, observer: &'static str) -> Result<Option<Stored>> {

@@ -20,6 +20,7 @@ use time::OffsetDateTime;
 use super::conditions::{OF_AGENT, OF_SERVER, Stored};
 use super::forgotten::Past;
 use crate::app::App;
+use crate::app::authority::lacking_nodes;
 use crate::app::node_repos::NodeRepos;
 use crate::app::required_daemons::RequiredDaemons;
 use crate::app::virtual_addresses::AddressGroup;
@@ -39,6 +40,7 @@ pub(super) struct Facts {
     pub clones: Vec<(String, String)>,
     pub scheduled_backup: BackupRecord,
     pub backup_taken_ms: Option<u64>,
+    pub authority: AuthorityFacts,
     pub repos: Vec<RepoFacts>,
     /// The newest of each subcluster with rings.
     pub rollouts: BTreeMap<RepoName, Rollout>,
@@ -51,6 +53,15 @@ pub(super) struct Facts {
     pub address_groups: std::result::Result<Arc<Vec<AddressGroup>>, String>,
     /// The findings that have not ended.
     pub recorded: Vec<FindingRecord>,
+}
+
+pub(super) struct AuthorityFacts {
+    /// When the CA expires.
+    pub end_ms: Option<u64>,
+    /// The nodes without the new CA; `None` unless a rotation runs.
+    pub lacking: Option<Vec<String>>,
+    /// When the last rotation was finished; 0 without one.
+    pub rotated_ms: u64,
 }
 
 pub(super) struct RepoFacts {
@@ -101,6 +112,7 @@ impl Facts {
             clones: core.continuity().clones(),
             scheduled_backup: app.backups.status(core),
             backup_taken_ms: core.diagnosis().backup_taken_ms()?,
+            authority: AuthorityFacts::read(app),
             repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
             recorded: core.diagnosis().findings()?,
             rollouts: core.rollouts().newest(),
@@ -112,6 +124,18 @@ impl Facts {
             address_groups: app.address_groups().map_err(|error| error.problem().detail.clone()),
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,
         })
+    }
+}
+
+impl AuthorityFacts {
+    fn read(app: &App) -> Self {
+        let view = app.core.authority().view();
+        let end = app.identity.current().ca_not_after();
+        Self {
+            end_ms: end.map(|end| u64::try_from(end.unix_timestamp()).unwrap_or(0) * 1000),
+            lacking: view.rotation().map(|rotation| lacking_nodes(&view, rotation)),
+            rotated_ms: view.authority.as_ref().map_or(0, |authority| authority.finished_time_ms),
+        }
     }
 }
 

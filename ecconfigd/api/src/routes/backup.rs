@@ -145,9 +145,9 @@ async fn record(core: Core) {
 /// The response when a backup failed before its first byte.
 fn failure(error: io::Error) -> ApiError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<WriteError>()) {
-        Some(error @ (WriteError::NoCaKey | WriteError::MissingObjects(_))) => {
-            ApiError::new(Code::Unavailable, error.to_string()).hint("send the request to a voting server").not_done()
-        }
+        Some(
+            error @ (WriteError::NoCaKey | WriteError::Ca(_) | WriteError::CaChanged | WriteError::MissingObjects(_)),
+        ) => ApiError::new(Code::Unavailable, error.to_string()).hint("send the request to a voting server").not_done(),
         Some(error) => ApiError::internal(&Chain(error)),
         None => ApiError::internal(&error),
     }

@@ -88,6 +88,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(nodes::maintenance::routes())
         .merge(nodes::routes())
         .merge(trust::routes())
+        .merge(nodes::authority::routes())
         .merge(secrets::routes())
         .merge(own::routes())
         .merge(commands::routes())

@@ -122,6 +122,10 @@ impl Backups<'_> {
             return Ok(false);
         };
         let view = self.core.view();
+        // Whoever has the key of the old CA could forge such a certificate.
+        if view.is_ca_ending(&peer.issuer.0) || view.has_ca_ended(&peer.issuer.0) {
+            return Ok(false);
+        }
         let Some(restore) = view.restores.iter().find(|restore| since_backup(restore)) else { return Ok(false) };
         if !view.targets.contains_key(&subcluster) {
             return Ok(false);

@@ -256,7 +256,7 @@ impl Quorum<'_> {
     }
 
     /// Whether this node has no contact with the quorum at the moment.
-    pub(super) fn is_isolated(self) -> bool {
+    pub fn is_isolated(self) -> bool {
         let metrics = self.core.inner.proposer.raft.metrics().borrow_watched().clone();
         self.isolation(&metrics).is_some()
     }

@@ -441,6 +441,16 @@ impl Service for PeerService {
         (self.state.view().epoch() > 0 || self.is_superseded(raft_id, peer)) && !self.is_member(raft_id, &peer.node)
     }
 
+    fn believes(&self, peer: &Peer) -> bool {
+        self.state.view().believes_issuer(peer)
+    }
+
+    /// A server that has just renewed its certificate completes the calls that it has begun with the former key.
+    fn still_believes(&self, peer: &Peer) -> bool {
+        let view = self.state.view();
+        view.believes_issuer(peer) || (view.is_ca_ending(&peer.issuer.0) && view.key_record(peer).is_some())
+    }
+
     fn admit(&self, caller: &Caller, method: Option<Method>) -> Result<(), Refusal> {
         if let Some(decided) = self.admit_by_history(caller, method) {
             return decided;

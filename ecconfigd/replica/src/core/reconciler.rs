@@ -233,6 +233,7 @@ async fn reconcile_ca_key(
         is_voter: voter_by_record && voters.contains(&raft_id) && !client.has_left(),
         must_delete: (!voter_by_record && !view.members.is_empty()) || client.has_left(),
         voters: others.map(|(id, node)| peers::target(*id, node)).collect(),
+        authority: view.authority.as_deref(),
     };
     ca_key::reconcile(&holder, client).await
 }

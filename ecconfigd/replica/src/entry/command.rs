@@ -20,9 +20,9 @@ use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountRecord, ActorRecord, AlertChanges, AuditEvent, CertificateRecord, CommandRecord, DiagnosisChange,
-    GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, RevertsRecord,
-    RolloutRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord, WitnessRecord,
+    AccountRecord, ActorRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord, CommandRecord,
+    DiagnosisChange, GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord,
+    RevertsRecord, RolloutRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord, WitnessRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -289,6 +289,8 @@ pub enum Op {
         /// What the audit log says about it. A renewal has no entry there.
         event: Option<String>,
     },
+    /// Takes a step of a rotation of the CA, or changes the keys of a node on record.
+    Authority(AuthorityChange),
 }
 
 impl Op {
@@ -298,6 +300,7 @@ impl Op {
             // Its entry is what older servers refuse, with a message that names the version.
             Op::RaiseVersion { version, .. } => *version,
             Op::Trust(_) => Feature::Trust.version(),
+            Op::Authority(_) => Feature::Authority.version(),
             Op::Secret(_) => Feature::Secrets.version(),
             Op::SetMaintenance { .. } => Feature::Maintenance.version(),
             Op::Alerts(_) => Feature::Alerts.version(),

@@ -6,6 +6,7 @@
 
 mod accounts;
 mod alert;
+mod authority;
 mod backup;
 mod command;
 mod delegation;
@@ -23,6 +24,9 @@ mod trust;
 
 pub use accounts::{AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits};
 pub use alert::{AlertChanges, AlertRecord};
+pub use authority::{
+    AuthorityChange, AuthorityRecord, CaRecord, KeyRecord, KeyState, NodeKey, RefusedRecord, RotationRecord, Sha256,
+};
 pub use backup::{BackupRecord, RestoreRecord};
 pub use command::{
     Applied, ChangeSet, Command, CommandError, IdempotencyKey, NewRevision, Op, Outcome, PackSource, Proposal,

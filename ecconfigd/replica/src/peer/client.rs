@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cluster_api::error::Chain;
 use cluster_api::sync::locked;
 use cluster_daemon::client::node_connection::{self, ConnectError};
-use cluster_daemon::identity::ReloadingIdentity;
+use cluster_daemon::identity::{Identity, ReloadingIdentity};
 use tokio::io::BufStream;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
@@ -49,6 +49,8 @@ struct Inner {
     /// One per member and lane; bounded because [`Client::retain`] drops those of former members and
     /// addresses.
     links: Mutex<HashMap<(Target, Lane), Arc<Link>>>,
+    /// The certificate and the CAs with which the links were made.
+    linked_as: Mutex<Arc<Identity>>,
     /// This node was removed from the group.
     has_left: AtomicBool,
 }
@@ -105,13 +107,19 @@ impl Client {
     }
 
     fn with_dialer(dialer: Dialer) -> Self {
+        let linked_as = Mutex::new(dialer.identity.current());
         let dialer = Arc::new(dialer);
-        Self { inner: Arc::new(Inner { dialer, links: Mutex::default(), has_left: AtomicBool::new(false) }) }
+        Self { inner: Arc::new(Inner { dialer, links: Mutex::default(), linked_as, has_left: AtomicBool::new(false) }) }
     }
 
     fn link(&self, target: &Target, lane: Lane) -> Arc<Link> {
         let target = self.resolve(target);
         let mut links = locked(&self.inner.links);
+        // Neither end may keep a certificate of a CA that ends. Calls in flight keep their link until they return.
+        let identity = self.inner.dialer.identity.current();
+        if !Arc::ptr_eq(&std::mem::replace(&mut *locked(&self.inner.linked_as), identity.clone()), &identity) {
+            links.clear();
+        }
         let make = || Arc::new(Link::new(self.inner.dialer.clone(), target.clone(), lane));
         links.entry((target.clone(), lane)).or_insert_with(make).clone()
     }

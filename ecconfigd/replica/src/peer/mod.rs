@@ -33,7 +33,7 @@ pub(crate) mod tests;
 
 use std::fmt;
 
-use cluster_daemon::identity::{IdentityError, ReloadingIdentity};
+use cluster_daemon::identity::{Admission, IdentityError, ReloadingIdentity, tls};
 
 pub use bulk::BulkStream;
 pub use client::{Client, Target};
@@ -227,7 +227,7 @@ impl PeerError {
 
 /// TLS for clients and for other members; ALPN tells them apart.
 pub fn server_tls(identity: &std::sync::Arc<ReloadingIdentity>) -> Result<rustls::ServerConfig, IdentityError> {
-    let mut config = cluster_daemon::identity::tls::server_config(identity.clone(), identity.current().ca_pem())?;
+    let mut config = tls::node_server_config(identity.clone(), Admission::AlsoRemoved)?;
     config.alpn_protocols.push(ALPN.to_vec());
     Ok(config)
 }

@@ -49,6 +49,8 @@ enum HelloError {
     Malformed(#[from] serde_json::Error),
     #[error("a peer has to present its certificate")]
     NoCertificate,
+    #[error("the CA of its certificate has ended, or is being replaced and the key is not on record")]
+    NotBelieved,
     #[error("this is member {own}, not {intended}")]
     OtherMember { own: u64, intended: u64 },
     #[error("{}", .0.message)]
@@ -63,6 +65,16 @@ pub trait Service: Send + Sync + 'static {
     /// Whether the caller is a server of the lost cluster from whose backup this one was restored.
     fn is_former(&self, _raft_id: u64, _peer: &Peer) -> bool {
         false
+    }
+
+    /// Whether a certificate that TLS has verified may open a connection.
+    fn believes(&self, _peer: &Peer) -> bool {
+        true
+    }
+
+    /// Whether the connection of a certificate may stay open. Asked for every request.
+    fn still_believes(&self, _peer: &Peer) -> bool {
+        true
     }
 
     /// Authorizes a caller: for the hello (without a method) and again for every request.
@@ -174,6 +186,9 @@ impl Server {
         }
         let hello: Hello = serde_json::from_slice(message)?;
         let peer = peer.ok_or(HelloError::NoCertificate)?;
+        if !self.service.believes(&peer) {
+            return Err(HelloError::NotBelieved);
+        }
         let own = self.service.raft_id();
         // A server shows its operator why its calls are refused, but not why its hello was.
         let is_former = hello.to != own && self.service.is_former(hello.from, &peer);
@@ -220,6 +235,9 @@ impl Server {
                 }
                 other => return Err(std::io::Error::other(format!("an unexpected frame: {other:?}"))),
             };
+            if !self.service.still_believes(&caller.peer) {
+                return Err(std::io::Error::other(HelloError::NotBelieved));
+            }
             let Ok(permit) = permits.clone().acquire_owned().await else { return Ok(()) };
             if let Err(refusal) = self.service.admit(&caller, Some(method)) {
                 drop(out.send(Frame::Refusal { id, refusal }).await);
@@ -248,6 +266,9 @@ impl Server {
     async fn serve_bulk(self, mut io: BufStream<TlsStream<TcpStream>>, caller: Arc<Caller>) -> std::io::Result<()> {
         let first = tokio::time::timeout(HELLO_TIMEOUT, frame::read(&mut io)).await.map_err(std::io::Error::from)??;
         let Some(Frame::Request { method, body, .. }) = first else { return Ok(()) };
+        if !self.service.still_believes(&caller.peer) {
+            return Err(std::io::Error::other(HelloError::NotBelieved));
+        }
         let mut stream = BulkStream::new(io, caller.peer.node.clone(), caller.raft_id, self.service.timing().clone());
         let permit = self.bulk_permits.clone().try_acquire_owned();
         let served = match (self.service.admit(&caller, Some(method)), &permit) {

@@ -12,11 +12,13 @@
 mod accounts;
 mod alerts;
 mod audit;
+mod authority;
 mod backup;
 mod continuity;
 mod delegation;
 mod diagnosis;
 mod maintenance;
+mod node_keys;
 mod nodes;
 mod rollouts;
 mod secrets;
@@ -307,6 +309,7 @@ impl Applying<'_, '_> {
             Op::RegisterNode { record, token } => self.register_node(record, token.as_deref()),
             Op::AddCertificate { node, certificate } => self.add_certificate(node, certificate),
             Op::Trust(change) => self.change_trust(change),
+            Op::Authority(change) => self.change_authority(change),
             Op::Secret(change) => self.change_secrets(change),
             Op::PutReport(report) => self.put_report(report),
             Op::Tick => self.tick(),

@@ -23,6 +23,7 @@
 //! approved/<node>                  the time of the enrolment for which an administrator has allowed secrets
 //! secret/<repo>/<name>/<version>   who has stored a version of a secret, and when it expires
 //! sealed/<repo>/<name>/<version>   its encrypted value
+//! nodekeys/<node>                  its latest public keys, and which of them it has used
 //! servernames/<node>               the names in a server's certificate
 //! address/<node>                   its latest addresses in cluster.toml, and whether each was set with `control`
 //! audit/<u64>  auditpart/<u64>     an entry as text; the last entry of the file that begins with this one
@@ -73,6 +74,11 @@ pub(super) const REVERTS: &[u8] = b"m/reverts";
 /// The lock for the maintenance of machines.
 pub(super) const MAINTENANCE: &[u8] = b"m/maintenance";
 
+/// The CA and its rotation, from the first rotation on.
+pub(super) const AUTHORITY: &[u8] = b"m/authority";
+/// The certificates and keys of machines that were removed or replaced.
+pub(super) const REFUSED: &[u8] = b"m/refused";
+
 /// The newest entry of the audit log, and the oldest one that is in the table.
 pub(super) const AUDIT: &[u8] = b"m/audit";
 
@@ -101,6 +107,7 @@ pub(super) const USERS: &[u8] = b"user/";
 pub(super) const TOKENS: &[u8] = b"token/";
 pub(super) const NODE_TOKENS: &[u8] = b"ntoken/";
 pub(super) const NODES: &[u8] = b"node/";
+pub(super) const NODE_KEYS: &[u8] = b"nodekeys/";
 pub(super) const UPLOADS: &[u8] = b"upload/";
 pub(super) const DESIRED_MEMBERS: &[u8] = b"member/";
 pub(super) const REPORTS: &[u8] = b"report/";
@@ -229,6 +236,17 @@ pub(super) fn secret(kind: &[u8], id: &SecretId) -> Vec<u8> {
 /// The prefix of [`secret`].
 pub(super) fn secrets(kind: &[u8], repo: &RepoName) -> Vec<u8> {
     join(&[kind, repo.as_str().as_bytes(), b"/"])
+}
+
+/// The version that a key under [`SEALED`] belongs to.
+pub(super) fn sealed_id(key: &[u8]) -> Option<SecretId> {
+    let (repo, rest) = std::str::from_utf8(key.strip_prefix(SEALED)?).ok()?.split_once('/')?;
+    let (name, version) = rest.rsplit_once('/')?;
+    Some(SecretId { repo: repo.parse().ok()?, name: name.to_owned(), version: version.to_owned() })
+}
+
+pub(super) fn node_keys(node: &NodeName) -> Vec<u8> {
+    join(&[NODE_KEYS, node.as_str().as_bytes()])
 }
 
 pub(super) fn server_names(node: &NodeName) -> Vec<u8> {

@@ -13,7 +13,8 @@ use super::records::{damaged, decode, encode, scan_table};
 use super::view::{RepoView, View};
 use super::{database_file, keys};
 use crate::entry::{
-    MemberRecord, NodeRecord, RepoName, RepoRecord, ReportRecord, RolloutRecord, TargetRecord, WitnessRecord,
+    KeyRecord, MemberRecord, NodeName, NodeRecord, RepoName, RepoRecord, ReportRecord, RolloutRecord, TargetRecord,
+    WitnessRecord,
 };
 use crate::environment::Environment;
 #[cfg(test)]
@@ -117,6 +118,13 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
     if let Some(value) = get(keys::RESTORES)? {
         view.restores = Arc::new(decode(keys::RESTORES, &value)?);
     }
+    if let Some(value) = get(keys::AUTHORITY)? {
+        view.authority = Some(Arc::new(decode(keys::AUTHORITY, &value)?));
+    }
+    if let Some(value) = get(keys::REFUSED)? {
+        view.refused = Arc::new(decode(keys::REFUSED, &value)?);
+    }
+    view.keys = Arc::new(scan_table(&table, keys::NODE_KEYS, node_keys)?.into_iter().collect());
     view.repos = Arc::new(load_repos(&table, data)?);
     let nodes: Vec<NodeRecord> = scan_table(&table, keys::NODES, decode)?;
     view.nodes = Arc::new(nodes.into_iter().map(|node| (node.name.clone(), Arc::new(node))).collect());
@@ -146,6 +154,12 @@ pub(super) fn load_view(db: &Database, data: &Path, environment: &Arc<dyn Enviro
 pub(super) fn repo_name(key: &[u8], prefix: &[u8]) -> Result<RepoName, StateError> {
     let name = std::str::from_utf8(&key[prefix.len()..]).map_err(|e| damaged(key, e))?;
     name.parse().map_err(|e| damaged(key, e))
+}
+
+fn node_keys(key: &[u8], value: &[u8]) -> Result<(NodeName, Arc<[KeyRecord]>), StateError> {
+    let name = std::str::from_utf8(&key[keys::NODE_KEYS.len()..]).map_err(|e| damaged(key, e))?;
+    let records: Vec<KeyRecord> = decode(key, value)?;
+    Ok((name.parse().map_err(|e| damaged(key, e))?, records.into()))
 }
 
 fn load_repos(

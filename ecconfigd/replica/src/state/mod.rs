@@ -27,6 +27,7 @@ mod restored;
 mod rights;
 mod shadow;
 mod snapshot;
+mod standing;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -42,7 +43,8 @@ pub(crate) use database_file::{open_checked, open_with};
 pub use db::{State, StateError};
 pub(crate) use hashes::Hash;
 pub use machine::{Raft, StateMachine};
-pub use restored::{FirstServer, NewGroup, OldState};
+pub use restored::{FirstServer, NewCa, NewGroup, OldState};
 pub use rights::{Action, Grant, Rights, refusal};
 pub use snapshot::{NeededObjects, RecordsError};
+pub use standing::node_key;
 pub use view::{RepoView, View};

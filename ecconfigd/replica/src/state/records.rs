@@ -175,6 +175,15 @@ impl State {
         self.get(&keys::secret(keys::SEALED, id))
     }
 
+    /// The encrypted values of all secrets.
+    pub(crate) fn all_sealed(&self) -> Result<Vec<(SecretId, Vec<u8>)>, StateError> {
+        let table = self.db.load().begin_read()?.open_table(TABLE)?;
+        scan_table(&table, keys::SEALED, |key, value| {
+            let id = keys::sealed_id(key).ok_or_else(|| damaged(key, "it names no version of a secret"))?;
+            Ok((id, decode(key, value)?))
+        })
+    }
+
     pub(crate) fn server_names(&self, node: &NodeName) -> Result<Vec<String>, StateError> {
         Ok(self.get(&keys::server_names(node))?.unwrap_or_default())
     }

@@ -11,6 +11,7 @@
 //! * One-time tokens are removed: some may have been used since the backup.
 //! * The cluster clock advances by the time since the backup, so that tokens expire when they should.
 //! * Rollouts and confirmations are paused, and a maintenance is forgotten.
+//! * With a [`NewCa`], all tokens and all keys of nodes end, and the secrets are encrypted again.
 //! * The audit log continues with an entry about the restore.
 
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ use cluster_api::{AuditEntry, AuditResult, epoch};
 
 use super::apply::AuditState;
 use super::db::StateError;
-use super::records::{decode, encode};
+use super::records::{damaged, decode, encode};
 use super::snapshot::{Checksummed, RecordsError, read_records, write_end, write_head, write_record};
 use super::{keys, load};
 use crate::entry::{
@@ -30,6 +31,7 @@ use crate::entry::{
     RevertsRecord, RevisionRecord, RolloutRecord, TargetRecord, rfc3339,
 };
 use crate::raft::{LogId, RaftNode, SnapshotMeta, StoredMembership, log_id};
+use crate::secret_key::Key;
 
 /// Larger than the number of commits that are lost with a cluster, and easy to tell from usual revisions.
 const GAP: u64 = 1_000_000;
@@ -49,6 +51,31 @@ pub struct OldState {
     pub subclusters: Vec<RepoName>,
     /// The rollouts and confirmations that the restore pauses, for people.
     pub pending: Vec<String>,
+    /// Set this to restore the cluster under another CA.
+    pub new_ca: Option<NewCa>,
+}
+
+/// The keys of the secrets: those of the backup, of which a rotation has two, and that of the restored cluster.
+pub struct NewCa {
+    pub former: Vec<Key>,
+    pub key: Key,
+}
+
+impl NewCa {
+    /// What the new CA makes of a record; `None` if it does not concern it.
+    fn changed(&self, key: &[u8], value: &[u8]) -> Result<Option<Change>, StateError> {
+        let dropped =
+            [keys::AUTHORITY, keys::REFUSED, keys::NODE_KEYS, keys::TOKENS, keys::TOKEN_LIMITS, keys::TOKEN_PARENTS];
+        if dropped.iter().any(|prefix| key.starts_with(prefix)) {
+            return Ok(Some(Change::Drop));
+        }
+        let Some(id) = keys::sealed_id(key) else { return Ok(None) };
+        let sealed: Vec<u8> = decode(key, value)?;
+        // A value that could not be decrypted before stays as it is.
+        let Some(secret) = self.former.iter().find_map(|former| former.open(&id, &sealed)) else { return Ok(None) };
+        let sealed = self.key.seal(&id, &secret).map_err(|error| damaged(key, error))?;
+        Ok(Some(Change::To(encode(&sealed))))
+    }
 }
 
 /// The server that the restored cluster begins with.
@@ -80,6 +107,7 @@ impl OldState {
             nodes: BTreeMap::new(),
             subclusters: Vec::new(),
             pending: Vec::new(),
+            new_ca: None,
         };
         let meta = read_records(file, |key, value| old.take(key, value))?;
         if let Some(last) = meta.last_log_id {
@@ -168,7 +196,11 @@ impl OldState {
         write(&keys::node(&server.name), &encode(&self.node(server, raft_id, now_ms)))?;
         if self.version >= Feature::Accounts.version() {
             let mut audit = self.audit.clone();
-            let line = audit.newest.append(&entry(server, backup_time_ms, now_ms));
+            let mut entry = entry(server, backup_time_ms, now_ms);
+            if self.new_ca.is_some() {
+                entry.detail += ", with a new CA";
+            }
+            let line = audit.newest.append(&entry);
             write(&keys::audit(audit.newest.number), line.as_bytes())?;
             write(keys::AUDIT, &encode(&audit))?;
         }
@@ -191,6 +223,11 @@ impl OldState {
             [keys::DESIRED_MEMBERS, keys::NODE_TOKENS, keys::UPLOADS, keys::BACKUP, keys::REBUILDS, keys::MAINTENANCE];
         if written_anew.contains(&key) || dropped.iter().any(|prefix| key.starts_with(prefix)) {
             return Ok(Change::Drop);
+        }
+        if let Some(new_ca) = &self.new_ca
+            && let Some(change) = new_ca.changed(key, value)?
+        {
+            return Ok(change);
         }
         if key.starts_with(keys::NODES) {
             let node: NodeRecord = decode(key, value)?;

@@ -15,8 +15,8 @@ use repos::{RefMap, Store};
 
 use crate::applied::AGENT;
 use crate::entry::{
-    BackupRecord, Head, MemberRecord, NodeName, NodeRecord, RebuildRecord, RepoName, RepoRecord, ReportRecord,
-    RestoreRecord, RevertsRecord, RolloutRecord, WitnessRecord,
+    AuthorityRecord, BackupRecord, Head, KeyRecord, MemberRecord, NodeName, NodeRecord, RebuildRecord, RefusedRecord,
+    RepoName, RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord, WitnessRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -65,6 +65,12 @@ pub struct View {
     pub version: u32,
     /// The node that the leadership is pinned to.
     pub pin: Option<NodeName>,
+    /// The CA and its rotation; `None` before the first rotation.
+    pub authority: Option<Arc<AuthorityRecord>>,
+    /// The latest keys of each node, oldest first.
+    pub keys: Arc<BTreeMap<NodeName, Arc<[KeyRecord]>>>,
+    /// Of machines that were removed or replaced, oldest first.
+    pub refused: Arc<Vec<RefusedRecord>>,
     /// The scheduled backups.
     pub backup: Arc<BackupRecord>,
     /// The servers that make them.
@@ -126,6 +132,9 @@ impl View {
             accounts: 0,
             version: cluster_api::version::FIRST,
             pin: None,
+            authority: None,
+            keys: Arc::default(),
+            refused: Arc::default(),
             backup: Arc::default(),
             backup_servers: Arc::default(),
             restores: Arc::default(),

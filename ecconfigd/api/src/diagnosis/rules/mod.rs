@@ -1,6 +1,7 @@
 //! Turns facts into verdicts. No rule reads a clock, a disk or the network.
 
 mod addresses;
+mod authority;
 mod changes;
 mod continuity;
 mod daemons;
@@ -26,6 +27,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     servers::judge(facts, &mut verdicts);
     let of_servers = verdicts.passed.len();
     continuity::judge(facts, &mut verdicts);
+    authority::judge(facts, &mut verdicts);
     secrets::judge(facts, &mut verdicts);
     changes::judge(facts, &mut verdicts);
     files::judge(facts, &mut verdicts);

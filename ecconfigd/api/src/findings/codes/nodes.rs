@@ -28,7 +28,8 @@ kinds! {
         "Start eccfg-agent or ecconfigd on {NODE}. They renew it when they reach a server.");
     CERTIFICATE_EXPIRED = bad("certificate-expired", topic::CERTIFICATE,
         "A certificate has expired",
-        "A voter renews its own. On another node, run `eccfg node enroll --replace` with a token for its name.");
+        "Start eccfg-agent or ecconfigd on {NODE}, which renew it for up to a year. After that, run `eccfg node \
+         enroll --replace` there with a token for its name.");
     UPDATE_FAILED = bad("update-failed", topic::TARGET,
         "A node could not apply a revision",
         "Commit a correction, or run `eccfg revert --commit {REV} --repo {REPO}`. If the cause is on the node, remove \

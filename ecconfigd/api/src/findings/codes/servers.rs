@@ -81,6 +81,23 @@ kinds! {
         "A scheduled backup has failed or is overdue",
         "Remove the cause, or correct `[backup]` in `ecconfigd.toml` and reload. A failed backup is repeated after \
          ten minutes.");
+    BACKUP_HAS_OLD_CA = warn("backup-has-old-ca", topic::BACKUP,
+        "The newest backup would restore a CA that was replaced",
+        "Take a new backup with `eccfg backup`.")
+        .sent_after(3600);
+    CA_EXPIRING = warn("ca-expiring", topic::CERTIFICATE,
+        "The cluster's CA expires within a year",
+        "Replace it with `eccfg cluster rotate-ca`.");
+    CA_ROTATION_UNFINISHED = warn("ca-rotation-unfinished", topic::CERTIFICATE,
+        "A rotation of the CA has begun, and the old CA is still trusted",
+        "Start the machines that lack the new CA, and then run `eccfg cluster rotate-ca --finish`.")
+        .sent_after(24 * 3600);
+    CA_KEY_DAMAGED = bad("ca-key-damaged", topic::CERTIFICATE,
+        "A voter's copy of the CA's key is damaged or missing",
+        "Move `ca-key.pem` out of the data directory of {NODE}, which then fetches the key from another voter. \
+         Without another voter, restore a backup.")
+        .reported_by(Reporter::Server)
+        .shown_after(5);
     AUDIT_INCOMPLETE = bad("audit-incomplete", topic::AUDIT,
         "The audit log has gaps",
         "Start the servers that are down, which may have the entries. `eccfg audit verify` names the gaps.");

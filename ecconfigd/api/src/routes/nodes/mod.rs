@@ -1,5 +1,6 @@
 //! The cluster and its nodes: membership, roles, reports.
 
+pub(super) mod authority;
 pub(super) mod commands;
 pub(super) mod effective;
 pub(super) mod maintenance;

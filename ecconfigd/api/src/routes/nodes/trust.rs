@@ -18,15 +18,17 @@ use cluster_api::{
     EnrollRequest, EnrollResponse, JoinRequest, JoinResponse, NodeRole, NodeTokenRequest, NodeTokenResponse, Problem,
     ReissueRequest, RenewRequest, RenewResponse,
 };
+use cluster_daemon::enroll::reissue::Claim;
 use cluster_daemon::identity::{self, JoinToken, TokenScope};
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::entry::{NodeName, NodeTokenRecord, RepoName, rfc3339};
+use ecconfigd_replica::entry::{AuditEvent, NodeName, NodeTokenRecord, RepoName, rfc3339};
 use ecconfigd_replica::environment::now_ms;
+use ecconfigd_replica::state::node_key;
 use http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::accounts::{Action, Caller, Principal, authorize};
+use crate::accounts::{Action, Authentication, Caller, Principal, authorize};
 use crate::app::App;
 use crate::app::certify::{CertificateRequest, Issued};
 use crate::extract;
@@ -105,7 +107,7 @@ fn new_token(
     scope: TokenScope<'_>,
     ttl: Duration,
 ) -> (JoinToken, NodeTokenRecord) {
-    let token = JoinToken::generate(app.identity.current().ca_fingerprint());
+    let token = JoinToken::generate(app.identity.current().default_ca_fingerprint());
     let record = NodeTokenRecord {
         id: token.id(),
         secret_sha256: token.secret().sha256_in(scope),
@@ -159,7 +161,10 @@ async fn enroll(
 ) -> Result<Response, ApiError> {
     // A script that enrols a machine does not say what runs there.
     if program(&headers).starts_with("eccluster/") {
-        check_known_version(&app, program(&headers), ENROLLING_VERSION)?;
+        // A former release would refuse the answer with two CAs, after the token is used up.
+        let is_rotating = app.core.authority().view().rotation().is_some();
+        let enough = if is_rotating { version::Feature::Authority.version() } else { ENROLLING_VERSION };
+        check_known_version(&app, program(&headers), enough)?;
     }
     let node = request.node.clone();
     let from = extract::connection(&extensions)?.remote.ip();
@@ -261,8 +266,8 @@ fn renewing_node(caller: &Caller) -> Result<(&NodeName, NodeRole), ApiError> {
     }
 }
 
-/// Issues a new certificate to a node whose present one is not valid yet, because a clock was ahead when it was
-/// issued. The request proves that the node has that certificate's key.
+/// Issues a new certificate to a node whose present one has expired, or is not valid yet because a clock was ahead when
+/// it was issued. The request proves that the node has that certificate's key.
 #[utoipa::path(post, path = "/api/v1/reissue", tag = "trust", operation_id = "reissue", security(()),
     request_body = ReissueRequest, responses(
     (status = 200, description = "The certificate", body = RenewResponse),
@@ -276,6 +281,9 @@ async fn reissue(
     let from = extract::connection(&extensions)?.remote.ip();
     let claim = identity::reissue::verify(&request, app.identity.current().ca_pem());
     let claim = claim.map_err(|error| ApiError::new(Code::Forbidden, Chain(&error).to_string()))?;
+    if claim.peer.has_expired() {
+        return app.renew_expired(claim, request.csr_pem, from).await;
+    }
     let caller = app.accounts.node(&claim.peer, from).await?;
     if !claim.peer.is_of_the_future() {
         let message = format!("the certificate of {} is valid here since {}", caller.name(), claim.peer.not_before);
@@ -285,6 +293,24 @@ async fn reissue(
 }
 
 impl App {
+    async fn renew_expired(&self, claim: Claim, csr_pem: String, from: IpAddr) -> Result<Response, ApiError> {
+        let caller = self.accounts.expired_node(&claim.peer, from).await?;
+        let end_ms = u64::try_from(claim.peer.not_after.unix_timestamp()).unwrap_or(0) * 1000;
+        let detail = format!("it expired at {}", rfc3339(end_ms));
+        if Duration::from_millis(now_ms().saturating_sub(end_ms)) > self.limits.current().certificate_grace {
+            let message =
+                format!("the certificate of {} is older than certificate_grace allows: {detail}", caller.name());
+            let hint = "check the clock of this server, raise that limit, or enrol the node again";
+            return Err(ApiError::new(Code::Forbidden, message).hint(hint));
+        }
+        let actor = caller.actor();
+        self.core
+            .audit()
+            .record(vec![AuditEvent { detail, ..actor.event("node.renew-expired", caller.name()) }])
+            .await?;
+        self.renew(&actor, &caller, csr_pem, claim.names).await
+    }
+
     async fn renew(
         &self,
         actor: &Actor,
@@ -294,7 +320,12 @@ impl App {
     ) -> Result<Response, ApiError> {
         let (node, role) = renewing_node(caller)?;
         let as_client = role == NodeRole::Client;
-        match self.certify(actor, CertificateRequest::Renew { node: node.clone(), csr_pem, names, as_client }).await? {
+        let former = match &caller.authentication {
+            Authentication::Certificate { peer } => Some(node_key(peer)),
+            _ => None,
+        };
+        let request = CertificateRequest::Renew { node: node.clone(), csr_pem, names, as_client, former };
+        match self.certify(actor, request).await? {
             Issued::Renew(body) => Ok((no_store(), JsonBody(body)).into_response()),
             _ => Err(unexpected_certificate()),
         }
@@ -311,7 +342,7 @@ fn unexpected_certificate() -> ApiError {
     ApiError::internal(&"another certificate than the one asked for was issued")
 }
 
-/// Returns the CA's certificate. Needs no credentials; a client that has no other proof of it must compare
+/// Returns the CA's certificate, and during a rotation those of both CAs. Needs no credentials; a client that has no other proof of it must compare
 /// its fingerprint.
 #[utoipa::path(get, path = "/api/v1/ca", tag = "trust", operation_id = "getCa", security(()), responses(
     (status = 200, description = "The certificate as PEM", content_type = "application/x-pem-file", body = String),

@@ -7,7 +7,6 @@
 //!
 //! Non-goals: commits. A stored version has no effect until a commit names it (`commit/secrets.rs`).
 
-mod key;
 mod listing;
 mod lost;
 mod planned;
@@ -19,14 +18,17 @@ use cluster_documents::NodeConf;
 use cluster_documents::secrets::VERSION_DIGITS;
 use x509_parser::pem::Pem;
 
-use self::key::Key;
 pub(super) use self::planned::PlannedSecrets;
 use super::Core;
 use crate::actor::Actor;
-use crate::entry::{AuditEvent, NodeKind, NodeName, NodeRecord, Op, RepoName, SecretChange, SecretId, SecretRecord};
+use crate::entry::{
+    AuditEvent, AuthorityChange, NodeKind, NodeName, NodeRecord, Op, RepoName, SecretChange, SecretId, SecretRecord,
+    Sha256,
+};
 use crate::environment::now_ms;
 use crate::error::{Error, Result};
 use crate::rollout;
+use crate::secret_key::Key;
 
 /// The largest value whatever the settings say: it has to fit into one log entry.
 const MAX_VALUE_BYTES: u64 = 1 << 20;
@@ -53,17 +55,52 @@ impl Secrets<'_> {
         }
         let random = self.core.replicated().state().environment().random().map_err(Error::internal)?;
         let id = SecretId { repo, name, version: hex::encode(&random[..VERSION_DIGITS / 2]) };
-        let author = actor.record().user;
-        let (record, sealed) = self
+        let expires_ms = expiry_ms(&value.0);
+        let record = SecretRecord { id, index: 0, time_ms: now_ms(), author: actor.record().user, expires_ms };
+        loop {
+            let ca = self.issuing_ca();
+            match self.seal_and_store(actor, &record, value.clone()).await {
+                // A rotation has changed the key meanwhile.
+                Err(Error::NotPossible(_)) if self.issuing_ca() != ca => {}
+                stored => return stored.map(|()| record),
+            }
+        }
+    }
+
+    /// `None` before the first rotation.
+    fn issuing_ca(self) -> Option<Sha256> {
+        self.core.view().authority.as_ref().map(|authority| authority.issuing().subject)
+    }
+
+    async fn seal_and_store(self, actor: &Actor, record: &SecretRecord, value: SecretBytes) -> Result<()> {
+        let id = record.id.clone();
+        let (ca, sealed) = self
             .off_thread(move |core| {
-                let expires_ms = expiry_ms(&value.0);
-                let sealed = Key::load(core.data_dir())?.seal(&id, value)?;
-                Ok((SecretRecord { id, index: 0, time_ms: now_ms(), author, expires_ms }, sealed))
+                let keys = core.authority().required_keys()?;
+                Ok((keys.issuing().subject().0, Key::of(keys.issuing())?.seal(&id, &value)?))
             })
             .await?;
-        let change = SecretChange::Store { record: record.clone(), sealed };
-        self.change(actor, change, "repository", record.id.repo.as_str()).await?;
-        Ok(record)
+        let repo = record.id.repo.as_str();
+        let record = record.clone();
+        if self.issuing_ca().is_none() {
+            return self.change(actor, SecretChange::Store { record, sealed }, "repository", repo).await;
+        }
+        let store = Op::Authority(AuthorityChange::StoreSecret { ca, record, sealed });
+        self.core.replicated().propose_simple(actor, store, "repository", repo).await
+    }
+
+    /// Decrypts a version. Blocks.
+    fn open(self, id: &SecretId) -> Result<SecretBytes> {
+        let missing = || Error::NotPossible(format!("the servers have no value for {id}; set the secret again"));
+        let sealed = self.core.replicated().state().sealed(id)?.ok_or_else(missing)?;
+        // After the value, which a rotation may have encrypted again a moment ago.
+        let keys = self.core.authority().required_keys()?;
+        for ca in keys.next.iter().chain([&keys.current]) {
+            if let Some(value) = Key::of(ca)?.open(id, &sealed) {
+                return Ok(value);
+            }
+        }
+        Err(Error::Internal(format!("the secret {id} cannot be decrypted")))
     }
 
     /// Removes the value of a version that nothing uses.
@@ -114,11 +151,10 @@ impl Secrets<'_> {
         let detail = format!("for {}", request.service);
         let (id, value) = self
             .off_thread(move |core| {
-                let key = Key::load(core.data_dir())?;
+                // First, so that a learner answers every request alike.
+                core.authority().required_keys()?;
                 let id = core.secrets().permit(&node, is_client, &request)?;
-                let missing =
-                    || Error::NotPossible(format!("the servers have no value for {id}; set the secret again"));
-                let value = key.open(&id, core.replicated().state().sealed(&id)?.ok_or_else(missing)?)?;
+                let value = core.secrets().open(&id)?;
                 Ok((id, value))
             })
             .await?;

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Applying;
 use crate::entry::{
-    ActorRecord, AuditOutcome, Author, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, SecretChange,
-    TrustChange, rfc3339,
+    ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role,
+    SecretChange, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -218,6 +218,13 @@ fn describe(op: &Op) -> Option<Description> {
         }
         Op::DeleteToken { id } => description("token.revoke", id),
         Op::Trust(TrustChange::EndJoinTokens { user }) => description("token.revoke-all", user),
+        Op::Authority(AuthorityChange::Begin { .. }) => description("ca.rotate", &""),
+        Op::Authority(AuthorityChange::Finish { cut_off, .. }) => {
+            let nodes = cut_off.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let detail = if nodes.is_empty() { nodes } else { truncated(format!("cut off: {nodes}")) };
+            Some(Description { action: "ca.finish", on: String::new(), detail })
+        }
+        Op::Authority(AuthorityChange::StoreSecret { record, .. }) => description("secret.set", &record.id),
         Op::Secret(SecretChange::Store { record, .. }) => description("secret.set", &record.id),
         Op::Secret(SecretChange::Destroy { id, .. }) => description("secret.destroy", id),
         Op::Secret(SecretChange::Approve { node, .. }) => description("node.approve", node),

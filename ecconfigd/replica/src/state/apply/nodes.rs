@@ -194,8 +194,12 @@ impl Applying<'_, '_> {
             }
         };
         let mut record = NodeRecord { raft_id: Some(member.raft_id), ..record.clone() };
-        if let Some(before) = before.filter(|_| !replaces) {
-            record.certificates = before.certificates.iter().cloned().chain(record.certificates).collect();
+        match before {
+            Some(before) if replaces => self.refuse_machine(&before)?,
+            Some(before) => {
+                record.certificates = before.certificates.iter().cloned().chain(record.certificates).collect();
+            }
+            None => {}
         }
         self.put_member(member)?;
         self.put_node(record)
@@ -211,9 +215,7 @@ impl Applying<'_, '_> {
     }
 
     pub(super) fn remove_node(&mut self, node: &NodeName) -> Result<Outcome, StateError> {
-        if !self.view.nodes.contains_key(node) {
-            return Ok(Outcome::NotFound);
-        }
+        let Some(removed) = self.view.nodes.get(node).cloned() else { return Ok(Outcome::NotFound) };
         let others = self.view.members.values().any(|member| member.voter && member.node != *node);
         if self.view.members.contains_key(node) && !others {
             return Ok(Outcome::Refused(format!("{node} is the last voter: without it there is no cluster")));
@@ -226,6 +228,7 @@ impl Applying<'_, '_> {
         }
         self.table.remove(&keys::node(node))?;
         self.forget_enrolment(node)?;
+        self.refuse_machine(&removed)?;
         if self.view.version >= Feature::Epochs.version() && !self.view.restores.is_empty() {
             // Its certificate may be newer than the backup, and must not admit it again.
             self.table.put_record(&keys::removed_node(node), &())?;

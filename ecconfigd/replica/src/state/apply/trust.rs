@@ -63,8 +63,8 @@ impl Applying<'_, '_> {
     }
 
     fn enrol(&mut self, record: &NodeRecord, enrolment: &EnrolmentRecord) -> Result<Outcome, StateError> {
-        let before = self.view.nodes.get(&record.name);
-        if before.is_some_and(|before| !enrolment.bound || before.kind == NodeKind::Server) {
+        let before = self.view.nodes.get(&record.name).cloned();
+        if before.as_ref().is_some_and(|before| !enrolment.bound || before.kind == NodeKind::Server) {
             return Ok(Outcome::Exists);
         }
         let registered = self.register_node(record, Some(&enrolment.token))?;
@@ -72,6 +72,9 @@ impl Applying<'_, '_> {
             return Ok(registered);
         }
         self.table.put_record(&keys::enrolment(&record.name), enrolment)?;
+        if let Some(before) = before {
+            self.refuse_machine(&before)?;
+        }
         // Without the earlier certificates, which registering has kept.
         self.put_node(record.clone())
     }

@@ -64,6 +64,8 @@ pub enum Action<'a> {
     Renew,
     /// Take a backup, which has the CA's key and the hashes of all passwords.
     Backup,
+    /// Replace the cluster's CA.
+    RotateCa,
 }
 
 /// Why an action is refused.
@@ -81,7 +83,10 @@ impl Rights {
 
 /// A token with limits could otherwise create one without, or log in with a password that it has set.
 fn needs_whole_login(action: Action<'_>) -> bool {
-    matches!(action, Action::OwnAccount | Action::AllAccounts | Action::ResetPassword | Action::Backup)
+    matches!(
+        action,
+        Action::OwnAccount | Action::AllAccounts | Action::ResetPassword | Action::Backup | Action::RotateCa
+    )
 }
 
 impl Grant {
@@ -111,6 +116,7 @@ impl Grant {
             | Action::ResetPassword
             | Action::ReadAudit
             | Action::Backup
+            | Action::RotateCa
             | Action::Report(_) => self.role == Role::Admin,
             Action::GrantSecrets(repo) => self.control && self.write.covers(repo),
             Action::Renew | Action::FetchSecret(_) => false,
@@ -148,5 +154,6 @@ fn describe(action: Action<'_>) -> String {
         Action::ReadAudit => "read the audit log".into(),
         Action::Renew => "renew a node's certificate".into(),
         Action::Backup => "take backups".into(),
+        Action::RotateCa => "replace the CA".into(),
     }
 }

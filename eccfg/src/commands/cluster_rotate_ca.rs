@@ -1,0 +1,165 @@
+//! `eccfg cluster rotate-ca`.
+
+use std::time::Duration;
+
+use cluster_api::authority::{CaRotation, FinishRotationRequest, RotationStep};
+use cluster_daemon::client::{ApiClient, Call};
+use cluster_daemon::identity::Fingerprint;
+use tokio::time::{Instant, sleep};
+
+use crate::client::{ConfigClient, random_key};
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+use crate::prompt::yes_or_no;
+
+const ROTATION: &str = "/api/v1/ca/rotation";
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The command stops waiting after this time without progress. Running nodes ask for news every five seconds.
+const PATIENCE: Duration = Duration::from_secs(25);
+
+/// Replace the cluster's CA and the key of the secrets while everything runs
+///
+/// The first call makes a new CA. All nodes trust both CAs, and get new keys and certificates. The command waits for
+/// that, and lists the nodes that still lack the new CA. Call it again to see the progress.
+///
+/// --finish ends the old CA. Nodes that lack the new one have to enrol again, and git, curl and other clients need the
+/// new ca.pem by then.
+///
+/// If an intruder is still active, use `ecconfigd restore --new-ca` instead.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg cluster rotate-ca
+  eccfg cluster rotate-ca --finish")]
+pub struct Args {
+    /// End the old CA
+    #[arg(long)]
+    finish: bool,
+    /// Do not ask, also if --finish cuts off nodes
+    #[arg(long)]
+    yes: bool,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let present: CaRotation = client.api().get_json(ROTATION).await?;
+    let after = if args.finish {
+        finish(args, &client, &present, cx).await?
+    } else {
+        begin(args, &client, present, cx).await?
+    };
+    if cx.ui.json() {
+        cx.ui.json_document(&after)?;
+    } else if args.finish {
+        print_finished(&after, cx)?;
+    } else {
+        print_progress(&after, cx)?;
+    }
+    Ok(0)
+}
+
+async fn begin(
+    args: &Args,
+    client: &ConfigClient,
+    mut rotation: CaRotation,
+    cx: &mut Context<'_>,
+) -> Result<CaRotation, CommandError> {
+    if rotation.step == RotationStep::Idle {
+        cx.ui.note("a rotation trusts the keys that the nodes have now: replace each machine whose own key may have been copied");
+        if !rotation.unrecorded.is_empty() {
+            let nodes = rotation.unrecorded.join(", ");
+            cx.ui.warning(format!("these nodes have no key on record, and may have to enrol again: {nodes}"));
+        }
+        confirm(args, "Replace the CA? All unused join tokens end.", cx)?;
+        rotation = client.api().send(Call::post(ROTATION).idempotency_key(&random_key())).await?.json().await?;
+    }
+    cx.ui.progress("Waiting for the nodes to renew their certificates")?;
+    Ok(wait_for_nodes(client.api(), rotation).await)
+}
+
+/// Returns when the old CA could end without loss, or when nothing has changed for a while.
+async fn wait_for_nodes(client: &ApiClient, mut rotation: CaRotation) -> CaRotation {
+    let mut changed = Instant::now();
+    while !(rotation.lacking.is_empty() && rotation.secrets_encrypted) && changed.elapsed() < PATIENCE {
+        sleep(POLL_INTERVAL).await;
+        // The rotation goes on while the servers elect a leader.
+        let Ok(next) = client.get_json::<CaRotation>(ROTATION).await else { continue };
+        if (next.step, &next.lacking) != (rotation.step, &rotation.lacking) {
+            changed = Instant::now();
+        }
+        rotation = next;
+    }
+    rotation
+}
+
+async fn finish(
+    args: &Args,
+    client: &ConfigClient,
+    rotation: &CaRotation,
+    cx: &mut Context<'_>,
+) -> Result<CaRotation, CommandError> {
+    // Otherwise the server refuses, and says why.
+    if rotation.step != RotationStep::Idle && rotation.obstacles.is_empty() {
+        warn_before_finish(client, rotation, cx);
+        if !rotation.lacking.is_empty() && !args.yes && cx.ui.terminal().is_none() {
+            let error = CommandError::failed(format!("this would cut off {}", rotation.lacking.join(", ")));
+            return Err(error.or_hint("start those machines first, or add --yes"));
+        }
+        confirm(args, "End the old CA?", cx)?;
+    }
+    let request = FinishRotationRequest { cut_off: rotation.lacking.clone() };
+    Ok(client.api().post_json(&format!("{ROTATION}/finish"), &request).await?)
+}
+
+fn warn_before_finish(client: &ConfigClient, rotation: &CaRotation, cx: &mut Context<'_>) {
+    if !rotation.lacking.is_empty() {
+        cx.ui.warning(format!("these nodes lack the new CA, and will be cut off: {}", rotation.lacking.join(", ")));
+    }
+    let made = &rotation.made_meanwhile;
+    for (kind, names) in [("accounts", &made.accounts), ("tokens", &made.tokens), ("nodes", &made.nodes)] {
+        if !names.is_empty() {
+            cx.ui.warning(format!("check these {kind}, which were made during the rotation: {}", names.join(", ")));
+        }
+    }
+    let is_trusted = |new: &Fingerprint| Fingerprint::of_pem_bundle(client.ca_pem()).contains(new);
+    if !Fingerprint::of_pem_bundle(&rotation.ca_pem).last().is_some_and(is_trusted) {
+        cx.ui.warning("this eccfg knows only the old CA, and will need the new ca.pem");
+    }
+    cx.ui.note("git, curl, CI jobs and Prometheus need the new ca.pem from now on");
+}
+
+/// Asks on a terminal. Scripts are not asked.
+fn confirm(args: &Args, question: &str, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    let Some(terminal) = cx.ui.terminal().filter(|_| !args.yes) else { return Ok(()) };
+    let agrees = yes_or_no(terminal, question, false).map_err(|error| CommandError::caused_by("no answer", error))?;
+    if agrees { Ok(()) } else { Err(CommandError::failed("nothing was changed")) }
+}
+
+fn print_progress(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    cx.ui.line(format!("The new CA has the fingerprint {}", rotation.fingerprint))?;
+    if rotation.step == RotationStep::Trusting {
+        cx.ui.line("It issues nothing until a majority of the voters has its key.")?;
+    } else if rotation.lacking.is_empty() {
+        cx.ui.line("All nodes have it.")?;
+    } else {
+        cx.ui.line(format!("These nodes still lack it: {}", rotation.lacking.join(", ")))?;
+    }
+    for obstacle in &rotation.obstacles {
+        cx.ui.line(format!("The old CA cannot end yet: {obstacle}"))?;
+    }
+    Ok(cx.ui.line("Next: give the new ca.pem to git and other clients, and run `eccfg cluster rotate-ca --finish`")?)
+}
+
+fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    cx.ui.line(format!("The old CA has ended. The CA has the fingerprint {}", rotation.fingerprint))?;
+    if !rotation.lacking.is_empty() {
+        cx.ui.line(format!("These nodes have to enrol or join again: {}", rotation.lacking.join(", ")))?;
+    }
+    cx.ui.line("Whoever had the old key could also read the following. Replace it if that key was stolen.")?;
+    if !rotation.secrets.is_empty() {
+        cx.ui.line(format!("  secrets:         {}", rotation.secrets.join(", ")))?;
+    }
+    cx.ui.line(format!("  password hashes: {}", rotation.accounts.join(", ")))?;
+    Ok(cx.ui.line("Next: take a backup. An older one restores the old CA, and all nodes would have to enrol again.")?)
+}

@@ -1,0 +1,36 @@
+//! The cluster's CA: its end, and its rotation.
+
+use ecconfigd_replica::entry::rfc3339;
+
+use super::DAY_MS;
+use crate::diagnosis::facts::Facts;
+use crate::findings::{Found, Verdicts, codes};
+
+/// A rotation waits for machines that are off, and for the users of git.
+const CA_WARN_MS: u64 = 365 * DAY_MS;
+/// The nodes that a message names.
+const NAMED_NODES: usize = 10;
+
+pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
+    if let Some(lacking) = &facts.authority.lacking {
+        verdicts.add(Found::new(&codes::CA_ROTATION_UNFINISHED, progress(lacking)));
+    } else if let Some(end_ms) = facts.authority.end_ms.filter(|end_ms| *end_ms < facts.now_ms + CA_WARN_MS) {
+        verdicts.add(Found::new(&codes::CA_EXPIRING, format!("the CA is valid until {}", rfc3339(end_ms))));
+    }
+    let backup_ms = facts.scheduled_backup.complete_time_ms.max(facts.backup_taken_ms.unwrap_or(0));
+    let rotated_ms = facts.authority.rotated_ms;
+    // A rotation that a wrong clock has dated ahead would ask for backups for years.
+    if backup_ms < rotated_ms && rotated_ms <= facts.now_ms {
+        let message = format!("no backup was taken since the CA was replaced at {}", rfc3339(rotated_ms));
+        verdicts.add(Found::new(&codes::BACKUP_HAS_OLD_CA, message));
+    }
+}
+
+fn progress(lacking: &[String]) -> String {
+    let named = lacking[..lacking.len().min(NAMED_NODES)].join(", ");
+    match lacking.len().saturating_sub(NAMED_NODES) {
+        _ if lacking.is_empty() => "all nodes have the new CA, and the old one is still trusted".to_owned(),
+        0 => format!("the new CA has not reached {named}"),
+        more => format!("the new CA has not reached {named} and {more} more"),
+    }
+}

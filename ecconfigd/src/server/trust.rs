@@ -1,0 +1,120 @@
+//! Keeps this server's own trust up to date, and does its part of a rotation of the CA.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_api::authority::Trust;
+use cluster_api::error::Chain;
+use cluster_api::sync::blocking;
+use cluster_daemon::client::ApiClient;
+use cluster_daemon::enroll::fetch_trust;
+use cluster_daemon::identity::{IdentityError, Trusted};
+use cluster_daemon::os::files;
+use ecconfigd_api::app::App;
+use ecconfigd_replica::core::Advanced;
+use tokio::time::Instant;
+
+use super::own_certificate::voter_urls;
+use crate::setup::data_dir::CA_FILE;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a leader tries to fetch the key of a new CA before it makes another one.
+const KEY_LOST_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+enum TrustError {
+    #[error(transparent)]
+    Core(#[from] ecconfigd_replica::error::Error),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Client(#[from] cluster_api::ClientError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+/// Runs until shutdown.
+pub(super) async fn run(app: Arc<App>) {
+    let work = async { tokio::join!(follow(&app), rotate(&app), app.accounts.key_uses.record(&app.core)) };
+    app.draining.run_until_cancelled(work).await;
+}
+
+async fn follow(app: &Arc<App>) {
+    let mut stored = None;
+    let mut failure = String::new();
+    loop {
+        let result =
+            if app.core.quorum().is_isolated() { ask_voters(app).await } else { store(app, &mut stored).await };
+        log_once(&mut failure, "the trusted CAs are not up to date", result);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Writes what the replicated state says to the identity, and to `ca.pem`. `stored` is what was written last.
+async fn store(app: &Arc<App>, stored: &mut Option<Trust>) -> Result<(), TrustError> {
+    app.core.authority().record_use(app.identity.current().peer()).await?;
+    let has_rotated = app.core.authority().view().authority.is_some();
+    let trust = app.trust();
+    if Trusted::of(&trust) == app.identity.trusted() && (!has_rotated || stored.as_ref() == Some(&trust)) {
+        return Ok(());
+    }
+    // The state may be older than what the agent of this machine has stored, or than the files before a crash.
+    app.core.catch_up().await?;
+    let shared = app.clone();
+    *stored = Some(blocking(move || write(&shared)).await??);
+    Ok(())
+}
+
+/// Blocks.
+fn write(app: &App) -> Result<Trust, IdentityError> {
+    let trust = app.trust();
+    app.identity.adopt(&trust)?;
+    let path = app.core.data_dir().join(CA_FILE);
+    if files::read_text(&path).ok().as_ref() != Some(&trust.ca_pem) {
+        files::write_atomic(&path, trust.ca_pem.as_bytes(), 0o644)?;
+    }
+    Ok(trust)
+}
+
+/// A server that knows a rotation, but not its newest CA, would refuse the leader: it does not have the leader's new
+/// key on record. So it asks for that CA as a client does.
+async fn ask_voters(app: &Arc<App>) -> Result<(), TrustError> {
+    let others = voter_urls(&app.core);
+    if app.core.authority().view().rotation().is_some() && !others.is_empty() {
+        fetch_trust(&ApiClient::as_node(others, app.identity.clone())?, &app.identity).await?;
+    }
+    Ok(())
+}
+
+async fn rotate(app: &Arc<App>) {
+    let mut lacks_key_since = None;
+    let mut failure = String::new();
+    loop {
+        let result = advance(app, &mut lacks_key_since).await;
+        log_once(&mut failure, "the rotation of the CA waits", result);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn advance(app: &App, lacks_key_since: &mut Option<Instant>) -> Result<(), TrustError> {
+    if app.core.authority().advance().await? == Advanced::Done {
+        *lacks_key_since = None;
+    } else if lacks_key_since.get_or_insert_with(Instant::now).elapsed() > KEY_LOST_AFTER {
+        *lacks_key_since = None;
+        app.core.authority().replace_lost_key().await?;
+    }
+    Ok(())
+}
+
+/// Logs a failure unless it was the last one, too. A missing leader is reported elsewhere.
+fn log_once(last: &mut String, what: &str, result: Result<(), TrustError>) {
+    use ecconfigd_replica::error::Error::{NotDone, Unavailable};
+    let why = match result {
+        Ok(()) | Err(TrustError::Core(NotDone(_) | Unavailable(_))) => String::new(),
+        Err(error) => Chain(&error).to_string(),
+    };
+    if !why.is_empty() && why != *last {
+        tracing::warn!("{what}: {why}");
+    }
+    *last = why;
+}

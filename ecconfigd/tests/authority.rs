@@ -1,0 +1,184 @@
+//! Keys on record: renewals after an expiry, and the rotation of the CA against a holder of the old key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_api::authority::{CaRotation, RotationStep};
+use cluster_api::error::Chain;
+use cluster_daemon::client::{ApiClient, node_connection};
+use cluster_daemon::enroll::reissue::reissue;
+use cluster_daemon::enroll::{fetch_trust, renew};
+use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use ecconfigd_replica::actor::Actor;
+use ecconfigd_replica::certificates::certificate_record;
+use reqwest::Method;
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::support::{DEADLINE, TestServer, problem};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const ROTATION: &str = "/api/v1/ca/rotation";
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, waiting).await.expect(what);
+}
+
+/// A server whose cluster has keys on record.
+async fn start() -> TestServer {
+    let server = TestServer::start().await;
+    let core = &server.server.app().core;
+    until("the newest version", async || core.version().version == cluster_api::version::NEWEST).await;
+    server
+}
+
+fn client(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> ApiClient {
+    ApiClient::as_node(vec![server.url("").parse().unwrap()], identity.clone()).unwrap()
+}
+
+fn stored(server: &TestServer, identity: &Identity) -> Arc<ReloadingIdentity> {
+    let dir = server.dir.path().join(identity.peer().fingerprint.to_string());
+    identity.store(&dir).unwrap();
+    ReloadingIdentity::load(dir).unwrap()
+}
+
+async fn is_accepted(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> bool {
+    client(server, identity).get_json::<Value>("/api/v1/whoami").await.is_ok()
+}
+
+/// Authenticates with an identity, and waits until that is on record.
+async fn use_key(server: &TestServer, identity: &Arc<ReloadingIdentity>) {
+    let authority = server.server.app().core.authority();
+    let is_recorded = async || {
+        assert!(is_accepted(server, identity).await);
+        !authority.is_use_unrecorded(identity.current().peer())
+    };
+    until("the key on record", is_recorded).await;
+}
+
+/// The same key with a certificate that expired so many days ago, as the newest on record.
+async fn expired(server: &TestServer, identity: &Identity, days: u32) -> Identity {
+    let key = identity.request_with_same_key().unwrap();
+    let contents = NodeCert::new(identity.node(), "default", NodeRole::Client);
+    let issued = OffsetDateTime::now_utc() - DAY * (days + 90);
+    let chain = Ca::load(&server.data()).unwrap().issue_at(key.csr_pem(), &contents, DAY * 90, issued).unwrap();
+    let record = certificate_record(&chain.pem, chain.not_after).unwrap();
+    let node = identity.node().parse().unwrap();
+    server.server.app().core.nodes().certificate_issued(&Actor::Server, &node, record).await.unwrap();
+    key.into_identity(&chain.pem, &chain.ca_pem).unwrap()
+}
+
+async fn reissued(server: &TestServer, identity: &Identity) -> Result<Identity, String> {
+    reissue(vec![server.url("").parse().unwrap()], identity).await.map_err(|error| Chain(&error).to_string())
+}
+
+/// What a holder of a CA's key can make: any name and role, for a key of its own.
+fn forged(server: &TestServer, ca: &Ca, node: &str, role: NodeRole, trusted: &str) -> Arc<ReloadingIdentity> {
+    let key = KeyRequest::generate(node).unwrap();
+    let chain = ca.issue(key.csr_pem(), &NodeCert::new(node, "default", role), DAY).unwrap();
+    stored(server, &key.into_identity(&chain.pem, trusted).unwrap())
+}
+
+/// Whether the server accepts the hello of another server with this identity.
+async fn is_peer(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> bool {
+    let address = server.server.addresses()[0].to_string();
+    let connecting = node_connection::connect_to_server(identity, "n1", &address, ecconfigd_replica::peer::ALPN);
+    let Ok(mut stream) = connecting.await else { return false };
+    let hello = br#"{"from":1,"to":1,"lane":"calls","build":""}"#;
+    let length = u32::try_from(hello.len()).unwrap().to_le_bytes();
+    let mut answer = Vec::new();
+    let exchange = async {
+        stream.write_all(&[&b"ECPEER\x01\x00"[..], &length, hello].concat()).await?;
+        stream.shutdown().await?;
+        stream.read_to_end(&mut answer).await
+    };
+    drop(exchange.await);
+    let answer = String::from_utf8_lossy(&answer);
+    answer.contains("build") && !answer.contains("refused")
+}
+
+async fn rotation(server: &TestServer) -> CaRotation {
+    serde_json::from_value(server.json(ROTATION).await).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_certificate_renews_only_the_present_key() {
+    let server = start().await;
+    let first = server.enroll("web1").await;
+    use_key(&server, &first).await;
+    let too_old = expired(&server, &first.current(), 370).await;
+    assert!(reissued(&server, &too_old).await.unwrap_err().contains("certificate_grace"));
+
+    let away = expired(&server, &first.current(), 360).await;
+    assert!(!is_accepted(&server, &stored(&server, &away)).await, "it is good for nothing else");
+    let back = stored(&server, &reissued(&server, &away).await.unwrap());
+    let audit = server.get("/api/v1/audit").await.text().await.unwrap();
+    assert!(audit.contains("node.renew-expired"), "{audit}");
+    assert!(fetch_trust(&client(&server, &back), &back).await.unwrap().unwrap().renew, "a new key is due");
+    back.replace(&renew(&client(&server, &back), &back.current()).await.unwrap()).unwrap();
+    use_key(&server, &back).await;
+    assert!(reissued(&server, &away).await.unwrap_err().contains("has a newer key"));
+
+    let away = expired(&server, &back.current(), 1).await;
+    assert_eq!(server.request(Method::DELETE, "/api/v1/nodes/web1").send().await.unwrap().status(), 204);
+    assert!(reissued(&server, &away).await.unwrap_err().contains("was removed"));
+    server.enroll("web1").await;
+    assert!(reissued(&server, &away).await.unwrap_err().contains("not among the newest"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewals_that_are_never_stored_keep_the_key() {
+    let server = start().await;
+    let identity = server.enroll("web1").await;
+    for _ in 0..12 {
+        renew(&client(&server, &identity), &identity.current()).await.unwrap();
+    }
+    assert!(is_accepted(&server, &identity).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_key_forges_nothing_once_a_rotation_begins() {
+    let server = start().await;
+    let stolen = Ca::load(&server.data()).unwrap();
+    let web = server.enroll("web1").await;
+    let off = server.enroll("web2").await;
+    use_key(&server, &off).await;
+    let copied = stored(&server, &web.current());
+    assert!(is_peer(&server, &forged(&server, &stolen, "n1", NodeRole::Voter, &server.ca_pem)).await);
+    let token: Value = server.post("/api/v1/node-tokens", &json!({})).await.json().await.unwrap();
+
+    assert_eq!(server.request(Method::POST, ROTATION).send().await.unwrap().status(), 200);
+    let both = rotation(&server).await.ca_pem;
+    assert!(!is_peer(&server, &forged(&server, &stolen, "n1", NodeRole::Voter, &both)).await);
+    assert!(!is_accepted(&server, &forged(&server, &stolen, "web1", NodeRole::Client, &both)).await);
+    let token = token["token"].as_str().unwrap().parse().unwrap();
+    assert!(cluster_daemon::enroll::enroll(vec![server.url("").parse().unwrap()], &token, "web3").await.is_err());
+
+    until("the new certificate of the server", async || rotation(&server).await.lacking == ["web1", "web2"]).await;
+    assert!(is_accepted(&server, &off).await, "a node that knows only the old CA still works");
+    assert!(fetch_trust(&client(&server, &web), &web).await.unwrap().unwrap().renew);
+    web.replace(&renew(&client(&server, &web), &web.current()).await.unwrap()).unwrap();
+    use_key(&server, &web).await;
+    assert!(!is_accepted(&server, &copied).await, "its successor was used");
+
+    until("the secrets", async || rotation(&server).await.secrets_encrypted).await;
+    let finish = format!("{ROTATION}/finish");
+    let refused = problem(server.post(&finish, &json!({})).await).await;
+    assert_eq!(refused["detail"], "this would cut off web2");
+    let finished: CaRotation = server.post(&finish, &json!({"cut_off": ["web2"]})).await.json().await.unwrap();
+    assert_eq!((finished.step, &finished.accounts[..]), (RotationStep::Finished, &["admin".to_owned()][..]));
+    assert!(!is_accepted(&server, &off).await);
+    let has_new_files = async || Ca::load(&server.data()).is_ok_and(|ca| ca.certificate_pem() == finished.ca_pem);
+    until("the new ca.pem and key", has_new_files).await;
+    assert!(!server.data().join("ca-next-key.pem").exists());
+    assert!(!is_peer(&server, &forged(&server, &stolen, "n1", NodeRole::Voter, &both)).await);
+    fetch_trust(&client(&server, &web), &web).await.unwrap();
+    assert_eq!(web.current().ca_pem(), finished.ca_pem);
+    assert!(is_accepted(&server, &web).await);
+}
