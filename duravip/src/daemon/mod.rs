@@ -76,6 +76,7 @@ use self::health::reach::Reach;
 use self::inbox::{Inbox, Input, inbox};
 use self::node_config::{NodeConfig, NodeConfigError};
 use self::peers::key_exchange::KeyExchange;
+use self::peers::known_keys::MemberKeys;
 use self::peers::members::Endpoints;
 use self::peers::resolver::{PeerResolver, Resolved};
 use self::peers::roster::Roster;
@@ -336,7 +337,16 @@ async fn start(
             .await
             .with_context(|| format!("cannot listen on {local_address} (TCP)"))?;
         let config = control_service.config.clone();
-        let exchange = KeyExchange { identity, config, endpoints: known_endpoints, listening, inbox: inbox.clone() };
+        let exchange = KeyExchange {
+            identity,
+            config,
+            endpoints: known_endpoints,
+            listening,
+            inbox: inbox.clone(),
+            member_keys: Arc::new(MemberKeys::open(data)),
+            no_key: random_key()?,
+            watchers: Arc::default(),
+        };
         // Not stopped by the first signal: the handover needs these keys.
         tokio::spawn(exchange.run(listener, ended.clone()));
     }

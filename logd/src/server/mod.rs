@@ -12,11 +12,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_daemon::identity::Peer;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -126,7 +128,19 @@ impl Server {
         keep_alive(&stream);
         let handshake = tokio::time::timeout(GREETING_TIMEOUT, acceptor.accept(stream)).await;
         let handshake = handshake.map_err(|_| ConnectionError::HandshakeTimeout)?;
-        let mut stream = handshake.map_err(ConnectionError::Handshake)?;
+        let stream = handshake.map_err(ConnectionError::Handshake)?;
+        let peer = Peer::from_connection(stream.get_ref().1).ok().flatten();
+        tokio::select! {
+            served = self.serve_client(stream, stop) => served,
+            () = self.credentials.until_distrusted(peer) => Ok(()),
+        }
+    }
+
+    async fn serve_client(
+        &self,
+        mut stream: TlsStream<TcpStream>,
+        stop: &CancellationToken,
+    ) -> Result<(), ConnectionError> {
         let identity = self.credentials.peer_identity(stream.get_ref().1);
         // Managers always name their protocol; many HTTP clients and probes name none.
         if stream.get_ref().1.alpn_protocol().is_none_or(|protocol| protocol == HTTP_PROTOCOL) {

@@ -86,6 +86,14 @@ impl Credentials {
         Ok(node_connection::connect(self.identity()?, node, address, LOG_PROTOCOL).await?)
     }
 
+    /// Returns once the certificate of a connected client no longer counts, as after the removal of its node.
+    pub async fn until_distrusted(&self, peer: Option<Peer>) {
+        match (self, peer) {
+            (Self::Identity(identity), Some(peer)) => identity.until_distrusted(&peer).await,
+            _ => std::future::pending().await,
+        }
+    }
+
     /// The identity of the connected client; `None` if it has no certificate of the cluster.
     pub fn peer_identity(&self, connection: &rustls::ServerConnection) -> Option<PeerIdentity> {
         match self {

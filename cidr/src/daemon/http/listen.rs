@@ -34,6 +34,7 @@ pub struct Listener {
     socket: TcpListener,
     address: SocketAddr,
     tls: Option<TlsAcceptor>,
+    identity: Option<Arc<ReloadingIdentity>>,
     accepts_plain: bool,
 }
 
@@ -58,7 +59,7 @@ impl Listener {
                 .into());
             }
         };
-        Ok(Self { socket, address, tls, accepts_plain: is_loopback })
+        Ok(Self { socket, address, tls, identity: identity.cloned(), accepts_plain: is_loopback })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -93,7 +94,14 @@ impl Listener {
             Some(tls) if first[0] == TLS_HANDSHAKE => {
                 let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, tls.accept(stream)).await else { return };
                 let peer = Peer::from_connection(stream.get_ref().1).ok().flatten().map(Arc::new);
-                serve_gracefully(stream, router, Transport::Tls(peer), HTTP2, &stop).await;
+                let serving = serve_gracefully(stream, router, Transport::Tls(peer.clone()), HTTP2, &stop);
+                match self.identity.as_ref().zip(peer) {
+                    Some((identity, peer)) => tokio::select! {
+                        () = serving => {}
+                        () = identity.until_distrusted(&peer) => {}
+                    },
+                    None => serving.await,
+                }
             }
             _ if self.accepts_plain => serve_gracefully(stream, router, Transport::Plain, HTTP2, &stop).await,
             _ => {}

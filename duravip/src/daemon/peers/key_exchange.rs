@@ -5,25 +5,32 @@
 //! incarnation ends, and the next one yields a new key. It carries nothing but keepalives. The key is
 //! exported from the TLS session (RFC 5705) and never transmitted. A member that is cut off for a while keeps
 //! its key and needs no TCP to continue.
+//!
+//! A key ends when its certificate does for good: the member was removed from the cluster, or the CA was replaced.
+//! It does not end with the certificate's dates, which count only for a public key that is new (`known_keys.rs`). After
+//! a renewal, a member shows its new certificate in a handshake that derives no key, and so cannot disturb the group.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_api::error::Chain;
+use cluster_api::sync::locked;
 use cluster_daemon::client::node_connection::{self, ConnectError};
-use cluster_daemon::identity::{IdentityError, Peer, ReloadingIdentity, tls};
+use cluster_daemon::identity::{Admission, IdentityError, Peer, ReloadingIdentity, tls};
 use duravip_core::MemberId;
 use duravip_core::envelope::Key;
 use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
+use super::known_keys::MemberKeys;
 use crate::daemon::inbox::{Inbox, Input};
 use crate::daemon::node_config::NodeConfig;
 
@@ -31,6 +38,12 @@ use crate::daemon::node_config::NodeConfig;
 const LABEL: &[u8] = b"EXPORTER-eccluster-duravip-1";
 /// ALPN protocol, so that no other service of the node is mistaken for this one.
 const ALPN: &[u8] = b"eccluster-duravip/1";
+/// The same for a connection that only shows a renewed certificate. Former releases refuse it.
+const INTRODUCTION: &[u8] = b"eccluster-duravip-introduction/1";
+/// A member that misses these attempts has lost its connection, too, and sees the certificate with the next one.
+const INTRODUCTIONS: usize = 3;
+/// The time for a new key after the CA was replaced, and for the handover of a member that was removed.
+const DISTRUST_GRACE: Duration = Duration::from_secs(15);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the next attempt to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -72,13 +85,21 @@ pub struct KeyExchange {
     /// This node's own address.
     pub listening: watch::Receiver<SocketAddr>,
     pub inbox: Inbox,
+    pub member_keys: Arc<MemberKeys>,
+    /// A key that no other member has.
+    pub no_key: Key,
+    /// For each member, the task that ends its key together with its certificate.
+    pub watchers: Arc<Mutex<BTreeMap<MemberId, AbortHandle>>>,
 }
 
 impl KeyExchange {
     pub async fn run(mut self, listener: TcpListener, stop: CancellationToken) {
         let accepting = tokio::spawn(self.clone().accept(listener, stop.clone()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().introduce_renewals()));
         while !stop.is_cancelled() {
             let config = self.config.borrow_and_update().clone();
+            self.member_keys.retain(|name| config.peers.contains_key(&MemberId::from_name(name)));
+            self.save_member_keys();
             let mut dialing = JoinSet::new();
             for (member, endpoint) in config.peers.iter().filter(|(member, _)| config.me < **member) {
                 dialing.spawn(self.clone().maintain(*member, config.names[member].clone(), endpoint.to_string()));
@@ -121,23 +142,63 @@ impl KeyExchange {
 
     /// Derives a key, and returns when the connection breaks.
     async fn connect(&self, member: MemberId, name: &str, endpoint: &str) -> Result<(), KeyExchangeError> {
-        let connecting = node_connection::connect(&self.identity, name, endpoint, ALPN);
-        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await;
-        let mut stream = stream.map_err(|_| KeyExchangeError::NoAnswer(endpoint.into()))??;
+        let mut stream = self.dial(name, endpoint, ALPN).await?;
         let connection = stream.get_ref().1;
-        let key = self.derive_key(connection.peer_certificates(), |key| {
-            connection.export_keying_material(key, LABEL, None).map(drop)
-        })?;
-        if key.0 != member {
+        let peer = self.member_of(connection.peer_certificates())?;
+        if MemberId::from_name(&peer.node) != member {
             return Err(KeyExchangeError::OtherNode(endpoint.into()));
         }
-        self.inbox.send(Input::Key(key.0, key.1));
+        self.use_key(&peer, connection.export_keying_material([0; 32], LABEL, None))?;
         let mut byte = [0];
         loop {
             tokio::select! {
                 read = stream.read(&mut byte) => if !matches!(read, Ok(1)) { return Ok(()) },
                 () = tokio::time::sleep(KEEPALIVE) => if stream.write_all(&[0]).await.is_err() { return Ok(()) },
+                () = self.identity.until_distrusted(&peer) => return Ok(()),
             }
+        }
+    }
+
+    async fn dial(
+        &self,
+        name: &str,
+        endpoint: &str,
+        protocol: &[u8],
+    ) -> Result<TlsStream<TcpStream>, KeyExchangeError> {
+        let config = tls::node_client_config(self.identity.clone(), Admission::AlsoKnown(self.member_keys.clone()))?;
+        let connecting = node_connection::connect_with(config, name, endpoint, protocol);
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await;
+        Ok(stream.map_err(|_| KeyExchangeError::NoAnswer(endpoint.into()))??)
+    }
+
+    /// Shows each new key of this node to all members, while its certificate is valid.
+    async fn introduce_renewals(self) {
+        let mut changes = self.identity.changes();
+        let mut shown = self.identity.current().peer().key;
+        let mut introductions = JoinSet::new();
+        while changes.changed().await.is_ok() {
+            let key = self.identity.current().peer().key;
+            if std::mem::replace(&mut shown, key) == key {
+                continue;
+            }
+            introductions.shutdown().await;
+            let config = self.config.borrow().clone();
+            for (member, endpoint) in &config.peers {
+                let known = self.endpoints.borrow().get(member).map(SocketAddr::to_string);
+                let endpoint = known.unwrap_or_else(|| endpoint.to_string());
+                introductions.spawn(self.clone().introduce(config.names[member].clone(), endpoint));
+            }
+        }
+    }
+
+    async fn introduce(self, name: String, endpoint: String) {
+        for _ in 0..INTRODUCTIONS {
+            if let Ok(mut stream) = self.dial(&name, &endpoint, INTRODUCTION).await
+                && let Ok(Ok(_)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read_u8()).await
+            {
+                return;
+            }
+            tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
         }
     }
 
@@ -176,39 +237,65 @@ impl KeyExchange {
     }
 
     async fn serve(&self, tcp: TcpStream) -> Result<(), KeyExchangeError> {
-        let ca = self.identity.current().ca_pem().to_owned();
-        let mut config = tls::server_config(self.identity.clone(), &ca)?;
-        config.alpn_protocols = vec![ALPN.to_vec()];
+        let mut config =
+            tls::node_server_config(self.identity.clone(), Admission::AlsoKnown(self.member_keys.clone()))?;
+        config.alpn_protocols = vec![ALPN.to_vec(), INTRODUCTION.to_vec()];
         let handshake = TlsAcceptor::from(Arc::new(config)).accept(tcp);
         let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
         let stream = stream.map_err(|_| KeyExchangeError::HandshakeTimeout)?;
         let mut stream = stream.map_err(KeyExchangeError::Handshake)?;
         let connection = stream.get_ref().1;
-        let (member, key) = self.derive_key(connection.peer_certificates(), |key| {
-            connection.export_keying_material(key, LABEL, None).map(drop)
-        })?;
-        self.inbox.send(Input::Key(member, key));
-        let mut byte = [0];
+        let peer = self.member_of(connection.peer_certificates())?;
+        if connection.alpn_protocol() == Some(INTRODUCTION) {
+            // The member repeats its introduction unless this byte arrives.
+            let _ = stream.write_all(&[0]).await;
+            let _ = stream.shutdown().await;
+            return Ok(());
+        }
+        self.use_key(&peer, connection.export_keying_material([0; 32], LABEL, None))?;
         // The client sends a keepalive every second; after ten missing ones it counts as dead.
-        while let Ok(Ok(1)) = tokio::time::timeout(KEEPALIVE * 10, stream.read(&mut byte)).await {}
+        let alive = async { while let Ok(Ok(_)) = tokio::time::timeout(KEEPALIVE * 10, stream.read_u8()).await {} };
+        tokio::select! {
+            () = alive => Ok(()),
+            () = self.identity.until_distrusted(&peer) => Ok(()),
+        }
+    }
+
+    /// Identifies a member by the certificate that a handshake has accepted, and remembers its public key.
+    fn member_of(&self, certificates: Option<&[CertificateDer<'static>]>) -> Result<Peer, KeyExchangeError> {
+        let leaf = certificates.and_then(<[_]>::first).ok_or(KeyExchangeError::NoCertificate)?;
+        let peer = Peer::from_certificate(leaf)?;
+        if !self.config.borrow().peers.contains_key(&MemberId::from_name(&peer.node)) {
+            return Err(KeyExchangeError::NotMember(peer.node));
+        }
+        self.member_keys.learn(&peer);
+        self.save_member_keys();
+        Ok(peer)
+    }
+
+    /// No handshake waits for the disk.
+    fn save_member_keys(&self) {
+        let keys = self.member_keys.clone();
+        tokio::task::spawn_blocking(move || keys.save());
+    }
+
+    /// Authenticates a member's datagrams with this key, until another one follows or its certificate is distrusted.
+    fn use_key(&self, peer: &Peer, exported: Result<[u8; 32], rustls::Error>) -> Result<(), KeyExchangeError> {
+        let key = Key::new(exported.map_err(KeyExchangeError::Export)?);
+        let member = MemberId::from_name(&peer.node);
+        let watcher = tokio::spawn(self.clone().end_key(member, peer.clone()));
+        if let Some(former) = locked(&self.watchers).insert(member, watcher.abort_handle()) {
+            former.abort();
+        }
+        self.inbox.send(Input::Key(member, key));
         Ok(())
     }
 
-    /// Identifies the peer by its certificate, and derives the key if it is a member.
-    fn derive_key(
-        &self,
-        certificates: Option<&[CertificateDer<'static>]>,
-        export: impl FnOnce(&mut [u8; 32]) -> Result<(), rustls::Error>,
-    ) -> Result<(MemberId, Key), KeyExchangeError> {
-        let leaf = certificates.and_then(<[_]>::first).ok_or(KeyExchangeError::NoCertificate)?;
-        let peer = Peer::from_certificate(leaf)?;
-        let member = MemberId::from_name(&peer.node);
-        if !self.config.borrow().peers.contains_key(&member) {
-            return Err(KeyExchangeError::NotMember(peer.node));
-        }
-        let mut key = [0; 32];
-        export(&mut key).map_err(KeyExchangeError::Export)?;
-        Ok((member, Key::new(key)))
+    async fn end_key(self, member: MemberId, peer: Peer) {
+        self.identity.until_distrusted(&peer).await;
+        tokio::time::sleep(DISTRUST_GRACE).await;
+        tracing::warn!(member = peer.node, "this member was removed or lacks the new CA; its messages are refused");
+        self.inbox.send(Input::Key(member, self.no_key.clone()));
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod endpoint;
 pub mod fragments;
 pub mod key_exchange;
+pub mod known_keys;
 pub mod members;
 pub mod resolver;
 pub mod roster;
