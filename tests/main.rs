@@ -31,3 +31,4 @@ mod services;
 mod undo;
 mod up;
 mod watch;
+mod years;
