@@ -15,8 +15,9 @@ use cluster_api::{
     AccountRights, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
     CommitDetail, ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo,
     GroupRequest, Head, LogEntry, MemberState, MultiCommitRequest, MultiCommitResponse, NodeInfo, NodeReport,
-    NodeTokenRequest, NodeTokenResponse, PasswordRequest, PinRequest, RepoInfo, RevisionSpec, Rollout, RolloutAction,
-    RolloutRequest, Target, TokenCreated, TokenInfo, TokenRequest, TreeEntry, TrialRequest, UserInfo, UserRequest,
+    NodeTokenInfo, NodeTokenRequest, NodeTokenResponse, PasswordRequest, PinRequest, RepoInfo, RevisionSpec, Rollout,
+    RolloutAction, RolloutRequest, Target, TokenCreated, TokenInfo, TokenRequest, TreeEntry, TrialRequest, UserInfo,
+    UserRequest,
 };
 use cluster_daemon::client::{ApiClient, Call, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path};
 
@@ -504,6 +505,16 @@ impl ConfigClient {
     /// A one-time token for a new node. If the answer is lost, the token expires unused.
     pub async fn node_token(&self, request: &NodeTokenRequest) -> Result<NodeTokenResponse, ClientError> {
         self.client.post_json_idempotent("/api/v1/node-tokens", request, &random_key()).await
+    }
+
+    /// The one-time tokens that are neither used nor expired.
+    pub async fn node_tokens(&self) -> Result<Vec<NodeTokenInfo>, ClientError> {
+        self.client.get_json("/api/v1/node-tokens").await
+    }
+
+    pub async fn revoke_node_token(&self, id: &str) -> Result<(), ClientError> {
+        let call = Call::delete(&format!("/api/v1/node-tokens/{}", escape(id)));
+        self.client.send(call).await.map(drop)
     }
 
     /// Creates an API token of the user. If the answer is lost, the token expires unused.

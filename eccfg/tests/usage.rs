@@ -64,6 +64,8 @@ const COMMANDS: &[&[&str]] = &[
     &["subcluster", "resolve"],
     &["node"],
     &["node", "token"],
+    &["node", "token", "list"],
+    &["node", "token", "revoke"],
     &["node", "enroll"],
     &["node", "list"],
     &["node", "promote"],

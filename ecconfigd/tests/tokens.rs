@@ -176,3 +176,42 @@ async fn readers_token_keeps_and_shows_its_paths() {
     let own: Value = own.json().await.unwrap();
     assert_eq!(own["warnings"], json!(["of these rights, your token has at most: read default:default/web"]));
 }
+
+#[tokio::test]
+async fn administrators_list_and_revoke_join_tokens() {
+    const JOIN_TOKENS: &str = "/api/v1/node-tokens";
+    let server = TestServer::start().await;
+    let parse =
+        |token: &Value| token["token"].as_str().unwrap().parse::<cluster_daemon::identity::JoinToken>().unwrap();
+    let request = json!({"node": "web1", "client": true, "ttl": "1h"});
+    let bound = created(server.request(Method::POST, JOIN_TOKENS), request).await;
+    let replacing = created(server.request(Method::POST, "/api/v1/nodes/n1/replace"), json!({})).await;
+    let entry = |token: &Value, node: &str, admits: &str| {
+        json!({
+            "id": parse(token).id(), "user": "admin", "subcluster": "default", "node": node, "admits": admits,
+            "expires": token["expires"],
+        })
+    };
+    assert_eq!(
+        server.json(JOIN_TOKENS).await,
+        json!([entry(&bound, "web1", "client"), entry(&replacing, "n1", "any")])
+    );
+
+    let id = parse(&bound).id();
+    let path = format!("{JOIN_TOKENS}/{id}");
+    server.add_account("carl", json!({"role": "committer", "control": true})).await;
+    let limited = created(server.request(Method::POST, TOKENS), json!({"name": "t", "role": "admin"})).await;
+    for (method, path) in [(Method::GET, JOIN_TOKENS), (Method::DELETE, path.as_str())] {
+        let as_carl = server.anonymous(method.clone(), path).basic_auth("carl", Some(PASSWORD));
+        assert_eq!(as_carl.send().await.unwrap().status(), 403);
+        assert_eq!(with(&server, &limited, method, path).send().await.unwrap().status(), 403);
+    }
+
+    for expected in [204, 404] {
+        assert_eq!(server.request(Method::DELETE, &path).send().await.unwrap().status(), expected);
+    }
+    assert_eq!(server.json(JOIN_TOKENS).await, json!([entry(&replacing, "n1", "any")]));
+    assert!(server.server.app().core.nodes().token(&id).unwrap().is_none());
+    assert_eq!(find(&server, "action=node.token.revoke&result=done", &[id.as_str()]).await["user"], "admin");
+    assert_eq!(find(&server, "action=node.token.list", &[]).await["user"], "admin");
+}

@@ -1,5 +1,6 @@
-//! Wrong wall clocks: idempotency keys and tokens expire by the cluster's clock, not by a node's.
+//! Wall clocks that are wrong, jump, or have run on while the servers were off.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use lab::eventually;
@@ -7,12 +8,44 @@ use lab::servers::{Lab, is_temporary, retry};
 
 use crate::cluster::commits::{commit_request, send_commit};
 
+/// Plays a story of `wrong_clocks.sh` in namespaces of its own, so that its ports are free and its processes end with it.
+fn play(story: &str) {
+    lab::needs(&[lab::Need::Root, lab::Need::Tool("curl")]);
+    let dir = tempfile::tempdir().unwrap();
+    let script = tiers::checkout().join("tests/cluster/wrong_clocks.sh");
+    let mut command = Command::new("unshare");
+    lab::clean(&mut command, dir.path());
+    command.args(["--net", "--pid", "--mount-proc", "--kill-child", "bash"]).arg(script).arg(story);
+    command.env("LIBRARY", lab::faketime().with_file_name("libfaketimeMT.so.1"));
+    let output = lab::ok(command.env("E", lab::binary()).current_dir(&dir));
+    assert!(output.ends_with("the story has ended\n"), "{output}");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn tokens_end_at_their_date_and_survive_jumps() {
+    play("tokens");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn records_of_the_future_hide_nothing() {
+    play("future");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn wrong_clock_is_named_on_every_node() {
+    play("findings");
+}
+
 #[test]
 #[ignore = "system tier"]
 fn wrong_clocks_do_not_affect_keys_and_tokens() {
     // One clock is correct, one a month ahead, and one twenty hours behind: certificates are still valid.
+    // The server that is ahead joins last, because it would refuse a join token for its date.
     let mut lab = Lab::cluster(1);
-    for (name, offset) in [("n2", "+30d"), ("n3", "-20h")] {
+    for (name, offset) in [("n3", "-20h"), ("n2", "+30d")] {
         let token = lab.join_token();
         lab.add(name);
         lab.machine_mut(name).clock_offset = Some(offset);

@@ -7,6 +7,7 @@ pub mod audit;
 pub mod authority;
 pub mod backoff;
 pub mod changes;
+pub mod clock;
 pub mod columns;
 pub mod error;
 pub mod maintenance;

@@ -89,6 +89,8 @@ pub enum Feature {
     /// In `services.toml`: what services need on a machine, `on_removal`, `[maintenance]`, and the recipes that came with
     /// these.
     Prerequisites,
+    /// The dates and scopes of join tokens, the routes that list and revoke them, and the lifetimes of silences.
+    Lifetimes,
     /// The lock for the maintenance of machines, and its commands to nodes.
     Maintenance,
     /// The keys `edition` and `group_order` of `.templates.toml`.
@@ -132,6 +134,7 @@ impl Feature {
             | Self::ClusterBlocks => 3,
             Self::DuravipRecovery
             | Self::Prerequisites
+            | Self::Lifetimes
             | Self::Maintenance
             | Self::TypedReports
             | Self::LostSecrets

@@ -1,6 +1,6 @@
 //! Wraps every request: request id, log line, metrics, and recovery from panics in handlers.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ use tower::ServiceExt as _;
 use tracing::Instrument as _;
 
 use crate::app::App;
+use crate::diagnosis::date_refusals;
 use crate::problem::{ApiError, Code};
 use crate::routes::Route;
 use crate::transport::activity::{ConnectionInfo, InFlight};
@@ -58,6 +59,10 @@ impl Handler for Web {
         let mut response = Box::pin(self.route(request, info)).instrument(span.clone()).await;
         context.route = response.extensions_mut().remove::<Route>();
         span.in_scope(|| self.finish(response, context))
+    }
+
+    fn handshake_failed(&self, remote: IpAddr, error: &std::io::Error) {
+        date_refusals::note(&self.app, remote, error);
     }
 }
 

@@ -96,7 +96,12 @@ pub(super) fn state_badge((tone, word): (Tone, String)) -> Markup {
 /// How long ago a time of the API was, with the time itself.
 pub(super) fn ago(time: &str) -> Markup {
     let Ok(then) = OffsetDateTime::parse(time, &Rfc3339) else { return html! { (time) } };
-    let seconds = (OffsetDateTime::now_utc() - then).whole_seconds().max(0);
+    let age = OffsetDateTime::now_utc() - then;
+    // A time of the future would look new until its date.
+    if -age.whole_milliseconds() >= i128::from(cluster_api::clock::WRONG_MS) {
+        return html! { time datetime=(time) { (time) } };
+    }
+    let seconds = age.whole_seconds().max(0);
     html! { time datetime=(time) title=(time) { (words_for(seconds.unsigned_abs())) } }
 }
 

@@ -21,6 +21,7 @@ use time::format_description::well_known::Rfc3339;
 
 use self::evidence::{Evidence, failed_step};
 use crate::entry::{NodeName, ReportRecord};
+pub use cluster_api::clock::coarse;
 pub use cluster_api::text::printable;
 
 /// A node whose agent was not heard for so long is silent. Agents keep a connection open, and find another
@@ -30,6 +31,8 @@ pub const SILENT_AFTER: Duration = Duration::from_secs(30);
 pub const AGENT: &str = "agent";
 /// Why a node is not at its target that has `autoupdate = false`.
 const BY_HAND: &str = "it is updated by hand";
+/// The servers' clocks differ a little, so a new report may seem to be so far in the future.
+const REPORT_LEAD: time::Duration = time::Duration::seconds(2);
 /// The longest reason in a rollout.
 const REASON_CHARS: usize = 300;
 
@@ -323,25 +326,10 @@ pub(crate) fn first_line(text: &str) -> String {
     printable(text.lines().next().unwrap_or_default()).chars().take(REASON_CHARS).collect()
 }
 
-/// The time since a report. The servers' clocks differ a little, so it may seem to be in the future.
+/// The time since a report. A report of the future has no age: it would keep a dead agent heard until its date.
 fn age(time: &str, now: OffsetDateTime) -> Option<Duration> {
     let time = OffsetDateTime::parse(time, &Rfc3339).ok()?;
-    Some(Duration::try_from(now - time).unwrap_or_default())
-}
-
-/// Rounds a duration to the unit that people would use.
-pub fn coarse(duration: Duration) -> HumanDuration {
-    const MINUTE: u64 = 60;
-    const HOUR: u64 = 60 * MINUTE;
-    const DAY: u64 = 24 * HOUR;
-    let seconds = duration.as_secs();
-    let unit = match seconds {
-        0..120 => 1,
-        120..7200 => MINUTE,
-        7200..172_800 => HOUR,
-        _ => DAY,
-    };
-    HumanDuration::from_secs(seconds / unit * unit)
+    (time - now <= REPORT_LEAD).then(|| Duration::try_from(now - time).unwrap_or_default())
 }
 
 /// The reports of a node's programs. A later build may have stored a format that this one does not know.
@@ -384,6 +372,16 @@ mod tests {
         let ago = heard_s.map(|seconds| (node.clone(), Duration::from_secs(seconds))).into_iter().collect();
         let contacts = Contacts { ago, uncertain: uncertain.map(str::to_owned), ..Contacts::default() };
         Agent::new(&node, &Vec::from_iter(report.map(Report::from_old_form)), &contacts, NOW)
+    }
+
+    #[test]
+    fn report_of_the_future_is_no_contact() {
+        let health = |time: &str| {
+            let report = NodeReport { time: Some(time.into()), ..report(3, 3, ReportState::Healthy, "") };
+            agent(None, Some(report)).health(None).0
+        };
+        assert_eq!(health("2026-12-23T12:00:01.000Z"), NodeHealth::Healthy);
+        assert_eq!(health("2031-12-23T12:00:00.000Z"), NodeHealth::Silent);
     }
 
     #[test]

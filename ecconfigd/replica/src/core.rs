@@ -32,6 +32,7 @@ mod first_facts;
 pub(crate) mod forward;
 pub(crate) mod health;
 mod idempotency;
+mod join_tokens;
 mod keeping_up;
 mod large_commit;
 mod last_heard;
@@ -92,12 +93,14 @@ pub use self::epochs::Epochs;
 use self::forward::{RETRY_INTERVAL, WriteNode as _};
 pub use self::health::{Disagreement, SelfCheck};
 pub use self::idempotency::RequestKey;
+pub use self::join_tokens::{JoinTokens, UnusedToken};
 pub use self::lifecycle::FIRST_RAFT_ID;
 pub use self::members::{JoinMember, Members};
 pub use self::nodes::Nodes;
 pub use self::options::{
     Bootstrap, CoreFigures, CoreLimits, CoreOptions, Group, Member, Readiness, RegisterNode, Resolved,
 };
+pub use self::peers::MemberAnswer;
 pub use self::rate::RateLimit;
 pub use self::reports::Reports;
 pub use self::repositories::Repos;
@@ -109,7 +112,7 @@ pub use self::trials::Trials;
 pub use self::watches::Watches;
 pub use crate::commit::TemplateFile;
 use crate::commit::{CommitQueue, CommitterStats, Proposer};
-use crate::entry::{NodeName, Outcome};
+use crate::entry::{Moment, NodeName, Outcome};
 use crate::error::{Error, Result};
 use crate::peer;
 use crate::peer::Target;
@@ -297,6 +300,11 @@ impl Core {
     /// message delay. Expiry is compared with this, never with the wall clock.
     pub fn clock_ms(&self) -> u64 {
         self.view().clock_now_ms()
+    }
+
+    /// The present by this server's wall clock and by the cluster clock.
+    pub fn now(&self) -> Moment {
+        Moment { time_ms: self.inner.proposer.wall_ms(), clock_ms: self.clock_ms() }
     }
 
     #[cfg(test)]

@@ -16,7 +16,7 @@ pub(crate) trait Environment: Send + Sync + 'static {
     /// The time since an arbitrary point. Never decreases.
     fn monotonic(&self) -> Duration;
 
-    /// The wall clock in milliseconds since 1970, for display only: it may be wrong and jump.
+    /// The wall clock in milliseconds since 1970. It may be wrong and jump.
     fn wall_ms(&self) -> u64;
 
     /// Cryptographically secure random bytes.

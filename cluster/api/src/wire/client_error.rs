@@ -17,7 +17,12 @@ pub enum ClientError {
     #[error("{what}: {why}")]
     Setup { what: &'static str, why: String },
     /// The server could not be reached, so it has not received the request.
-    #[error("cannot connect to {server}: {}{}", crate::error::root_cause(cause), other_port(server))]
+    #[error(
+        "cannot connect to {server}: {}{}{}",
+        crate::error::root_cause(cause),
+        wrong_clock(cause),
+        other_port(server)
+    )]
     Connect { server: ServerUrl, cause: Box<reqwest::Error> },
     /// The server rejected the client's certificate, so it has not processed the request.
     #[error("{server} rejects the certificate of this node: {why}")]
@@ -50,6 +55,25 @@ pub struct Attempt {
 fn other_port(server: &ServerUrl) -> String {
     let meant = server.with_default_port();
     meant.map(|meant| format!(" (on port 443; is {meant} meant?)")).unwrap_or_default()
+}
+
+/// The `why` of a [`ClientError::Certificate`] whose dates the server refuses. TLS has one alert for both dates.
+const REFUSED_DATES: &str = "it has expired, or a clock is wrong";
+
+/// Servers renew their certificates in time, so one with the wrong dates points to a clock.
+fn wrong_clock(error: &reqwest::Error) -> &'static str {
+    if refuses_dates(error) { "; the clock of this machine or of the server is probably wrong" } else { "" }
+}
+
+/// Whether this machine has refused the server's certificate for its dates.
+fn refuses_dates(error: &reqwest::Error) -> bool {
+    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    matches!(
+        tls_cause(error),
+        Some(rustls::Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }
+        ))
+    )
 }
 
 fn list(attempts: &[Attempt]) -> String {
@@ -111,6 +135,17 @@ impl ClientError {
             ),
             Self::Unreachable { attempts } => attempts.iter().any(|attempt| attempt.error.is_about_certificate()),
             Self::TimedOut { .. } | Self::Api(_) | Self::Answer { .. } => false,
+        }
+    }
+
+    /// True when client or server refuses the other's certificate for its dates, as with a wrong clock.
+    #[doc(hidden)]
+    pub fn is_about_dates(&self) -> bool {
+        match self {
+            Self::Certificate { why, .. } => why == REFUSED_DATES,
+            Self::Connect { cause, .. } => refuses_dates(cause),
+            Self::Unreachable { attempts } => attempts.iter().any(|attempt| attempt.error.is_about_dates()),
+            _ => false,
         }
     }
 
@@ -201,7 +236,7 @@ fn refused_certificate(error: &dyn std::error::Error) -> Option<String> {
     if is(Alert::UnknownCA) {
         Some("it was issued by another cluster".into())
     } else if is(Alert::CertificateExpired) {
-        Some("it has expired".into())
+        Some(REFUSED_DATES.into())
     } else {
         bad.into_iter().find(|alert| is(*alert)).map(|alert| format!("it is not valid ({alert:?})"))
     }

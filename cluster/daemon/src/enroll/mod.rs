@@ -217,7 +217,7 @@ impl Renewer {
         let until = self.identity.current().peer().not_after;
         let error = Chain(error);
         if until <= OffsetDateTime::now_utc() {
-            tracing::error!(%error, %until, "by this machine's clock the certificate has expired, and it is not renewed yet");
+            tracing::error!(%error, %until, "the certificate has expired, or this machine's clock is ahead; will retry");
         } else {
             tracing::warn!(%error, %until, "cannot renew the certificate, will retry");
         }

@@ -349,9 +349,8 @@ impl Accounts {
     pub(crate) async fn node(&self, peer: &Peer, address: IpAddr) -> Result<Caller, ApiError> {
         if peer.has_expired() {
             let message = format!("the certificate of node {} has expired", peer.node);
-            return Err(
-                ApiError::new(Code::Unauthorized, message).hint("connect with the renewed certificate, or enrol again")
-            );
+            return Err(ApiError::new(Code::Unauthorized, message)
+                .hint("connect with the renewed certificate, or correct the server's clock"));
         }
         let caller = self.registered_or_readmitted(peer, address).await?;
         if let Authentication::Certificate { peer } = &caller.authentication

@@ -39,6 +39,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         | Action::ManageRepo(_)
         | Action::PinLeader
         | Action::IssueNodeToken
+        | Action::ManageJoinTokens
         | Action::ManageNodes
         | Action::OwnAccount
         | Action::AllAccounts
@@ -134,6 +135,7 @@ mod tests {
             (Action::RetryTarget(&n1), [true, true, false, true, true]),
             (Action::RetryTarget(&n2), [true, true, false, false, false]),
             (Action::IssueNodeToken, [true, false, false, false, false]),
+            (Action::ManageJoinTokens, [true, false, false, false, false]),
             (Action::ManageNodes, [true, false, false, false, false]),
             (Action::OwnAccount, [true, true, true, false, false]),
             (Action::AllAccounts, [true, false, false, false, false]),

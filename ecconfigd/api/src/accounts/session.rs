@@ -1,6 +1,6 @@
 //! Sessions of the console, and links that log in once.
 //!
-//! Both are records among the API tokens, so every server knows them, the cluster's clock ends them, and
+//! Both are records among the API tokens, so every server knows them, they end like those, and
 //! their user can revoke them. The stored hash covers the generation of the account, besides the secret: a
 //! new password ends all sessions, and a session is no API token.
 //!
@@ -196,8 +196,9 @@ impl Accounts {
 
     /// The record of a session that has not ended.
     pub(super) fn session_record(&self, id: &str) -> Result<Option<TokenRecord>, ApiError> {
-        let now = self.core.clock_ms();
-        let local = locked(&self.sessions.records).get(id).filter(|record| record.expires_clock_ms > now).cloned();
+        let now = self.core.now();
+        let local = locked(&self.sessions.records).get(id).cloned();
+        let local = local.filter(|record| record.end().date_if_after(now).is_some());
         if local.is_some() { Ok(local) } else { Ok(self.core.accounts().token(id)?) }
     }
 

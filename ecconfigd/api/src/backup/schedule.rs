@@ -218,7 +218,8 @@ fn remove_unfinished(directory: &Path, prefix: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps so many backups of this cluster. The new one is among them, whatever times a wrong clock has given to others.
+/// Keeps so many backups of this cluster. The new one is among them. Those with a later date are removed first: a
+/// wrong clock has named them, and they would take the places of newer ones until that date.
 fn remove_oldest(directory: &Path, suffix: &str, new: &Path, keep: usize) -> io::Result<()> {
     let mut backups = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -232,6 +233,8 @@ fn remove_oldest(directory: &Path, suffix: &str, new: &Path, keep: usize) -> io:
     }
     backups.retain(|path| path != new);
     backups.sort_unstable();
+    let earlier = backups.partition_point(|path| path.as_path() < new);
+    backups.rotate_left(earlier);
     let surplus = backups.len().saturating_sub(keep.saturating_sub(1));
     backups[..surplus].iter().try_for_each(fs::remove_file)
 }
@@ -277,10 +280,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let new = file_name(1_795_363_200_123, "-a.age");
         assert_eq!(new, "eccluster-20261122T160000Z-a.age");
-        let removed = ["eccluster-20261120T160000Z-a.age", "eccluster-20300101T160000Z-a.age"];
+        let removed = ["eccluster-20261119T160000Z-a.age", "eccluster-20300101T160000Z-a.age"];
         let kept = [
             &new,
-            "eccluster-20300102T160000Z-a.age",
+            "eccluster-20261120T160000Z-a.age",
             "eccluster-20251121T160000Z-b.age",
             "eccluster-20251121T160000Z.age",
             "eccluster-before-upgrade-a.age",

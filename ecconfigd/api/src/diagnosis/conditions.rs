@@ -1,6 +1,7 @@
 //! Stores what machines observe about themselves. A condition that has not changed is not written again.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -48,6 +49,11 @@ impl Stored {
     /// Blocks.
     pub fn read(core: &Core, node: &NodeName, observer: &str) -> Result<Option<Self>> {
         Ok(core.diagnosis().condition(node, observer)?.and_then(|record| serde_json::from_slice(&record.json).ok()))
+    }
+
+    /// The address from which the agent has reported first after its start.
+    pub fn address(&self) -> Option<IpAddr> {
+        self.machine.rsplit_once(" at ")?.1.parse().ok()
     }
 
     /// Two machines that both report as this node.

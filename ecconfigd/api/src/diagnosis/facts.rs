@@ -18,6 +18,7 @@ use ecconfigd_replica::error::Result;
 use time::OffsetDateTime;
 
 use super::conditions::{OF_AGENT, OF_SERVER, Stored};
+use super::date_refusals::{self, Source};
 use super::forgotten::Past;
 use crate::app::App;
 use crate::app::authority::lacking_nodes;
@@ -35,6 +36,8 @@ pub(super) struct Facts {
     pub clock_ms: u64,
     pub group: Group,
     pub survey: Survey,
+    /// The nodes whose handshakes with this server fail for the dates of certificates.
+    pub date_refusals: BTreeMap<String, Source>,
     pub version: Reached,
     /// The servers of which a copy runs, each with the copy's address.
     pub clones: Vec<(String, String)>,
@@ -107,6 +110,7 @@ impl Facts {
             now_ms: now_ms(),
             clock_ms: core.clock_ms(),
             group: core.group(),
+            date_refusals: date_refusals::nodes(core, &survey)?,
             survey,
             version: core.version(),
             clones: core.continuity().clones(),

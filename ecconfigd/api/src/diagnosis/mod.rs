@@ -10,6 +10,7 @@
 //! * A round needs no leader and no write.
 
 pub(crate) mod conditions;
+pub(crate) mod date_refusals;
 mod examination;
 mod facts;
 pub(crate) mod forgotten;
@@ -57,7 +58,7 @@ pub(crate) async fn latest(app: &Arc<App>) -> Arc<Diagnosis> {
     }
 }
 
-/// The diagnosis of this moment. Only the servers' disks and clocks may be some seconds old.
+/// The diagnosis of this moment. Only the servers' disks may be some seconds old.
 pub(crate) async fn fresh(app: &Arc<App>) -> Arc<Diagnosis> {
     survey::ask_members(app).await;
     diagnose(app).await
@@ -69,7 +70,7 @@ async fn diagnose(app: &Arc<App>) -> Arc<Diagnosis> {
     let shared = app.clone();
     let judge = move || -> Result<_> {
         let facts = Facts::read(&shared, &contacts, &needs)?;
-        Ok((rules::judge(&facts), facts.recorded, shared.core.diagnosis().silences(now_ms())?))
+        Ok((rules::judge(&facts), facts.recorded, shared.core.diagnosis().silences()?))
     };
     let judged = blocking(judge).await.map_err(Error::internal).and_then(|judged| judged);
     let (verdicts, records, silences) = judged.unwrap_or_else(|error| {

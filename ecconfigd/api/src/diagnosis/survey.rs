@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use cluster_api::clock::lead_ms;
 use cluster_api::sync::locked;
 use cluster_api::{CheckupEvent, missing_entries};
+use ecconfigd_replica::core::MemberAnswer;
 use ecconfigd_replica::environment::now_ms;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::rules;
+use super::{date_refusals, rules};
 use crate::app::App;
 
-/// Disks and clocks change slowly, and a checkup takes a connection to every server.
+/// Disks change slowly, and a checkup takes a connection to every server.
 const CHECKUP_INTERVAL: Duration = Duration::from_secs(15);
 /// A server that takes longer keeps its former checkup.
 pub(super) const CHECKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,11 +21,19 @@ pub(super) const CHECKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const QUEUE: usize = 32;
 
 pub(super) async fn ask_members(app: &App) {
-    let (members, measured): (Vec<_>, Vec<_>) = app.core.measured_member_states().await.into_iter().unzip();
+    let answers = app.core.measured_member_states().await;
     let mut survey = locked(&app.findings.survey);
-    survey.measured = members.iter().zip(measured).filter_map(|(of, own)| Some((of.node.clone(), own?))).collect();
-    survey.checkups.retain(|node, _| members.iter().any(|member| member.node == *node));
-    survey.members = members;
+    let is_member = |node: &str| answers.iter().any(|answer| answer.state.node == node);
+    survey.checkups.retain(|node, _| is_member(node));
+    survey.clock_leads_ms.retain(|node, _| is_member(node));
+    survey.date_refusals.retain(|_, when| when.elapsed() < date_refusals::REMEMBERED);
+    survey.measured.clear();
+    survey.members.clear();
+    for MemberAnswer { state, measured, clock_lead_ms } in answers {
+        survey.measured.extend(measured.map(|measured| (state.node.clone(), measured)));
+        survey.clock_leads_ms.extend(clock_lead_ms.map(|lead_ms| (state.node.clone(), lead_ms)));
+        survey.members.push(state);
+    }
 }
 
 pub(super) async fn repeat_checkups(app: &App) {
@@ -41,8 +51,11 @@ pub(super) async fn check_up<F: Future>(app: &App, deep: bool, mut other: impl F
     let receive = async {
         while let Some((node, event)) = events.recv().await {
             if let CheckupEvent::Checkup(checkup) = event {
-                let verdicts = rules::of_checkup(&node, &checkup, app.node_name().as_str(), asked_ms..=now_ms());
-                locked(&app.findings.survey).checkups.insert(node, verdicts);
+                let verdicts = rules::of_checkup(&node, &checkup);
+                let mut survey = locked(&app.findings.survey);
+                // A former release gives its time only here.
+                survey.clock_leads_ms.insert(node.clone(), lead_ms(checkup.wall_ms, asked_ms..=now_ms()));
+                survey.checkups.insert(node, verdicts);
             } else {
                 other(node, event).await;
             }

@@ -8,8 +8,10 @@ pub mod codes;
 mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use cluster_api::diagnosis::{ClusterFinding, Silence};
 use cluster_api::text::{printable, shell_word};
@@ -44,7 +46,11 @@ pub(crate) struct Survey {
     pub members: Vec<MemberState>,
     /// The sync times and round trips of those that have answered.
     pub measured: BTreeMap<String, ecconfigd_replica::timing::Measurements>,
-    /// The verdicts on the disk, clock and replica of each.
+    /// How far the clock of each was ahead of this server's when it last answered.
+    pub clock_leads_ms: BTreeMap<String, i64>,
+    /// When a handshake with an address last failed for the dates of a certificate.
+    pub date_refusals: BTreeMap<IpAddr, Instant>,
+    /// The verdicts on the disk and replica of each.
     pub checkups: BTreeMap<String, Verdicts>,
     /// The parts of the audit log that no server has.
     pub audit_gaps: Option<String>,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cluster_api::clock::is_of_the_future;
 use ecconfigd_replica::entry::{DiagnosisChange, FindingRecord, SilenceRecord};
 use tokio::time::Instant;
 
@@ -59,7 +60,9 @@ impl Tracker {
         self.ended.retain(|id| recorded.contains(id) && !present.contains_key(id));
         for record in records.iter().filter(|record| !self.ended.contains(&record.id)) {
             let open = self.open.entry(record.id.clone()).or_insert_with(|| new(&record.node));
-            open.since_ms = record.since_ms;
+            if !is_of_the_future(record.since_ms, now_ms) {
+                open.since_ms = record.since_ms;
+            }
             open.is_recorded = true;
         }
 
@@ -80,6 +83,10 @@ impl Tracker {
         for (id, found) in present {
             let open = self.open.entry(id).or_insert_with(|| new(&found.node));
             open.last = Some(found.clone());
+            // It began while the clock was ahead, and would look new until that date.
+            if is_of_the_future(open.since_ms, now_ms) {
+                open.since_ms = now_ms;
+            }
             let (Onset::SentAfter(wait) | Onset::ShownAfter(wait)) = found.kind.onset;
             let is_established = open.is_recorded || now >= open.first_seen + wait;
             if is_established || matches!(found.kind.onset, Onset::SentAfter(_)) {
@@ -156,6 +163,13 @@ mod tests {
         leader.at(66, &[]);
         assert_eq!(leader.records, []);
         assert_eq!(leader.at(68, &[&SERVICE_FAILING]), [68]);
+    }
+
+    #[test]
+    fn finding_never_begins_in_the_future() {
+        let mut leader = Leader::new();
+        assert_eq!(leader.at(9000, &[&SERVICE_FAILING]), [9000]);
+        assert_eq!([leader.at(2, &[&SERVICE_FAILING]), leader.at(60, &[&SERVICE_FAILING])], [[2], [2]]);
     }
 
     #[test]

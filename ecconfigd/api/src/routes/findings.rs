@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use cluster_api::clock::X_CLOCK;
 use cluster_api::diagnosis::{ClusterFinding, Condition, Silence, SilenceRequest};
 use cluster_api::{AccountRole, Problem};
-use ecconfigd_replica::entry::{DiagnosisChange, NodeName, Selector, SilenceRecord};
+use ecconfigd_replica::entry::{DiagnosisChange, MAX_SILENCE_MS, NodeName, Selector, SilenceRecord};
 use ecconfigd_replica::environment::now_ms;
 use http::StatusCode;
 use serde::Deserialize;
@@ -20,8 +22,6 @@ use crate::diagnosis::{self, conditions};
 use crate::extract::{Json, Path, Payload, Query};
 use crate::findings::{self, codes, one_line};
 use crate::problem::{ApiError, Code};
-
-const MAX_SILENCE_MS: u64 = 366 * 24 * 3600 * 1000;
 
 impl Payload for Condition {}
 impl Payload for SilenceRequest {}
@@ -64,7 +64,7 @@ async fn list(
 async fn silences(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<Silence>>, ApiError> {
     authorize(&caller, Action::Command(AccountRole::Reader))?;
     let core = app.core.clone();
-    let records = app.blocking(move || Ok(core.diagnosis().silences(now_ms())?)).await?;
+    let records = app.blocking(move || Ok(core.diagnosis().silences()?)).await?;
     Ok(JsonBody(records.iter().map(findings::silence).collect()))
 }
 
@@ -92,10 +92,11 @@ async fn silence(
     if reason.is_empty() {
         return Err(ApiError::new(Code::Invalid, "a silence needs a reason"));
     }
+    let now = app.core.now();
     let record =
-        SilenceRecord { selector, until_ms: now_ms() + duration.as_millis(), reason, by: caller.name().into() };
+        SilenceRecord { selector, until_ms: now.time_ms + duration.as_millis(), reason, by: caller.name().into() };
     let answer = findings::silence(&record);
-    app.core.diagnosis().change(&caller.actor(), DiagnosisChange::Silence(record)).await?;
+    app.core.diagnosis().silence(&caller.actor(), record, now).await?;
     Ok(JsonBody(answer))
 }
 
@@ -149,7 +150,7 @@ async fn end_silence(
 /// Reports which daemons of a node answer, and what its programs have noticed.
 #[utoipa::path(put, path = "/api/v1/nodes/{node}/condition", tag = "nodes", operation_id = "reportCondition",
     params(("node" = String, Path, description = "The node")), request_body = Condition, responses(
-    (status = 204, description = "Stored"),
+    (status = 204, description = "Stored. The header `x-clock` has the name of the server and its time in milliseconds"),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
 async fn condition(
@@ -157,9 +158,10 @@ async fn condition(
     caller: Caller,
     Path(node): Path<NodeName>,
     Json(condition): Json<Condition>,
-) -> Result<StatusCode, ApiError> {
+) -> Result<Response, ApiError> {
     authorize(&caller, Action::Report(&node))?;
     app.core.nodes().get(&node)?;
     conditions::receive(&app.core, &node, condition, &caller.actor().record().address).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let clock = format!("{} {}", app.node_name(), now_ms());
+    Ok((StatusCode::NO_CONTENT, [(X_CLOCK, clock)]).into_response())
 }

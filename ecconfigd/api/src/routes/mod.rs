@@ -89,6 +89,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(nodes::routes())
         .merge(trust::routes())
         .merge(nodes::authority::routes())
+        .merge(nodes::join_tokens::routes())
         .merge(secrets::routes())
         .merge(own::routes())
         .merge(commands::routes())

@@ -88,7 +88,7 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
             &["LogEntry.time", "NodeTokenResponse.expires", "TokenCreated.expires", "TokenInfo.created"],
             json!({ "format": "date-time" }),
         ),
-        (&["TokenInfo.expires", "WatchEvent.time"], json!({ "format": "date-time" })),
+        (&["NodeTokenInfo.expires", "TokenInfo.expires", "WatchEvent.time"], json!({ "format": "date-time" })),
         (
             &["ChangeRequest.path", "ChangeRequest.rename_to"],
             json!({ "pattern": PATH, "minLength": 1, "maxLength": 4096 }),

@@ -8,7 +8,7 @@
 //! the certificate expires.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -65,6 +65,9 @@ pub trait Handler: Send + Sync + 'static {
         request: Request<Incoming>,
         info: Arc<ConnectionInfo>,
     ) -> impl Future<Output = Response<Body>> + Send;
+
+    /// Is notified of every failed TLS handshake. Must not block.
+    fn handshake_failed(&self, remote: IpAddr, error: &std::io::Error);
 }
 
 /// State that all connections share.
@@ -191,6 +194,7 @@ impl<H: Handler> Acceptor<H> {
                 let _ = stream.write_all(&plain_http()).await;
                 return None;
             }
+            let remote = stream.peer_addr().ok()?;
             let mut hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
             let accepted = match (&mut hello).await {
                 Ok(start) => {
@@ -201,7 +205,8 @@ impl<H: Handler> Acceptor<H> {
             };
             match accepted {
                 Ok(stream) => Some(Box::new(stream)),
-                Err((_, stream)) => {
+                Err((error, stream)) => {
+                    self.handler.handshake_failed(remote.ip(), &error);
                     let _ = tokio::time::timeout(ALERT_TIMEOUT, drain_after_alert(stream)).await;
                     None
                 }

@@ -30,7 +30,7 @@ impl<C: RaftTypes> Proposer<C> {
         &self.election.timing
     }
 
-    /// The wall clock. It is recorded for people; nothing is decided by it.
+    /// The wall clock. It may be wrong, so no record is removed by it.
     pub(crate) fn wall_ms(&self) -> u64 {
         self.state.environment().wall_ms()
     }

@@ -101,16 +101,32 @@ impl Accounts<'_> {
 
     /// An unexpired token by its public part.
     pub fn token(self, id: &str) -> Result<Option<TokenRecord>> {
-        let now = self.replicated.clock_ms();
-        Ok(self.replicated.state().token(id)?.filter(|token| token.expires_clock_ms > now))
+        match self.stored_token(id)? {
+            Some(token) => self.unless_expired(token),
+            None => Ok(None),
+        }
     }
 
     /// The unexpired tokens of a user, or of all users.
     pub fn tokens(self, user: Option<&str>) -> Result<Vec<TokenRecord>> {
-        let now = self.replicated.clock_ms();
-        let mut tokens = self.replicated.state().tokens()?;
-        tokens.retain(|token| token.expires_clock_ms > now && user.is_none_or(|user| token.user == user));
-        Ok(tokens)
+        let mut unexpired = Vec::new();
+        for token in self.replicated.state().tokens()? {
+            if user.is_none_or(|user| token.user == user) {
+                unexpired.extend(self.unless_expired(token)?);
+            }
+        }
+        Ok(unexpired)
+    }
+
+    /// A token that can be revoked. That includes one whose date has passed, because the wall clock may return.
+    pub fn stored_token(self, id: &str) -> Result<Option<TokenRecord>> {
+        Ok(self.replicated.state().token(id)?)
+    }
+
+    /// Returns the token with the date at which it really ends.
+    fn unless_expired(self, token: TokenRecord) -> Result<Option<TokenRecord>> {
+        let date = self.replicated.date_of_token(&token.id, token.end())?;
+        Ok(date.map(|expires_time_ms| TokenRecord { expires_time_ms, ..token }))
     }
 
     /// What a token is limited to.
@@ -139,9 +155,10 @@ impl Accounts<'_> {
     /// Revokes all tokens and sessions of a user that this server knows, and its unused join tokens.
     pub async fn delete_tokens(self, actor: &Actor, user: &str) -> Result<()> {
         let mut ops = Vec::new();
-        for token in self.tokens(Some(user))? {
+        // Also those whose date has passed, because the wall clock may return.
+        for token in self.replicated.state().tokens()? {
             // The others end with these.
-            if self.token_parent(&token.id)?.is_none() {
+            if token.user == user && self.token_parent(&token.id)?.is_none() {
                 ops.push(Op::DeleteToken { id: token.id });
             }
         }

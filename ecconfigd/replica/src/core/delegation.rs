@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_api::clock::is_of_the_future;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
@@ -321,7 +322,11 @@ impl Commands<'_> {
         let others = join_all(asked).await.into_iter().flatten().flatten();
         let kept = self.delegation.answers.list().into_iter().chain(others);
         all.extend(kept.filter_map(|info| Some((info.id.parse::<CommandId>().ok()?, info))));
-        Ok(all.into_values().rev().collect())
+        // A command that a wrong clock has dated must not pass for the newest one until that date.
+        let now_ms = self.core.now().time_ms;
+        let mut all: Vec<_> = all.into_iter().rev().collect();
+        all.sort_by_key(|(id, _)| is_of_the_future(id.time_ms, now_ms));
+        Ok(all.into_iter().map(|(_, info)| info).collect())
     }
 
     /// Waits until all nodes have answered a command that this server has sent.

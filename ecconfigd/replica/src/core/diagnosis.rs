@@ -5,7 +5,9 @@ use cluster_api::version::Feature;
 use super::Core;
 use super::replicated::Replicated;
 use crate::actor::Actor;
-use crate::entry::{DiagnosisChange, FindingRecord, NodeName, Op, ReportRecord, SilenceRecord};
+use crate::entry::{
+    DiagnosisChange, FindingRecord, Moment, NodeName, Op, ReportRecord, SilenceLifetime, SilenceRecord,
+};
 use crate::error::Result;
 
 /// The records of findings, silences and the nodes' conditions. Reading them blocks.
@@ -30,11 +32,27 @@ impl DiagnosisRecords<'_> {
         Ok(self.replicated.state().findings()?)
     }
 
-    /// The silences that hold at this time of the wall clock.
-    pub fn silences(self, now_ms: u64) -> Result<Vec<SilenceRecord>> {
-        let mut silences = self.replicated.state().silences()?;
-        silences.retain(|silence| silence.until_ms > now_ms);
-        Ok(silences)
+    /// The silences that hold now.
+    pub fn silences(self) -> Result<Vec<SilenceRecord>> {
+        let state = self.replicated.state();
+        let now = self.replicated.now();
+        let mut holding = Vec::new();
+        for silence in state.silences()? {
+            if silence.holds(state.silence_lifetime(&silence.selector)?, now) {
+                holding.push(silence);
+            }
+        }
+        Ok(holding)
+    }
+
+    /// Sets a silence that was made at the moment `set`. It replaces the one with the same selector.
+    pub async fn silence(self, actor: &Actor, silence: SilenceRecord, set: Moment) -> Result<()> {
+        if !self.replicated.supports(Feature::Lifetimes) {
+            return self.change(actor, DiagnosisChange::Silence(silence)).await;
+        }
+        let until_clock_ms = set.clock_ms + silence.until_ms.saturating_sub(set.time_ms);
+        let lifetime = SilenceLifetime { set_time_ms: set.time_ms, until_clock_ms };
+        self.change(actor, DiagnosisChange::TimedSilence { silence, lifetime }).await
     }
 
     /// When a client last received a backup.

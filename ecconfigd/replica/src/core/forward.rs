@@ -128,6 +128,7 @@ impl Write {
                         | Op::PinLeader { .. }
                         | Op::SetVoter { .. }
                         | Op::PutNodeToken(_)
+                        | Op::JoinToken(crate::entry::JoinTokenChange::Describe { .. })
                         | Op::SetAddress { .. }
                         | Op::BeginBackup { .. }
                         | Op::EndBackup { .. }

@@ -9,7 +9,7 @@ use super::replicated::Replicated;
 use super::{Core, check_done};
 use crate::actor::Actor;
 use crate::commit::Propose as _;
-use crate::entry::{MemberRecord, NodeName, NodeRecord, NodeTokenRecord, Op, Outcome};
+use crate::entry::{MemberRecord, NodeName, NodeRecord, Op, Outcome};
 use crate::error::{Error, Result};
 
 /// A server's request to join the group.
@@ -61,13 +61,6 @@ impl Members<'_> {
     /// Removes a node for good, member or not.
     pub async fn remove_node(self, actor: &Actor, node: &NodeName) -> Result<()> {
         self.replicated.propose_simple(actor, Op::RemoveNode { node: node.clone() }, "node", node.as_str()).await
-    }
-
-    /// Allows a new machine with this token to replace the member and take over its name.
-    pub async fn allow_replace(self, actor: &Actor, node: &NodeName, token: NodeTokenRecord) -> Result<()> {
-        self.replicated
-            .propose_simple(actor, Op::AllowReplace { node: node.clone(), token }, "member", node.as_str())
-            .await
     }
 
     /// Pins the leadership to a node: it leads whenever it is healthy. Fails if another node is pinned.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cluster_api::version::Feature;
 
 use super::Core;
+use super::join_tokens::JoinTokens;
 use super::options::RegisterNode;
 use super::replicated::Replicated;
 use crate::actor::Actor;
@@ -29,14 +30,7 @@ impl Core {
 impl Nodes<'_> {
     /// An unexpired and unused one-time token by its public part.
     pub fn token(self, id: &str) -> Result<Option<NodeTokenRecord>> {
-        let now = self.replicated.clock_ms();
-        Ok(self.replicated.state().node_token(id)?.filter(|token| token.expires_clock_ms > now))
-    }
-
-    /// Creates a one-time token; its subcluster must exist.
-    pub async fn put_token(self, actor: &Actor, token: NodeTokenRecord) -> Result<()> {
-        let subcluster = token.subcluster.to_string();
-        self.replicated.propose_simple(actor, Op::PutNodeToken(token), "subcluster", &subcluster).await
+        JoinTokens { replicated: self.replicated }.get(id).map(|token| token.map(|token| token.record))
     }
 
     /// Registers a node and consumes its one-time token, atomically.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_api::MemberState;
+use cluster_api::clock::lead_ms;
 use cluster_api::error::Chain;
 use cluster_api::released_texts::ServerTrouble;
 use cluster_api::version::Feature;
@@ -70,6 +71,9 @@ pub(super) struct PeerService {
 pub(super) struct Status {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     measured: Option<Measurements>,
+    /// The wall clock. Unlike a checkup, a status needs no new connection, which a wrong clock prevents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    wall_ms: Option<u64>,
     /// Why the node does not do everything that a member does, if so.
     #[serde(rename = "trouble", default, skip_serializing_if = "Option::is_none")]
     pub(super) problem: Option<String>,
@@ -88,28 +92,47 @@ struct StatusRequest {
     addresses: Addresses,
 }
 
+/// What a member says about itself.
+#[derive(Debug)]
+pub struct MemberAnswer {
+    pub state: MemberState,
+    pub measured: Option<Measurements>,
+    /// How far its wall clock is ahead of this server's. Former releases do not say.
+    pub clock_lead_ms: Option<i64>,
+}
+
 impl Core {
     /// The state of every member: this node knows its own and asks the others, concurrently.
     pub async fn member_states(&self) -> Vec<MemberState> {
-        self.measured_member_states().await.into_iter().map(|(state, _)| state).collect()
+        self.measured_member_states().await.into_iter().map(|answer| answer.state).collect()
     }
 
     /// The same with what each has measured.
-    pub async fn measured_member_states(&self) -> Vec<(MemberState, Option<Measurements>)> {
+    pub async fn measured_member_states(&self) -> Vec<MemberAnswer> {
         let metrics = self.inner.proposer.raft.metrics().borrow_watched().clone();
         let members = metrics.membership_config.membership();
         let leader = self.inner.proposer.election.leader(&metrics);
         let states = members.nodes().map(|(id, node)| async {
             let (id, node) = (*id, node.clone());
-            let (problem, measured) = match &self.inner.client {
-                _ if id == self.inner.raft_id => (self.readiness().problem(), Some(self.timing().measurements())),
-                Some(client) => match status(client, &target(id, &node), Addresses::new(), STATUS_TIMEOUT).await {
-                    Ok(status) => (status.problem, status.measured),
-                    Err(error) => (Some(ServerTrouble::Silent.text(error)), None),
+            let asked_ms = self.now().time_ms;
+            let answer = match &self.inner.client {
+                _ if id == self.inner.raft_id => Status {
+                    measured: Some(self.timing().measurements()),
+                    wall_ms: Some(asked_ms),
+                    problem: self.readiness().problem(),
+                    ..Status::default()
                 },
-                None => (None, None),
+                Some(client) => match status(client, &target(id, &node), Addresses::new(), STATUS_TIMEOUT).await {
+                    Ok(status) => status,
+                    Err(error) => Status { problem: Some(ServerTrouble::Silent.text(error)), ..Status::default() },
+                },
+                None => Status::default(),
             };
-            (MemberState { node: node.name, leads: leader == Some(id), trouble: problem }, measured)
+            MemberAnswer {
+                state: MemberState { node: node.name, leads: leader == Some(id), trouble: answer.problem },
+                measured: answer.measured,
+                clock_lead_ms: answer.wall_ms.map(|wall_ms| lead_ms(wall_ms, asked_ms..=self.now().time_ms)),
+            }
         });
         futures::future::join_all(states).await
     }
@@ -284,7 +307,8 @@ impl PeerService {
     fn status(&self, body: &[u8]) -> Result<Bytes, Refusal> {
         let core = self.core()?;
         let measured = core.supports(Feature::Pulses).then(|| core.timing().measurements());
-        let mut status = Status { measured, problem: core.readiness().problem(), addresses: Addresses::new() };
+        let wall_ms = Some(core.now().time_ms);
+        let mut status = Status { measured, wall_ms, problem: core.readiness().problem(), addresses: Addresses::new() };
         if let Some(client) = &core.inner.client {
             status.addresses = client.announced_addresses();
             client.add_relayed_addresses(serde_json::from_slice::<StatusRequest>(body).unwrap_or_default().addresses);

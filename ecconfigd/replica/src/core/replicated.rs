@@ -8,7 +8,7 @@ use super::forward::Writer;
 use super::{Core, check_done};
 use crate::actor::Actor;
 use crate::commit::Propose as _;
-use crate::entry::Op;
+use crate::entry::{Moment, Op};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -31,8 +31,23 @@ impl<'a> Replicated<'a> {
         self.0.view()
     }
 
-    pub(super) fn clock_ms(self) -> u64 {
-        self.0.clock_ms()
+    pub(super) fn now(self) -> Moment {
+        self.0.now()
+    }
+
+    /// Returns the date at which a token or join token with this end ends, or `None` if it has ended.
+    ///
+    /// Applying shortens a new token to its parent by the cluster clock alone. After the servers were off, the date of
+    /// an ancestor may come first.
+    pub(super) fn date_of_token(self, id: &str, mut end: Moment) -> Result<Option<u64>> {
+        let mut child = id.to_owned();
+        while let Some(parent) = self.state().token_parent(&child)? {
+            if let Some(record) = self.state().token(&parent)? {
+                end.time_ms = end.time_ms.min(record.expires_time_ms);
+            }
+            child = parent;
+        }
+        Ok(end.date_if_after(self.now()))
     }
 
     pub(super) fn supports(self, feature: Feature) -> bool {

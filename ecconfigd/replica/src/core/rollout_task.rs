@@ -93,9 +93,11 @@ impl Rollouts<'_> {
         }
         let contacts = self.recent_contacts(memory, &view).await;
         let state = self.core.inner.proposer.state.clone();
+        let time_ms = self.core.now().time_ms;
         let next = blocking(move || {
             let mut observed = rollout::observe(&state, &view, &contacts)?;
             observed.unverified_before_ms = unverified_before_ms;
+            observed.time_ms = Some(time_ms);
             rollout::next(&state, &view, &observed)
         });
         match next.await.map_err(Error::internal)?? {

@@ -219,7 +219,7 @@ async fn accounts_nodes_and_reports() {
         user: "admin".into(),
         name: "ci".into(),
         created_time_ms: 0,
-        expires_time_ms: 0,
+        expires_time_ms: u64::MAX,
         expires_clock_ms: core.clock_ms() + 60_000,
     };
     core.accounts().put_token(&Actor::Server, token.clone()).await.unwrap();

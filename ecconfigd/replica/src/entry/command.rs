@@ -20,8 +20,7 @@ use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccountRecord, ActorRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord, CommandRecord,
-    DiagnosisChange, GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord,
+AccountRecord, ActorRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord, CommandRecord, DiagnosisChange, GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, JoinTokenChange,
     RevertsRecord, RolloutRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord, WitnessRecord,
 };
 
@@ -289,6 +288,8 @@ pub enum Op {
         /// What the audit log says about it. A renewal has no entry there.
         event: Option<String>,
     },
+    /// Describes or revokes a one-time token.
+    JoinToken(JoinTokenChange),
     /// Takes a step of a rotation of the CA, or changes the keys of a node on record.
     Authority(AuthorityChange),
 }
@@ -319,6 +320,7 @@ impl Op {
             Op::DeleteRepo { .. } => Feature::DeleteSubcluster.version(),
             Op::RebuildMember { .. } | Op::BeginEpoch { .. } => Feature::Continuity.version(),
             Op::SetWitnesses { .. } => Feature::Plans.version(),
+            Op::JoinToken(_) | Op::Diagnosis(DiagnosisChange::TimedSilence { .. }) => Feature::Lifetimes.version(),
             Op::Diagnosis(_) => Feature::Diagnosis.version(),
             Op::PutReport(report) if report.is_condition() => Feature::Diagnosis.version(),
             _ => version::FIRST,

@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_api::clock::is_of_the_future;
 use cluster_api::spec::DeclaredService;
 use repos::Oid;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{NodeName, RepoName};
+use super::{Moment, NodeName, RepoName};
+
+/// The longest duration of a silence.
+pub const MAX_SILENCE_MS: u64 = 366 * 24 * 3600 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiagnosisChange {
@@ -26,6 +30,11 @@ pub enum DiagnosisChange {
         repo: RepoName,
         commit: Oid,
         record: VettingRecord,
+    },
+    /// Takes the place of [`DiagnosisChange::Silence`] from cluster version 4 on.
+    TimedSilence {
+        silence: SilenceRecord,
+        lifetime: SilenceLifetime,
     },
 }
 
@@ -73,6 +82,24 @@ pub struct SilenceRecord {
     pub by: String,
 }
 
+/// Keeps a silence that was set by a wrong clock from lasting until its date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SilenceLifetime {
+    pub set_time_ms: u64,
+    pub until_clock_ms: u64,
+}
+
+impl SilenceRecord {
+    /// Whether it is in force. A silence that was set in the future hides nothing.
+    pub(crate) fn holds(&self, lifetime: Option<SilenceLifetime>, now: Moment) -> bool {
+        // Of a silence from before cluster version 4, only the longest possible duration is known.
+        let longest =
+            SilenceLifetime { set_time_ms: self.until_ms.saturating_sub(MAX_SILENCE_MS), until_clock_ms: u64::MAX };
+        let SilenceLifetime { set_time_ms, until_clock_ms } = lifetime.unwrap_or(longest);
+        !is_of_the_future(set_time_ms, now.time_ms) && now.time_ms < self.until_ms && now.clock_ms < until_clock_ms
+    }
+}
+
 /// Selects findings. An absent field matches all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selector {
@@ -86,5 +113,36 @@ impl std::fmt::Display for Selector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts = [self.code.as_deref(), self.node.as_ref().map(NodeName::as_str), self.subject.as_deref()];
         f.write_str(&parts.map(|part| part.unwrap_or("*")).join("/"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 24 * 3600 * 1000;
+
+    fn silence(until_ms: u64) -> SilenceRecord {
+        let selector = Selector { code: Some("c".into()), node: None, subject: None };
+        SilenceRecord { selector, until_ms, reason: "r".into(), by: "b".into() }
+    }
+
+    #[test]
+    fn silence_of_the_future_hides_nothing() {
+        let lifetime = Some(SilenceLifetime { set_time_ms: 2000 * DAY, until_clock_ms: 2 * DAY });
+        let holds = |lifetime, time: u64, clock: u64| {
+            silence(2002 * DAY).holds(lifetime, Moment { time_ms: time * DAY, clock_ms: clock * DAY })
+        };
+        assert!(holds(lifetime, 2001, 1) && holds(None, 2001, 1));
+        assert!(!holds(lifetime, 2002, 1), "its date has passed");
+        assert!(!holds(lifetime, 1990, 1) && !holds(None, 100, 1), "the clock has returned");
+        assert!(!holds(lifetime, 2001, 12), "its date comes round after its duration has passed");
+    }
+
+    #[test]
+    fn timed_silence_keeps_its_bytes() {
+        let lifetime = SilenceLifetime { set_time_ms: 5, until_clock_ms: 6 };
+        let bytes = postcard::to_allocvec(&DiagnosisChange::TimedSilence { silence: silence(7), lifetime }).unwrap();
+        assert_eq!(hex::encode(bytes), "05010163000007017201620506");
     }
 }

@@ -11,8 +11,10 @@ mod backup;
 mod command;
 mod delegation;
 mod diagnosis;
+mod join_tokens;
 mod maintenance;
 mod model;
+mod moment;
 mod names;
 mod paths;
 mod paused;
@@ -33,12 +35,16 @@ pub use command::{
     RefUpdate, RepoUpdate, UploadId,
 };
 pub use delegation::CommandRecord;
-pub use diagnosis::{DiagnosisChange, FindingRecord, Selector, SilenceRecord, VettingRecord};
+pub use diagnosis::{
+    DiagnosisChange, FindingRecord, MAX_SILENCE_MS, Selector, SilenceLifetime, SilenceRecord, VettingRecord,
+};
+pub use join_tokens::{JoinTokenChange, JoinTokenTerms};
 pub use maintenance::MaintenanceRecord;
 pub use model::{
     Author, CertificateRecord, Head, MemberRecord, NodeKind, NodeRecord, NodeTokenRecord, RepoRecord, ReportRecord,
     RevisionRecord, Role, TargetRecord, TokenRecord, UserRecord, rfc3339,
 };
+pub use moment::Moment;
 pub use names::{BadName, NodeName, RepoName};
 pub use paths::{BadPattern, PathSet};
 pub use rebuild::RebuildRecord;

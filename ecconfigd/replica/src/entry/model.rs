@@ -1,9 +1,9 @@
 //! The records of the replicated state, as in log entries, redb and snapshots.
 //!
 //! They are encoded with postcard, so the order of fields is the format: a new field needs a new version of
-//! the state's format (docs/internals/formats.md). Wall-clock times (`*_time_ms`) are for people. Expiry is decided by
+//! the state's format (docs/internals/formats.md). Wall-clock times (`*_time_ms`) may be wrong. Records are removed by
 //! the cluster clock (`*_clock_ms`), which the leader advances by its monotonic clock and which log entries
-//! carry.
+//! carry. [`super::Moment`] says how both end a token.
 
 use std::collections::BTreeMap;
 
@@ -175,9 +175,9 @@ pub struct TokenRecord {
     /// The user's description.
     pub name: String,
     pub created_time_ms: u64,
-    /// Its expiry by the wall clock of the leader that created it: only for display.
+    /// Its expiry by the wall clock of the server that created it.
     pub expires_time_ms: u64,
-    /// Its expiry by the cluster clock, which is the one that is enforced.
+    /// Its expiry by the cluster clock.
     pub expires_clock_ms: u64,
 }
 

@@ -4,6 +4,8 @@
 //! is not reverted before they had time to connect, and it is paused as soon as one of them is ahead of the servers.
 //! A node's word counts for its own subcluster and `global` only. Later commits keep their timers.
 
+use cluster_api::clock::is_of_the_future;
+
 use super::step::{Observed, set_reverts};
 use crate::entry::{ConfirmationRecord, Op, RepoName};
 use crate::error::Result;
@@ -15,7 +17,10 @@ pub(super) fn pause(state: &State, view: &View, observed: &Observed) -> Result<O
         let is_followed = |repo: &RepoName| repo == subcluster || repo.is_global();
         for (at, confirmation) in view.reverts.confirmations.iter().enumerate() {
             let runs = confirmation.is_pending() && !confirmation.is_paused();
-            if runs && confirmation.revisions.keys().any(is_followed) && is_older(state, confirmation, *since_ms)? {
+            if runs
+                && confirmation.revisions.keys().any(is_followed)
+                && is_older(state, observed, confirmation, *since_ms)?
+            {
                 let mut record = view.reverts.as_ref().clone();
                 record.confirmations[at].pause();
                 return Ok(Some(set_reverts(view, record)));
@@ -30,14 +35,16 @@ pub(super) fn spared<'a>(state: &State, view: &'a View, observed: &Observed) -> 
     let mut spared = Vec::new();
     let Some(started_ms) = observed.unverified_before_ms else { return Ok(spared) };
     for confirmation in &view.reverts.confirmations {
-        if is_older(state, confirmation, started_ms)? {
+        if is_older(state, observed, confirmation, started_ms)? {
             spared.push(confirmation);
         }
     }
     Ok(spared)
 }
 
-fn is_older(state: &State, confirmation: &ConfirmationRecord, time_ms: u64) -> Result<bool> {
+/// Whether the commit is from before `time_ms`. One that is dated in the future may be, so it counts as such.
+fn is_older(state: &State, observed: &Observed, confirmation: &ConfirmationRecord, time_ms: u64) -> Result<bool> {
     let Some((repo, revision)) = confirmation.revisions.first_key_value() else { return Ok(false) };
-    Ok(state.revision(repo, *revision)?.is_some_and(|record| record.time_ms < time_ms))
+    let Some(record) = state.revision(repo, *revision)? else { return Ok(false) };
+    Ok(record.time_ms < time_ms || observed.time_ms.is_some_and(|now_ms| is_of_the_future(record.time_ms, now_ms)))
 }

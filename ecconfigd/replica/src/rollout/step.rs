@@ -39,6 +39,8 @@ pub(crate) struct Observed {
     pub(crate) ahead_since_ms: BTreeMap<RepoName, u64>,
     /// When this server started, perhaps from a snapshot. `None` once the nodes have had time to say so.
     pub(crate) unverified_before_ms: Option<u64>,
+    /// The wall clock, by which revisions of the future are recognised. Simulations have none.
+    pub(crate) time_ms: Option<u64>,
 }
 
 /// Something that the leader has to do.

@@ -17,6 +17,7 @@ mod backup;
 mod continuity;
 mod delegation;
 mod diagnosis;
+mod join_tokens;
 mod maintenance;
 mod node_keys;
 mod nodes;
@@ -306,6 +307,7 @@ impl Applying<'_, '_> {
             Op::PutToken(token) => self.put_token(token),
             Op::DeleteToken { id } => self.delete_token(id),
             Op::PutNodeToken(token) => self.put_node_token(token),
+            Op::JoinToken(change) => self.change_join_token(change),
             Op::RegisterNode { record, token } => self.register_node(record, token.as_deref()),
             Op::AddCertificate { node, certificate } => self.add_certificate(node, certificate),
             Op::Trust(change) => self.change_trust(change),
@@ -664,6 +666,7 @@ impl Applying<'_, '_> {
             }
         }
         self.end_orphans()?;
+        self.remove_unused_terms()?;
         for (key, upload) in self.table.scan::<Upload>(keys::UPLOADS)? {
             if upload.clock_ms.saturating_add(UPLOAD_TIMEOUT_MS) <= now
                 && let Ok(id) = key[keys::UPLOADS.len()..].try_into()

@@ -18,6 +18,7 @@
 //! together/<subcluster>            it is from before cluster version 4, so its services are updated together
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
+//! ntokenterms/<id>                 the date and the scope of a one-time token
 //! parent/<id>                      the id of the API token that created this API token or one-time token
 //! enrolment/<node>                 how a node was admitted, and the names that it gave
 //! approved/<node>                  the time of the enrolment for which an administrator has allowed secrets
@@ -32,6 +33,7 @@
 //! report/<node>/<program>          the newest report, as JSON inside the record
 //! report/<node>/+<program>         the condition of the machine, as its agent or server has observed it
 //! finding/<id>  silence/<selector> since when a finding holds; a silence
+//! silencelife/<selector>           when a silence was set, and its end by the cluster clock
 //! alert/<key>                      until what it is about has ended
 //! command/<20 bytes>               a command that changed something on nodes; the id sorts by time
 //! idem/<user> 0x00 <key>           a fingerprint and the response; for creations and copies <key> is `once `
@@ -106,6 +108,7 @@ pub(super) const SEALED: &[u8] = b"sealed/";
 pub(super) const USERS: &[u8] = b"user/";
 pub(super) const TOKENS: &[u8] = b"token/";
 pub(super) const NODE_TOKENS: &[u8] = b"ntoken/";
+pub(super) const NODE_TOKEN_TERMS: &[u8] = b"ntokenterms/";
 pub(super) const NODES: &[u8] = b"node/";
 pub(super) const NODE_KEYS: &[u8] = b"nodekeys/";
 pub(super) const UPLOADS: &[u8] = b"upload/";
@@ -271,6 +274,10 @@ pub(super) fn node_token(id: &str) -> Vec<u8> {
     join(&[NODE_TOKENS, id.as_bytes()])
 }
 
+pub(super) fn node_token_terms(id: &str) -> Vec<u8> {
+    join(&[NODE_TOKEN_TERMS, id.as_bytes()])
+}
+
 pub(super) fn node(name: &NodeName) -> Vec<u8> {
     join(&[NODES, name.as_str().as_bytes()])
 }
@@ -299,6 +306,10 @@ pub(super) fn finding(id: &str) -> Vec<u8> {
 
 pub(super) fn silence(selector: &Selector) -> Vec<u8> {
     join(&[SILENCES, selector.to_string().as_bytes()])
+}
+
+pub(super) fn silence_lifetime(selector: &Selector) -> Vec<u8> {
+    join(&[b"silencelife/", selector.to_string().as_bytes()])
 }
 
 /// For a recorded command, by its id as bytes that sort by time.

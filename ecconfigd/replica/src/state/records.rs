@@ -12,8 +12,8 @@ use super::db::{State, StateError, TABLE};
 use super::keys;
 use crate::entry::{
     AccountRecord, AddressRecord, AlertRecord, CommandRecord, EnrolmentRecord, FindingRecord, GrantRecord, Head,
-    MaintenanceRecord, NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SecretId, SecretRecord,
-    SilenceRecord, TokenRecord, UploadId, UserRecord, VettingRecord,
+    JoinTokenTerms, MaintenanceRecord, NodeName, NodeTokenRecord, RepoName, ReportRecord, RevisionRecord, SecretId,
+    SecretRecord, Selector, SilenceLifetime, SilenceRecord, TokenRecord, UploadId, UserRecord, VettingRecord,
 };
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -198,6 +198,14 @@ impl State {
         self.get(&keys::node_token(id))
     }
 
+    pub(crate) fn node_tokens(&self) -> Result<Vec<NodeTokenRecord>, StateError> {
+        self.scan(keys::NODE_TOKENS)
+    }
+
+    pub(crate) fn node_token_terms(&self, id: &str) -> Result<Option<JoinTokenTerms>, StateError> {
+        self.get(&keys::node_token_terms(id))
+    }
+
     /// Whether a node was removed since the cluster was restored from a backup.
     pub(crate) fn was_removed(&self, node: &NodeName) -> Result<bool, StateError> {
         Ok(self.get::<()>(&keys::removed_node(node))?.is_some())
@@ -229,6 +237,10 @@ impl State {
 
     pub(crate) fn silences(&self) -> Result<Vec<SilenceRecord>, StateError> {
         self.scan(keys::SILENCES)
+    }
+
+    pub(crate) fn silence_lifetime(&self, selector: &Selector) -> Result<Option<SilenceLifetime>, StateError> {
+        self.get(&keys::silence_lifetime(selector))
     }
 
     pub(crate) fn vetting(&self, repo: &RepoName, commit: Oid) -> Result<Option<VettingRecord>, StateError> {

@@ -30,6 +30,8 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
         let of_server = node.servers_condition.as_ref().filter(|_| answers(facts, node.name()));
         for (stored, is_server) in [(of_agent, false), (of_server, true)] {
             let symptoms = stored.iter().flat_map(|stored| &stored.condition.symptoms);
+            // The rule for clocks decides whether the node is wrong, or its server.
+            let symptoms = symptoms.filter(|symptom| symptom.code != codes::CLOCK_WRONG.code);
             verdicts.found.extend(symptoms.map(|symptom| of_symptom(node.name(), symptom, is_server)));
         }
         let stored = of_agent.or(of_server);

@@ -3,6 +3,7 @@
 mod addresses;
 mod authority;
 mod changes;
+mod clocks;
 mod continuity;
 mod daemons;
 mod files;
@@ -33,6 +34,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     files::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);
+    clocks::correct_remedies(facts, &mut verdicts);
     if !servers::is_current(facts) {
         verdicts.passed.truncate(of_servers);
     }

@@ -1,5 +1,6 @@
 //! A node's identity, what its programs made of its target, and its services.
 
+use cluster_api::clock::is_of_the_future;
 use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::AGENT;
@@ -42,7 +43,9 @@ pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
 
 fn certificate(node: &NodeFacts, now_ms: u64, verdicts: &mut Verdicts) {
     let name = node.name();
-    let Some(until_ms) = node.record.certificates.iter().map(|issued| issued.not_after_time_ms).max() else { return };
+    // One that a clock issued while it was ahead would hide the end of the one in use.
+    let issued = node.record.certificates.iter().filter(|issued| !is_of_the_future(issued.issued_time_ms, now_ms));
+    let Some(until_ms) = issued.map(|issued| issued.not_after_time_ms).max() else { return };
     let (kind, state) = match until_ms.saturating_sub(now_ms) {
         0 => (&codes::CERTIFICATE_EXPIRED, "has expired".to_owned()),
         left_ms @ ..CERTIFICATE_WARN_MS => {

@@ -1,20 +1,15 @@
 //! The servers, and what they do together: leading, voting, backups and alerts.
 
-use std::ops::RangeInclusive;
-
+use cluster_api::clock::is_of_the_future;
 use cluster_api::released_texts::ServerTrouble;
 use cluster_api::version::Obstacle;
 use cluster_api::{Checkup, MemberState};
 use ecconfigd_replica::entry::rfc3339;
 
-use super::{DAY_MS, hardware};
+use super::{DAY_MS, clocks, hardware};
 use crate::diagnosis::facts::Facts;
 use crate::findings::{Found, Verdicts, codes, one_line};
 
-/// Clocks that differ by more make logs hard to correlate …
-const SKEW_WARN_MS: u64 = 2_000;
-/// … and certificates not yet valid.
-const SKEW_BAD_MS: u64 = 60_000;
 /// A weekly job may be a little late.
 const BACKUP_VALID_MS: u64 = 7 * DAY_MS + DAY_MS / 4;
 
@@ -27,6 +22,7 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
                 .on(&facts.own),
         );
     }
+    clocks::judge(facts, verdicts);
     for member in &facts.survey.members {
         server(facts, member, leader.as_deref().ok(), verdicts);
     }
@@ -99,28 +95,16 @@ fn server(facts: &Facts, member: &MemberState, leader: Option<&str>, verdicts: &
             }
         }
     }
+    clocks::pass(facts, node, verdicts);
     if let Some(checkup) = facts.survey.checkups.get(node) {
         verdicts.found.extend(checkup.found.iter().cloned());
         verdicts.passed.extend(checkup.passed.iter().cloned());
     }
 }
 
-/// Judges a server's report about itself, which it made within `during_ms` by the clock of the server `own`.
-pub(in crate::diagnosis) fn of_checkup(
-    node: &str,
-    checkup: &Checkup,
-    own: &str,
-    during_ms: RangeInclusive<u64>,
-) -> Verdicts {
+/// Judges a server's report about itself.
+pub(in crate::diagnosis) fn of_checkup(node: &str, checkup: &Checkup) -> Verdicts {
     let mut verdicts = Verdicts::default();
-    let skew_ms =
-        checkup.wall_ms.saturating_sub(*during_ms.end()).max(during_ms.start().saturating_sub(checkup.wall_ms));
-    let skewed = |kind| Found::new(kind, format!("its clock differs by {} s from that of {own}", skew_ms / 1000));
-    match skew_ms {
-        0..SKEW_WARN_MS => verdicts.pass(node, "clock", "it agrees with this server's clock"),
-        SKEW_WARN_MS..SKEW_BAD_MS => verdicts.add(skewed(&codes::CLOCK_SKEWED).on(node)),
-        _ => verdicts.add(skewed(&codes::CLOCK_WRONG).on(node)),
-    }
     match checkup.free_bytes {
         // Writes end at the reserve, so the operator is warned well above it.
         Some(free) if free < checkup.reserve_bytes.saturating_mul(4) => {
@@ -159,10 +143,17 @@ fn version(facts: &Facts, verdicts: &mut Verdicts) {
 
 fn backups(facts: &Facts, verdicts: &mut Verdicts) {
     let scheduled = &facts.scheduled_backup;
-    let newest_ms = scheduled.complete_time_ms.max(facts.backup_taken_ms.unwrap_or(0));
-    let newest = match newest_ms {
-        0 => "no backup is on record".to_owned(),
-        time_ms => format!("the newest is of {}", rfc3339(time_ms)),
+    // A backup of the future may have any age, so it does not count.
+    let times = [scheduled.complete_time_ms, facts.backup_taken_ms.unwrap_or(0)];
+    let (future, past): (Vec<u64>, Vec<u64>) =
+        times.into_iter().partition(|time_ms| is_of_the_future(*time_ms, facts.now_ms));
+    let newest_ms = past.into_iter().max().unwrap_or(0);
+    let newest = match (newest_ms, future.first()) {
+        (0, None) => "no backup is on record".to_owned(),
+        (0, Some(time_ms)) => {
+            format!("the newest has an unknown age: a wrong clock has dated it {}", rfc3339(*time_ms))
+        }
+        (time_ms, _) => format!("the newest is of {}", rfc3339(time_ms)),
     };
     match &scheduled.node {
         Some(node) if !scheduled.failure.trim().is_empty() => {
@@ -175,8 +166,8 @@ fn backups(facts: &Facts, verdicts: &mut Verdicts) {
             );
         }
         Some(node) => verdicts.pass(node.as_str(), "backup", newest),
-        None if facts.now_ms < newest_ms + BACKUP_VALID_MS => verdicts.pass(&facts.own, "backup", newest),
         None if newest_ms == 0 => verdicts.add(Found::new(&codes::NO_BACKUP, newest)),
+        None if facts.now_ms < newest_ms + BACKUP_VALID_MS => verdicts.pass(&facts.own, "backup", newest),
         None => verdicts.add(Found::new(&codes::NO_BACKUP, format!("no backup was taken within a week; {newest}"))),
     }
 }
@@ -191,23 +182,5 @@ fn webhooks(facts: &Facts, verdicts: &mut Verdicts) {
     for node in without.iter().filter(|node| voters.contains(&node.name())) {
         let message = format!("it lacks the webhook of {}: no alert is sent while it leads", model.name());
         verdicts.add(Found::new(&codes::WEBHOOK_MISSING, message).on(node.name()));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slow_answer_is_no_wrong_clock() {
-        let codes = |wall_ms: u64| {
-            let checkup = serde_json::json!({
-                "version": "", "wall_ms": wall_ms, "applied": 1, "free_bytes": 1 << 30, "reserve_bytes": 1
-            });
-            let verdicts = of_checkup("n2", &serde_json::from_value(checkup).unwrap(), "n1", 100_000..=105_000);
-            verdicts.found.iter().map(|found| found.kind.code).collect::<String>()
-        };
-        let expected = ["clock-wrong", "clock-skewed", "", "", "clock-skewed"];
-        assert_eq!([1, 97_000, 100_001, 106_000, 108_000].map(codes), expected);
     }
 }

@@ -53,9 +53,10 @@ kinds! {
         "The clocks of two servers differ by 2 seconds or more",
         "Run `timedatectl` on both, and `timedatectl set-ntp true` where the clock is not synchronized.")
         .sent_after(30);
-    CLOCK_WRONG = bad("clock-wrong", topic::CLOCK,
-        "The clocks of two servers differ by a minute or more",
-        "Run `timedatectl` on both, and `timedatectl set-ntp true` where the clock is not synchronized.");
+    CLOCK_WRONG = bad(cluster_api::clock::WRONG_CODE, topic::CLOCK,
+        "The clock of a node differs from the others by a minute or more",
+        "Run `timedatectl` on {NODE} and on the machines that the message names, and `timedatectl set-ntp true` where \
+         the clock is not synchronized.");
     REPLICAS_DIFFER = bad("replicas-differ", topic::REPLICAS,
         "The data of the servers differs",
         "Keep their data directories, and run `eccfg doctor --deep`. A server that differs from a majority repairs \

@@ -100,7 +100,6 @@ async fn create(
         name: name.to_owned(),
         created_time_ms: now_ms(),
         expires_time_ms: now_ms() + ttl_ms,
-        // Expiry is checked by the cluster clock, which cannot jump; the wall clock above is for display.
         expires_clock_ms: app.core.clock_ms() + ttl_ms,
     };
     let asked_ms = record.expires_time_ms;
@@ -126,7 +125,7 @@ async fn create(
 async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     let user = account_name(&caller)?;
     let unknown = || ApiError::not_found(format!("no such token: {id}"));
-    let record = app.core.accounts().token(&id)?.ok_or_else(unknown)?;
+    let record = app.core.accounts().stored_token(&id)?.ok_or_else(unknown)?;
     if record.user != user && authorize(&caller, Action::AllAccounts).is_err() {
         return Err(unknown());
     }

@@ -3,6 +3,7 @@
 pub(super) mod authority;
 pub(super) mod commands;
 pub(super) mod effective;
+pub(super) mod join_tokens;
 pub(super) mod maintenance;
 pub(super) mod managed;
 pub(super) mod rendered;

@@ -21,7 +21,7 @@ use cluster_api::{
 use cluster_daemon::enroll::reissue::Claim;
 use cluster_daemon::identity::{self, JoinToken, TokenScope};
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::entry::{AuditEvent, NodeName, NodeTokenRecord, RepoName, rfc3339};
+use ecconfigd_replica::entry::{AuditEvent, NodeName, NodeTokenRecord, RepoName, rfc3339, JoinTokenTerms};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::node_key;
 use http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
@@ -82,8 +82,8 @@ async fn node_token(
         cluster_daemon::identity::check_node_name(node).map_err(|error| invalid(error.to_string()))?;
     }
     let scope = TokenScope { node: request.node.as_deref(), client_only: request.client };
-    let (token, record) = new_token(&app, &caller, &subcluster, scope, ttl);
-    app.core.nodes().put_token(&caller.actor(), record).await?;
+    let (token, record, terms) = new_token(&app, &caller, &subcluster, scope, ttl);
+    app.core.join_tokens().create(&caller.actor(), record, terms).await?;
     tracing::info!(by = caller.name(), id = token.id(), %subcluster, "a node token was created");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),
@@ -95,9 +95,8 @@ async fn node_token(
 
 /// When a new token expires: after `ttl`, or earlier with the API token that has created it.
 fn expiry(app: &App, token: &JoinToken, ttl: Duration) -> Result<String, ApiError> {
-    let stored = app.core.nodes().token(&token.id())?;
-    let left_ms = stored.map(|stored| stored.expires_clock_ms.saturating_sub(app.core.clock_ms()));
-    Ok(rfc3339(now_ms() + left_ms.unwrap_or(ttl.as_millis() as u64)))
+    let stored = app.core.join_tokens().get(&token.id())?;
+    Ok(rfc3339(stored.map_or(now_ms() + ttl.as_millis() as u64, |stored| stored.expires_time_ms)))
 }
 
 fn new_token(
@@ -106,7 +105,7 @@ fn new_token(
     subcluster: &RepoName,
     scope: TokenScope<'_>,
     ttl: Duration,
-) -> (JoinToken, NodeTokenRecord) {
+) -> (JoinToken, NodeTokenRecord, JoinTokenTerms) {
     let token = JoinToken::generate(app.identity.current().default_ca_fingerprint());
     let record = NodeTokenRecord {
         id: token.id(),
@@ -115,7 +114,12 @@ fn new_token(
         created_by: caller.name().to_owned(),
         expires_clock_ms: app.core.clock_ms() + ttl.as_millis() as u64,
     };
-    (token, record)
+    let terms = JoinTokenTerms {
+        expires_time_ms: now_ms() + ttl.as_millis() as u64,
+        node: scope.node.map(str::to_owned),
+        client_only: scope.client_only,
+    };
+    (token, record, terms)
 }
 
 /// Creates a token for a machine that takes over a member's name, because the old machine has failed or will
@@ -136,8 +140,8 @@ async fn replace(
     // A server of the first release would refuse a bound token.
     let scope =
         TokenScope { node: app.core.supports(version::Feature::Trust).then(|| node.as_str()), client_only: false };
-    let (token, record) = new_token(&app, &caller, &subcluster, scope, NODE_TOKEN_TTL);
-    app.core.members().allow_replace(&caller.actor(), &node, record).await?;
+    let (token, record, terms) = new_token(&app, &caller, &subcluster, scope, NODE_TOKEN_TTL);
+    app.core.join_tokens().create_replacing(&caller.actor(), &node, record, terms).await?;
     tracing::info!(by = caller.name(), id = token.id(), %node, "a node may be replaced");
     let body = NodeTokenResponse {
         token: token.expose().to_string(),

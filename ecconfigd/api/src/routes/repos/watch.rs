@@ -10,7 +10,7 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::State;
@@ -460,7 +460,14 @@ pub fn event_stream(
     let draining = app.draining.clone().cancelled_owned();
     let events = Box::pin(events);
     // The caller may have lost its rights while the request waited, so the first event checks them in any case.
-    let watcher = Watcher { events: Box::pin(events), accounts: u64::MAX, app, caller, _permit: permit };
+    let watcher = Watcher {
+        events: Box::pin(events),
+        accounts: u64::MAX,
+        revalidated: Instant::now(),
+        app,
+        caller,
+        _permit: permit,
+    };
     let rest = futures::stream::unfold(watcher, |mut watcher| async move {
         let bytes = watcher.next().await?;
         Some((bytes, watcher))
@@ -475,6 +482,9 @@ pub fn event_stream(
     response
 }
 
+/// The longest time for which a stream gets events after its token's date.
+const REVALIDATE_AFTER: Duration = Duration::from_secs(1);
+
 /// State of one event stream.
 struct Watcher<S> {
     events: Pin<Box<S>>,
@@ -482,6 +492,7 @@ struct Watcher<S> {
     caller: Caller,
     /// The version of the accounts at which the caller was last revalidated.
     accounts: u64,
+    revalidated: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -495,12 +506,16 @@ impl<S: Stream<Item = Bytes>> Watcher<S> {
     }
 
     /// Revalidates the caller. Called before every event, so users are looked up only when an account has
-    /// changed; nodes are in memory anyway.
+    /// changed, or when the date of a token may have passed. Nodes are in memory anyway.
     fn revalidate(&mut self) -> bool {
         let version = self.app.core.accounts().version();
         let unchanged = std::mem::replace(&mut self.accounts, version) == version;
-        (unchanged && matches!(self.caller.principal, Principal::User { .. }))
-            || self.app.accounts.revalidate(&self.caller)
+        let is_user = matches!(self.caller.principal, Principal::User { .. });
+        if is_user && unchanged && self.revalidated.elapsed() < REVALIDATE_AFTER {
+            return true;
+        }
+        self.revalidated = Instant::now();
+        self.app.accounts.revalidate(&self.caller)
     }
 }
 

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use super::tests::{first, name, put, request};
 use super::{Core, CoreLimits, CoreOptions, FIRST_RAFT_ID, JoinMember};
 use crate::actor::Actor;
-use crate::entry::{NodeKind, NodeRecord, NodeTokenRecord};
+use crate::entry::{JoinTokenTerms, NodeKind, NodeRecord, NodeTokenRecord};
 
 /// The timeout of every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -210,7 +210,8 @@ impl Group {
             created_by: "admin".into(),
             expires_clock_ms: u64::MAX,
         };
-        leader.nodes().put_token(&Actor::Server, record).await.unwrap();
+        let terms = JoinTokenTerms { expires_time_ms: u64::MAX, node: None, client_only: false };
+        leader.join_tokens().create(&Actor::Server, record, terms).await.unwrap();
         let record = NodeRecord {
             name: node.parse().unwrap(),
             subcluster: name("default"),

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Applying;
 use crate::entry::{
-    ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role,
+ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, JoinTokenChange,
     SecretChange, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
@@ -186,7 +186,7 @@ fn describe(op: &Op) -> Option<Description> {
         Op::CopyRepo { from, to } => {
             Some(Description { action: "repo.copy", on: to.to_string(), detail: format!("from {from}") })
         }
-        Op::Diagnosis(DiagnosisChange::Silence(silence)) => {
+        Op::Diagnosis(DiagnosisChange::Silence(silence) | DiagnosisChange::TimedSilence { silence, .. }) => {
             let detail = format!("until {}: {}", rfc3339(silence.until_ms), silence.reason);
             Some(Description { action: "silence.set", on: silence.selector.to_string(), detail })
         }
@@ -229,6 +229,7 @@ fn describe(op: &Op) -> Option<Description> {
         Op::Secret(SecretChange::Destroy { id, .. }) => description("secret.destroy", id),
         Op::Secret(SecretChange::Approve { node, .. }) => description("node.approve", node),
         Op::PutNodeToken(token) => description("node.token", &token.subcluster),
+        Op::JoinToken(JoinTokenChange::Revoke { id }) => description("node.token.revoke", id),
         Op::RegisterNode { record, .. } => description("node.enroll", &record.name),
         Op::Trust(TrustChange::Enrol { record, enrolment }) => {
             let token = if enrolment.bound { "with a token for this name" } else { "with a token for any name" };

@@ -50,6 +50,8 @@ pub enum Action<'a> {
     RetryTarget(&'a NodeName),
     /// Create join tokens for new nodes.
     IssueNodeToken,
+    /// List and revoke the join tokens of all accounts.
+    ManageJoinTokens,
     /// Promote, demote, remove and replace nodes.
     ManageNodes,
     /// Manage one's own API tokens and password.
@@ -85,7 +87,7 @@ impl Rights {
 fn needs_whole_login(action: Action<'_>) -> bool {
     matches!(
         action,
-        Action::OwnAccount | Action::AllAccounts | Action::ResetPassword | Action::Backup | Action::RotateCa
+        Action::OwnAccount | Action::AllAccounts | Action::ManageJoinTokens | Action::ResetPassword | Action::Backup | Action::RotateCa
     )
 }
 
@@ -111,6 +113,7 @@ impl Grant {
             | Action::ManageRepo(_)
             | Action::PinLeader
             | Action::IssueNodeToken
+            | Action::ManageJoinTokens
             | Action::ManageNodes
             | Action::AllAccounts
             | Action::ResetPassword
@@ -145,6 +148,7 @@ fn describe(action: Action<'_>) -> String {
         Action::Report(node) => format!("report for {node}"),
         Action::RetryTarget(node) => format!("have {node} try its target again"),
         Action::IssueNodeToken => "create node tokens".into(),
+        Action::ManageJoinTokens => "list or revoke join tokens".into(),
         Action::ManageNodes => "manage nodes".into(),
         Action::OwnAccount => "manage an account".into(),
         Action::AllAccounts => "manage other accounts".into(),

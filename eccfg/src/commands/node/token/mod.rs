@@ -1,5 +1,8 @@
 //! `eccfg node token`.
 
+mod list;
+mod revoke;
+
 use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
 use cluster_api::{ClientError, NodeTokenRequest, NodeTokenResponse};
@@ -9,15 +12,19 @@ use crate::connect::Access;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// Print a one-time token for a new node
+/// Print a one-time token for a new node, or list and revoke such tokens
 ///
 /// Prints the token and nothing else. It is valid for one `ecconfigd join` or `eccfg node enroll`. It
 /// contains the fingerprint of the cluster's CA, so the new node needs no other secret. Without --client, its holder
 /// can join as a voting server, and gets the key of that CA.
 #[derive(clap::Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
-  eccfg node token --client --node web4 > token.txt")]
+  eccfg node token --client --node web4 > token.txt
+  eccfg node token list")]
 pub struct Args {
+    #[command(subcommand)]
+    command: Option<TokenCommand>,
     /// The subcluster that the node will belong to
     #[arg(long, value_name = "NAME", default_value = "default")]
     subcluster: String,
@@ -32,15 +39,30 @@ pub struct Args {
     client: bool,
 }
 
+#[derive(clap::Subcommand, Debug)]
+enum TokenCommand {
+    List(list::Args),
+    Revoke(revoke::Args),
+}
+
 /// The `--json` output.
 #[derive(serde::Serialize)]
 struct TokenJson {
     #[serde(flatten)]
     answer: NodeTokenResponse,
     ca_fingerprint: String,
+    id: String,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    match &args.command {
+        None => create(args, cx).await,
+        Some(TokenCommand::List(args)) => list::run(args, cx).await,
+        Some(TokenCommand::Revoke(args)) => revoke::run(args, cx).await,
+    }
+}
+
+async fn create(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     let (subcluster, ttl) = (args.subcluster.clone(), args.ttl.map(|ttl| ttl.to_string()));
@@ -49,7 +71,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if cx.ui.json() {
         let token = answer.token.parse::<JoinToken>();
         let token = token.map_err(|error| CommandError::caused_by("the server's token cannot be read", error))?;
-        cx.ui.json_document(&TokenJson { answer, ca_fingerprint: token.ca_fingerprint().to_string() })?;
+        cx.ui.json_document(&TokenJson {
+            answer,
+            ca_fingerprint: token.ca_fingerprint().to_string(),
+            id: token.id(),
+        })?;
     } else {
         cx.ui.line(&answer.token)?;
     }

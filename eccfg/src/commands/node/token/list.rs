@@ -1,0 +1,40 @@
+//! `eccfg node token list`.
+
+use cluster_api::columns::columns;
+use cluster_api::{Admits, NodeTokenInfo};
+
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// List the join tokens that are neither used nor expired, without their secrets
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node token list")]
+pub struct Args {}
+
+pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    let tokens = client.node_tokens().await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&tokens)?;
+    } else if tokens.is_empty() {
+        cx.ui.progress("There is no unused join token")?;
+    } else {
+        let heading = ["ID", "USER", "EXPIRES", "SUBCLUSTER", "NODE", "ADMITS"].map(str::to_owned).to_vec();
+        let rows: Vec<_> = std::iter::once(heading).chain(tokens.into_iter().map(row)).collect();
+        columns(&rows).into_iter().try_for_each(|line| cx.ui.line(line))?;
+    }
+    Ok(0)
+}
+
+fn row(token: NodeTokenInfo) -> Vec<String> {
+    let (unbound, admits) = match token.admits {
+        Admits::Client => ("(any)", "client"),
+        Admits::Any => ("(any)", "server or client"),
+        Admits::Unknown => ("(unknown)", "(unknown)"),
+    };
+    let node = token.node.unwrap_or_else(|| unbound.to_owned());
+    vec![token.id, token.user, token.expires, token.subcluster, node, admits.to_owned()]
+}

@@ -1,0 +1,71 @@
+//! Listing and revoking the join tokens that are not used yet. [`super::trust`] creates and redeems them.
+
+use std::sync::Arc;
+
+use axum::Json as JsonBody;
+use axum::extract::State;
+use cluster_api::{Admits, NodeTokenInfo, Problem};
+use ecconfigd_replica::core::{Core, UnusedToken};
+use ecconfigd_replica::entry::rfc3339;
+use http::StatusCode;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::accounts::{Action, Caller, authorize};
+use crate::app::App;
+use crate::extract::Path;
+use crate::problem::ApiError;
+
+pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
+    OpenApiRouter::new().routes(routes!(list)).routes(routes!(revoke))
+}
+
+/// Lists the one-time tokens that are neither used nor expired, without their secrets. Needs cluster version 4.
+#[utoipa::path(get, path = "/api/v1/node-tokens", tag = "trust", operation_id = "listNodeTokens", responses(
+    (status = 200, description = "The tokens", body = Vec<NodeTokenInfo>),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn list(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<NodeTokenInfo>>, ApiError> {
+    authorize(&caller, Action::ManageJoinTokens)?;
+    app.core.join_tokens().require()?;
+    // After this write, the state here also has the tokens that other servers have just created.
+    app.core.audit().record(vec![caller.actor().event("node.token.list", "")]).await?;
+    let core = app.core.clone();
+    app.blocking(move || infos(&core)).await.map(JsonBody)
+}
+
+/// Revokes a one-time token that is not used yet. Needs cluster version 4.
+#[utoipa::path(delete, path = "/api/v1/node-tokens/{id}", tag = "trust", operation_id = "revokeNodeToken", params(
+    ("id" = String, Path, description = "The token's id"),
+), responses(
+    (status = 204, description = "Revoked"),
+    (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
+))]
+async fn revoke(State(app): State<Arc<App>>, caller: Caller, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+    authorize(&caller, Action::ManageJoinTokens)?;
+    app.core.join_tokens().revoke(&caller.actor(), &id).await?;
+    tracing::info!(by = caller.name(), %id, "a node token was revoked");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Blocks.
+fn infos(core: &Core) -> Result<Vec<NodeTokenInfo>, ApiError> {
+    let mut infos = Vec::new();
+    for UnusedToken { record, terms, expires_time_ms } in core.join_tokens().all()? {
+        let admits = match &terms {
+            None => Admits::Unknown,
+            Some(terms) if terms.client_only => Admits::Client,
+            Some(_) => Admits::Any,
+        };
+        infos.push(NodeTokenInfo {
+            parent: core.accounts().token_parent(&record.id)?,
+            id: record.id,
+            user: record.created_by,
+            subcluster: record.subcluster.to_string(),
+            node: terms.and_then(|terms| terms.node),
+            admits,
+            expires: rfc3339(expires_time_ms),
+        });
+    }
+    Ok(infos)
+}
