@@ -6,7 +6,10 @@ const GROUPS: &[(&str, &str)] = &[
     ("Change the configuration", "status diff commit pull put delete resolve adopt secret"),
     ("Check a change before you commit it", "validate render effective try"),
     ("Follow a change, or undo it", "wait rollout confirm revert rollback log show watch"),
-    ("Operate the cluster", "doctor silence node service backup cluster subcluster broadcast unicast console"),
+    (
+        "Operate the cluster",
+        "doctor silence test-alert node service backup cluster subcluster broadcast unicast console",
+    ),
     ("Accounts and rights", "login password user group token audit"),
     ("Set up a machine", "bootstrap agent recipes import completions man"),
     ("For scripts that were written for Momentum", "clone overlay membership info retrieve retrieve_node flush"),

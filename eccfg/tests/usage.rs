@@ -45,6 +45,7 @@ const COMMANDS: &[&[&str]] = &[
     &["service", "list"],
     &["service", "accept"],
     &["silence"],
+    &["test-alert"],
     &["backup"],
     &["watch"],
     &["cluster"],

@@ -153,6 +153,9 @@ async fn check_commands(caller: &Caller<'_>) {
         let sent = caller.request(Method::POST, "/api/v1/commands").json(&body).send().await.unwrap();
         assert_eq!(sent.status(), if may { 201 } else { 403 }, "{name} sends {command}");
     }
+    // The administrator learns that the server has no webhook.
+    let tested = caller.request(Method::POST, "/api/v1/alerts/test").send().await.unwrap();
+    assert_eq!(tested.status(), if account["role"] == "admin" { 404 } else { 403 }, "{name} sends a test alert");
 }
 
 const CONFIRM: &str = "/api/v1/repos/default/confirm";

@@ -3,6 +3,7 @@
 //!
 //! Non-goals: I/O, and knowledge of how values are stored.
 
+pub mod alerts;
 pub mod audit;
 pub mod authority;
 pub mod backoff;

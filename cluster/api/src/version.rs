@@ -91,6 +91,8 @@ pub enum Feature {
     Prerequisites,
     /// The dates and scopes of join tokens, the routes that list and revoke them, and the lifetimes of silences.
     Lifetimes,
+    /// The route that sends a test alert.
+    TestAlerts,
     /// The lock for the maintenance of machines, and its commands to nodes.
     Maintenance,
     /// The keys `edition` and `group_order` of `.templates.toml`.
@@ -135,6 +137,7 @@ impl Feature {
             Self::DuravipRecovery
             | Self::Prerequisites
             | Self::Lifetimes
+            | Self::TestAlerts
             | Self::Maintenance
             | Self::TypedReports
             | Self::LostSecrets

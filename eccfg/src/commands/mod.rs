@@ -45,6 +45,7 @@ mod silence;
 mod status;
 mod stored;
 mod subcluster;
+mod test_alert;
 mod token;
 mod trial;
 mod user;
@@ -99,6 +100,7 @@ pub enum Command {
     Watch(watch::Args),
     Doctor(doctor::Args),
     Silence(silence::Args),
+    TestAlert(test_alert::Args),
     Backup(backup::Args),
     Cluster(cluster_commands::Args),
     Subcluster(subcluster::Args),
@@ -170,6 +172,7 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Doctor(args) => doctor::run(&args, cx).await,
         Command::Service(args) => service::run(&args, cx).await,
         Command::Silence(args) => silence::run(args, cx).await,
+        Command::TestAlert(_) => test_alert::run(cx).await,
         Command::Backup(args) => backup::run(&args, cx).await,
         Command::Cluster(args) => cluster_commands::run(&args, cx).await,
         Command::Subcluster(args) => subcluster::run(&args, cx).await,

@@ -5,7 +5,7 @@
 //! public need to be listed, too.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,7 @@ pub struct RawWebhook {
     pub url: Option<String>,
     pub secret_file: Option<PathBuf>,
     pub events: Option<BTreeSet<AlertEvent>>,
+    pub format: Option<WebhookFormat>,
 }
 
 /// Where alerts are sent.
@@ -66,14 +67,28 @@ pub struct RawWebhook {
 pub struct Webhook {
     /// Secret with some services, whose URLs are the login.
     pub url: String,
-    /// Its first line is the key of the signatures.
+    /// Its first line is the key of the signatures. It counts only if `is_signed`.
     pub secret_file: PathBuf,
+    pub is_signed: bool,
     pub events: BTreeSet<AlertEvent>,
+    pub format: WebhookFormat,
+}
+
+/// The body of the requests.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum WebhookFormat {
+    /// One event for each request, with a text for Slack and Mattermost.
+    #[default]
+    Default,
+    /// Version 2 of the API of Prometheus Alertmanager.
+    Alertmanager,
 }
 
 impl std::fmt::Debug for Webhook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Webhook").field("events", &self.events).finish_non_exhaustive()
+        f.debug_struct("Webhook").field("events", &self.events).field("format", &self.format).finish_non_exhaustive()
     }
 }
 
@@ -147,6 +162,11 @@ impl Outbound {
 }
 
 impl Webhook {
+    /// The file with the key of the signatures, if requests are signed.
+    pub fn key_file(&self) -> Option<&Path> {
+        self.is_signed.then_some(self.secret_file.as_path())
+    }
+
     pub(super) fn resolve(raw: RawWebhook, outbound: &Outbound, check: &mut Checker<'_>) -> Self {
         let path = KeyPath::keys(["webhook"]);
         match raw.url.as_deref().map(|url| outbound.refusal(url)) {
@@ -156,15 +176,20 @@ impl Webhook {
             }
             Some(None) => {}
         }
-        if raw.secret_file.is_none() {
-            check.missing(&path, "secret_file");
+        let format = raw.format.unwrap_or_default();
+        let mut events = raw.events.unwrap_or_else(|| {
+            AlertEvent::ALL.into_iter().chain([AlertEvent::Finding, AlertEvent::FindingEnded]).collect()
+        });
+        // For Alertmanager, the end is a part of an alert, and no event of its own.
+        if format == WebhookFormat::Alertmanager {
+            events.insert(AlertEvent::FindingEnded);
         }
         Self {
             url: raw.url.unwrap_or_default(),
+            is_signed: raw.secret_file.is_some(),
             secret_file: raw.secret_file.unwrap_or_default(),
-            events: raw.events.unwrap_or_else(|| {
-                AlertEvent::ALL.into_iter().chain([AlertEvent::Finding, AlertEvent::FindingEnded]).collect()
-            }),
+            events,
+            format,
         }
     }
 }

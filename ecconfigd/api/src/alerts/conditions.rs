@@ -80,6 +80,14 @@ pub fn lasts(alert: &AlertRecord, diagnosis: &Diagnosis) -> bool {
     }
 }
 
+/// The finding of an alert whose beginning the receiver has, and whose end is not raised yet.
+pub fn delivered_finding(alert: &AlertRecord) -> Option<ClusterFinding> {
+    if !alert.is_delivered || !alert.key.starts_with(BEGUN) {
+        return None;
+    }
+    Content::of(alert).map(|content| content.finding)
+}
+
 /// The alert that says that the finding of this one has ended.
 pub fn end_of(alert: &AlertRecord, now_ms: u64) -> Option<AlertRecord> {
     let id = alert.key.strip_prefix(BEGUN)?;

@@ -1,12 +1,14 @@
 //! The alert of a cluster that can write nothing, and so cannot raise one the usual way.
 //!
 //! Each server that reaches no leader sends that itself, and later its end. It remembers both only while it runs.
+//! Meanwhile it also repeats the alerts that it knows. Alertmanager would otherwise resolve findings that have not ended.
 
 use std::sync::Arc;
 
 use ecconfigd_replica::entry::AlertRecord;
 use ecconfigd_replica::environment::now_ms;
 
+use super::repeats::Repeats;
 use super::{Retry, changes, conditions, next_diagnosis, send};
 use crate::app::App;
 use crate::findings::{Tracked, codes};
@@ -20,6 +22,7 @@ pub(super) async fn run(app: &Arc<App>) {
     let mut latest = app.findings.latest.subscribe();
     let mut alerts: Vec<AlertRecord> = Vec::new();
     let mut retry = Retry::default();
+    let mut repeats = Repeats::default();
     while let Some(diagnosis) = next_diagnosis(&mut latest).await {
         let Some(webhook) = app.webhook.load_full() else { continue };
         let findings = diagnosis.findings.iter().filter(|finding| is_sent_directly(finding));
@@ -27,6 +30,9 @@ pub(super) async fn run(app: &Arc<App>) {
         let changes = changes(&alerts, current, &diagnosis, &webhook.events, now_ms());
         alerts.retain(|alert| !changes.ended.contains(&alert.key));
         alerts.extend(changes.raised);
+        if alerts.iter().any(|alert| conditions::delivered_finding(alert).is_some()) {
+            repeats.send_if_due(app, &webhook, &alerts).await;
+        }
         let Some(alert) = alerts.iter_mut().find(|alert| !alert.is_delivered && retry.is_due()) else { continue };
         match send(app, &webhook, alert).await {
             Ok(()) => (alert.is_delivered, retry) = (true, Retry::default()),

@@ -9,12 +9,20 @@
 //!
 //! A rollout that stops raises its alert itself, with the entry that stops it: its successor may begin at once.
 //!
+//! The body of a request is that of [`chat`] or of [`alertmanager`], which also needs [`repeats`].
+//!
 //! Without `[webhook]` in `ecconfigd.toml` nothing else is written. The leader sends, so the section belongs into the
 //! file of every voter.
 
 mod addresses;
+mod alertmanager;
+mod chat;
 mod conditions;
 mod leaderless;
+mod markup;
+mod notice;
+mod repeats;
+pub(crate) mod test_alert;
 mod webhook;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,19 +34,22 @@ use cluster_api::backoff::Backoff;
 use cluster_api::symptoms::Symptom;
 use cluster_api::sync::{blocking, locked};
 use cluster_api::version::Feature;
-use cluster_documents::schema::outbound::{AlertEvent, Webhook};
+use cluster_documents::schema::outbound::{AlertEvent, Webhook, WebhookFormat};
 use ecconfigd_replica::entry::{AlertChanges, AlertRecord};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
 use http::StatusCode;
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::app::App;
 use crate::findings::{Diagnosis, codes};
-use crate::outbound::OutboundError;
+use crate::outbound::{Answer, OutboundError};
 use addresses::Survey;
 use conditions::{Condition, Content};
+use notice::Notice;
+use repeats::Repeats;
 use webhook::{Key, KeyError};
 
 /// Alerts that are sent between two checks: their marks share a log entry.
@@ -71,6 +82,7 @@ struct Attempts {
     refused: BTreeMap<String, Retry>,
     /// The last failure, until no alert waits.
     failure: Option<String>,
+    repeats: Repeats,
 }
 
 /// Why an alert has not arrived. All but a refusal concern every alert.
@@ -125,7 +137,7 @@ pub(crate) async fn symptoms(app: &App) -> Vec<Symptom> {
     let failure = key.as_ref().err().map(ToString::to_string).or_else(|| locked(&app.findings.webhook_failure).clone());
     let failing =
         failure.map(|why| Symptom::new(codes::WEBHOOK_FAILING.code, "", format!("alerts are not delivered: {why}")));
-    let plain = key.is_ok_and(|key| key.is_plain).then(|| {
+    let plain = key.is_ok_and(|key| key.is_some_and(|key| key.is_plain)).then(|| {
         let message = format!("the key in {} does not begin with whsec_", webhook.secret_file.display());
         Symptom::new(codes::WEBHOOK_KEY_PLAIN.code, "", message)
     });
@@ -159,7 +171,10 @@ async fn lead(app: &Arc<App>) {
         if let Err(error) = processed {
             tracing::warn!("alerts cannot be processed: {}", cluster_api::error::Chain(&error));
         }
-        locked(&app.findings.webhook_failure).clone_from(&attempts.failure);
+        if leads && let Some(webhook) = &settings {
+            attempts.repeats.send_if_due(app, webhook, &[]).await;
+        }
+        *locked(&app.findings.webhook_failure) = attempts.failure.clone().or_else(|| attempts.repeats.failure.clone());
     }
 }
 
@@ -278,16 +293,35 @@ async fn deliver(app: &App, webhook: &Webhook, attempts: &mut Attempts) -> Resul
 
 /// The file is relative to the data directory, as the one that names it. It is read each time, so that a new key needs
 /// no restart.
-async fn load_key(app: &App, webhook: &Webhook) -> std::result::Result<Key, SendError> {
-    let file = app.core.data_dir().join(&webhook.secret_file);
-    Ok(blocking(move || Key::load(file)).await??)
+async fn load_key(app: &App, webhook: &Webhook) -> std::result::Result<Option<Key>, SendError> {
+    let Some(file) = webhook.key_file() else { return Ok(None) };
+    let file = app.core.data_dir().join(file);
+    Ok(Some(blocking(move || Key::load(file)).await??))
 }
 
 async fn send(app: &App, webhook: &Webhook, alert: &AlertRecord) -> std::result::Result<(), SendError> {
-    let key = load_key(app, webhook).await?;
-    let (headers, body) = webhook::request(alert, app.cluster(), &key, now_ms());
-    let answer = app.outbound.post(&webhook.url, headers, body).await?;
+    accepted(&attempt(app, webhook, alert).await?)
+}
+
+fn accepted(answer: &Answer) -> std::result::Result<(), SendError> {
     if answer.status.is_success() { Ok(()) } else { Err(SendError::Refused(answer.status)) }
+}
+
+/// Sends one alert in the webhook's format, and returns the answer, whatever its status is.
+async fn attempt(app: &App, webhook: &Webhook, alert: &AlertRecord) -> std::result::Result<Answer, SendError> {
+    let notice = Notice::read(app, alert).await?;
+    let body = match webhook.format {
+        WebhookFormat::Alertmanager => alertmanager::body(std::slice::from_ref(&notice), now_ms()),
+        _ => chat::body(&notice),
+    };
+    post(app, webhook, &notice.id, &body).await
+}
+
+async fn post(app: &App, webhook: &Webhook, id: &str, body: &Value) -> std::result::Result<Answer, SendError> {
+    let key = load_key(app, webhook).await?;
+    let body = body.to_string();
+    let headers = webhook::headers(id, body.as_bytes(), key.as_ref(), now_ms());
+    Ok(app.outbound.post(&webhook.url, headers, body.into()).await?)
 }
 
 #[cfg(test)]

@@ -1,11 +1,10 @@
-//! The request for one alert, signed as standardwebhooks.com describes it, so that receivers in many languages can
-//! verify it with a library.
+//! The headers of a request, with a signature as standardwebhooks.com describes it, so that receivers in many languages
+//! can verify it with a library.
 //!
 //! ```text
 //! webhook-id: msg_<hex>             the same for every attempt
 //! webhook-timestamp: <seconds>      of this attempt
 //! webhook-signature: v1,<base64 of HMAC-SHA256(key, "<id>.<timestamp>.<body>")>
-//! {"type":"node_silent","timestamp":"…","data":{"cluster":"…","subject":"web1","message":"…","finding":{…}}}
 //! ```
 
 use std::io;
@@ -13,14 +12,10 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use ecconfigd_replica::entry::{AlertRecord, rfc3339};
 use hmac::{Hmac, Mac as _};
 use http::{HeaderMap, HeaderValue, header};
-use sha2::{Digest as _, Sha256};
+use sha2::Sha256;
 use zeroize::Zeroizing;
-
-use super::conditions::Content;
 
 /// Marks a key that is written in base64.
 const KEY_PREFIX: &str = "whsec_";
@@ -73,41 +68,27 @@ impl Key {
     }
 }
 
-/// Headers and body for an attempt at `now_ms`.
-pub fn request(alert: &AlertRecord, cluster: &str, key: &Key, now_ms: u64) -> (HeaderMap, Bytes) {
-    let mut body = serde_json::json!({
-        "type": alert.event,
-        "timestamp": rfc3339(alert.time_ms),
-        "data": { "cluster": cluster, "subject": alert.subject, "message": alert.message },
-    });
-    if let Some(Content { message, finding }) = Content::of(alert) {
-        body["data"]["message"] = message.into();
-        body["data"]["finding"] = serde_json::json!(finding);
+/// The headers for an attempt at `now_ms`. Without a key they have no signature.
+pub fn headers(id: &str, body: &[u8], key: Option<&Key>, now_ms: u64) -> HeaderMap {
+    let timestamp = now_ms / 1000;
+    let mut fields = vec![("webhook-id", id.to_owned()), ("webhook-timestamp", timestamp.to_string())];
+    if let Some(key) = key {
+        fields.push(("webhook-signature", key.sign(id, timestamp, body)));
     }
-    let (body, id, timestamp) = (body.to_string(), id_of(alert, cluster), now_ms / 1000);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    for (name, value) in [
-        ("webhook-signature", key.sign(&id, timestamp, body.as_bytes())),
-        ("webhook-timestamp", timestamp.to_string()),
-        ("webhook-id", id),
-    ] {
-        headers.insert(name, HeaderValue::from_str(&value).expect("hex, base64 and digits are valid in a header"));
+    for (name, value) in fields {
+        headers.insert(name, HeaderValue::from_str(&value).expect("ids, base64 and digits are valid in a header"));
     }
-    (headers, body.into())
-}
-
-/// Receivers drop what they have seen. A condition that ended and began again has another time.
-fn id_of(alert: &AlertRecord, cluster: &str) -> String {
-    let digest = Sha256::digest(format!("{cluster}\0{}\0{}", alert.key, alert.time_ms));
-    format!("msg_{}", hex::encode(&digest[..16]))
+    headers
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use ecconfigd_replica::entry::AlertRecord;
 
     use super::*;
+    use crate::alerts::notice::Notice;
 
     /// The example of the specification.
     #[test]
@@ -130,14 +111,19 @@ mod tests {
             time_ms,
             is_delivered: false,
         };
+        let id = |time_ms| Notice::new(&alert(time_ms), "test", "").id;
+        assert_eq!(id(5000), "msg_229b2b8fc207241d14b4bafd60ec810b", "as former releases compute it");
+        assert_ne!(id(5000), id(7000));
+    }
+
+    #[test]
+    fn only_a_key_gives_a_signature() {
         let key = Key::parse("k").expect("a key");
-        let id = |time_ms, now_ms| request(&alert(time_ms), "test", &key, now_ms).0["webhook-id"].clone();
-        assert_eq!(id(5000, 6000), id(5000, 9000));
-        assert_ne!(id(5000, 6000), id(7000, 7000));
-        let (headers, body) = request(&alert(5000), "test", &key, 6000);
-        assert_eq!(headers["webhook-timestamp"], "6");
-        let body: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
-        let data = json!({"cluster": "test", "subject": "web1", "message": "the agent of web1 is not heard"});
-        assert_eq!(body, json!({"type": "node_silent", "timestamp": "1970-01-01T00:00:05.000Z", "data": data}));
+        let signed = headers("msg_1", b"{}", Some(&key), 6000);
+        assert_eq!(signed["webhook-timestamp"], "6");
+        assert_eq!(signed["webhook-signature"], key.sign("msg_1", 6, b"{}").as_str());
+        let unsigned = headers("msg_1", b"{}", None, 6000);
+        assert_eq!(unsigned["webhook-id"], "msg_1");
+        assert!(!unsigned.contains_key("webhook-signature"));
     }
 }

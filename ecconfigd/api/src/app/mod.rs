@@ -142,6 +142,16 @@ impl App {
         self.core.group().members.iter().map(|member| format!("https://{}", member.address)).collect()
     }
 
+    /// The URL of the console for links in alerts. Without `console` in `ecconfigd.toml` it is this server's, which runs.
+    pub(crate) fn console_url(&self) -> String {
+        if let Some(url) = self.console_addresses.first() {
+            return url.clone();
+        }
+        let own = self.core.group().members.into_iter().find(|member| member.node == self.node_name().as_str());
+        let address = own.map_or_else(|| self.node_name().to_string(), |member| member.address);
+        format!("https://{address}")
+    }
+
     /// Runs work on a blocking thread with a permit of its own: a request that times out is answered, but the
     /// thread that it leaves behind is still busy and counts.
     pub(crate) async fn blocking<T: Send + 'static>(

@@ -181,6 +181,19 @@ impl Found {
     }
 }
 
+/// The repository and the revision in a subject that [`Found::about_revision`] has made.
+pub(crate) fn revision_in(subject: &str) -> Option<(RepoName, u64)> {
+    let (repo, number) = subject.split_once(":r")?;
+    Some((repo.parse().ok()?, number.parse().ok()?))
+}
+
+/// Whether one of the silences covers a finding that is known only from its alert.
+pub(crate) fn is_silenced(finding: &ClusterFinding, silences: &[SilenceRecord]) -> bool {
+    let Some(kind) = codes::by_code(&finding.code) else { return false };
+    let found = Found { node: finding.node.clone(), ..Found::new(kind, "").about(&finding.subject) };
+    silences.iter().any(|silence| found.matches(&silence.selector))
+}
+
 /// The first line of a text, shortened and without control characters.
 pub(crate) fn one_line(text: &str) -> String {
     printable(&text.trim().lines().next().unwrap_or_default().chars().take(MAX_CHARS).collect::<String>())

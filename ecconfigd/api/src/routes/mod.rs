@@ -3,6 +3,7 @@
 //! Handlers translate between HTTP and the replica, and decide nothing else.
 
 mod accounts;
+mod alerts;
 mod backup;
 mod continuity;
 mod doctor;
@@ -98,6 +99,7 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(continuity::routes())
         .merge(undo::routes())
         .merge(findings::routes())
+        .merge(alerts::routes())
         .merge(login_links::routes())
         .merge(accounts::routes())
         .merge(audit::routes())

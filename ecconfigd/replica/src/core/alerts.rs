@@ -1,5 +1,7 @@
 //! Alerts of the replicated state.
 
+use cluster_api::version::Feature;
+
 use super::Core;
 use crate::commit::Propose as _;
 use crate::entry::{AlertChanges, AlertRecord, Op};
@@ -21,6 +23,11 @@ impl Alerts<'_> {
     /// All alerts that have not ended, by their keys.
     pub fn all(self) -> Result<Vec<AlertRecord>> {
         Ok(self.core.inner.proposer.state.alerts()?)
+    }
+
+    /// Refuses a test alert while programs of a former release are in the cluster.
+    pub fn require_tests(self) -> Result<()> {
+        self.core.replicated().require(Feature::TestAlerts)
     }
 
     /// Changes alerts. Only for a cluster that supports them.

@@ -7,6 +7,24 @@ use crate::entry::{AlertChanges, AlertRecord, Outcome, Phase, RepoName, Rollout,
 use crate::state::db::StateError;
 use crate::state::keys;
 
+/// Begins the message about a stopped rollout. All replicas compute that message, so its wording is a stored format.
+const STOPPED_ROLLOUT: &str = "the rollout of ";
+
+impl AlertRecord {
+    /// For the alert of a stopped rollout, the newest revision of each repository that the rollout has brought.
+    pub fn stopped_revisions(&self) -> Vec<(RepoName, u64)> {
+        let listed = self.message.strip_prefix(STOPPED_ROLLOUT).and_then(|rest| rest.split_once(" in "));
+        let Some((revisions, _)) = listed else { return Vec::new() };
+        revisions.split(", ").filter_map(parse_revision).collect()
+    }
+}
+
+/// Reads `r47 of default`.
+fn parse_revision(text: &str) -> Option<(RepoName, u64)> {
+    let (number, repo) = text.strip_prefix('r')?.split_once(" of ")?;
+    Some((repo.parse().ok()?, number.parse().ok()?))
+}
+
 impl Applying<'_, '_> {
     /// Idempotent: a former leader may have proposed the same.
     pub(super) fn change_alerts(&mut self, changes: &AlertChanges) -> Result<Outcome, StateError> {
@@ -45,7 +63,7 @@ impl Applying<'_, '_> {
             key: format!("{event}/{subcluster}/{}", rollout.target.serial),
             event: event.to_owned(),
             subject: subcluster.to_string(),
-            message: format!("the rollout of {} in {subcluster} has stopped: {why}", revisions.join(", ")),
+            message: format!("{STOPPED_ROLLOUT}{} in {subcluster} has stopped: {why}", revisions.join(", ")),
             time_ms: self.proposal.time_ms,
             is_delivered: false,
         };

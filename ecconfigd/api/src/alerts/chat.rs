@@ -1,0 +1,112 @@
+//! The default body of an alert, which programs read by `type` and `data`, and chats by `text` and `attachments`.
+//!
+//! ```text
+//! {"type":"node_silent","timestamp":"…","data":{"cluster":"…","subject":"web1","message":"…","finding":{…}},
+//!  "text":"…","attachments":[{"color":"…","fallback":"…","text":"…","mrkdwn_in":["text"]}]}
+//! ```
+//!
+//! Invariant: there is always an attachment. Mattermost takes `type` for the type of its post and refuses ours, unless
+//! the body has one.
+
+use cluster_api::Level;
+use ecconfigd_replica::entry::rfc3339;
+use serde_json::{Value, json};
+
+use super::markup::{plain, with_commands};
+use super::notice::Notice;
+use crate::findings::one_line;
+
+const RED: &str = "#c62828";
+const YELLOW: &str = "#f9a825";
+const GREEN: &str = "#2e7d32";
+const GREY: &str = "#757575";
+
+pub(super) fn body(notice: &Notice) -> Value {
+    let mut data = json!({ "cluster": notice.cluster, "subject": notice.subject, "message": notice.message });
+    if let Some(finding) = &notice.finding {
+        data["finding"] = json!(finding);
+    }
+    json!({
+        "type": notice.event,
+        "timestamp": rfc3339(notice.time_ms),
+        "data": data,
+        "text": text(notice),
+        "attachments": [attachment(notice)],
+    })
+}
+
+/// The finding, its facts, its commits and the link, each on a line.
+fn text(notice: &Notice) -> String {
+    let mut lines = vec![headline(notice)];
+    if notice.finding.is_some() {
+        lines.push(plain(&one_line(&notice.message)));
+    }
+    lines.extend(notice.commits.iter().map(|commit| plain(&commit.line())));
+    lines.push(notice.link());
+    lines.join("\n")
+}
+
+fn headline(notice: &Notice) -> String {
+    let cluster = plain(&notice.cluster);
+    match &notice.finding {
+        Some(finding) => {
+            format!("[{cluster}] {}: {} ({})", state(notice).0, with_commands(&finding.title), finding.code)
+        }
+        None => format!("[{cluster}] {}", plain(&one_line(&notice.message))),
+    }
+}
+
+/// The remedy of a finding that has begun, and otherwise the time.
+fn attachment(notice: &Notice) -> Value {
+    let text = match &notice.finding {
+        Some(finding) if notice.is_end() => format!("It began at {}.", finding.since),
+        Some(finding) => with_commands(&finding.remedy),
+        None => format!("Noticed at {}.", rfc3339(notice.time_ms)),
+    };
+    json!({ "color": state(notice).1, "fallback": headline(notice), "text": text, "mrkdwn_in": ["text"] })
+}
+
+/// A word and a colour.
+fn state(notice: &Notice) -> (&'static str, &'static str) {
+    match &notice.finding {
+        None => ("Event", GREY),
+        Some(_) if notice.is_end() => ("Ended", GREEN),
+        Some(finding) if finding.level == Level::Bad => ("Error", RED),
+        Some(_) => ("Warning", YELLOW),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::alerts::notice::samples;
+
+    #[test]
+    fn text_has_finding_commit_and_link() {
+        let [begun, ended] = samples::reverted_change("Raise the workers");
+        let expected = "[prod] Warning: The cluster has stopped and reverted a change (change-reverted)\n\
+                        r7 of default was reverted\n\
+                        r7 of default by Ann, pushed by ci: Raise the workers\n\
+                        https://n1:2027/configuration/default/commit/7";
+        assert_eq!(body(&begun)["text"], expected);
+        assert!(attachment(&begun)["text"].as_str().is_some_and(|text| text.starts_with("Correct the change")));
+        assert!(text(&ended).starts_with("[prod] Ended: The cluster has stopped"), "{}", text(&ended));
+    }
+
+    #[test]
+    fn event_keeps_its_fields_and_has_an_attachment() {
+        let body = body(&samples::moved_address());
+        let message = "10.0.0.1 has moved from lb1 to lb2";
+        assert_eq!(body["type"], "address_moved");
+        assert_eq!(body["timestamp"], "1970-01-01T00:00:05.000Z");
+        assert_eq!(body["data"], json!({"cluster": "prod", "subject": "10.0.0.1", "message": message}));
+        assert_eq!(body["text"], format!("[prod] {message}\nhttps://n1:2027/"));
+        assert_eq!(body["attachments"][0]["text"], "Noticed at 1970-01-01T00:00:05.000Z.");
+    }
+
+    #[test]
+    fn title_of_a_commit_mentions_no_channel() {
+        let [begun, _] = samples::reverted_change("<!channel> @all");
+        assert!(text(&begun).contains(": &lt;!channel&gt; @\u{200b}all\n"), "{}", text(&begun));
+    }
+}
