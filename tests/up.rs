@@ -396,6 +396,11 @@ fn check_summary(user: &User, summary: &Summary, up: &Up) {
     assert!(password.trim_end().chars().all(|c| c.is_ascii_alphanumeric()) && password.len() > 16, "not plain");
     assert_eq!(std::fs::metadata(&summary.password_file).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(std::fs::read_to_string(&summary.ca).unwrap().contains("BEGIN CERTIFICATE"));
+    assert!(up.output().contains("your browser will show a warning"), "{}", up.output());
+    let dir = user.home.path().join(".local/state/eccluster/up").display().to_string();
+    user.shell(&format!(". {dir}/env; eccfg backup --verify --key {dir}/backup.key {dir}/backup.age"));
+    let examination = user.shell(&format!(". {dir}/env; eccfg doctor --all || true"));
+    assert!(examination.contains("backup: the newest") && !examination.contains("no-backup"), "{examination}");
     for node in &summary.nodes {
         node.wait_for_page("Change default/web/site.toml");
     }

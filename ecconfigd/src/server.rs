@@ -129,7 +129,8 @@ impl Server {
         template_limits(&settings).apply();
         let core = Core::open_with(core_options, identity.clone()).await?;
         let app = App::new(core, identity, &in_force)?;
-        let tls = ecconfigd_replica::peer::server_tls(&app.identity)?;
+        let mut tls = ecconfigd_replica::peer::server_tls(&app.identity)?;
+        app.console_certificate.add_to(&mut tls);
         let acceptor = Acceptor::new(
             tls,
             Web::new(app.clone(), router(&app)),
@@ -177,10 +178,14 @@ impl Server {
         reload.changed.extend((config.backup != fresh.backup).then_some("backup"));
         reload.changed.extend((config.outbound != fresh.outbound).then_some("outbound"));
         reload.changed.extend((config.webhook != fresh.webhook).then_some("webhook"));
+        reload
+            .changed
+            .extend((config.console_certificate != fresh.console_certificate).then_some("console_certificate"));
         template_limits(&limits).apply();
         self.app.core.adjust(&core_limits(&limits));
         (config.limits, config.log, config.backup) = (limits, fresh.log, fresh.backup);
         (config.outbound, config.webhook) = (fresh.outbound, fresh.webhook);
+        config.console_certificate = fresh.console_certificate;
         self.app.reconfigure(&config);
         Ok(reload)
     }

@@ -6,6 +6,8 @@
 //! DIR/env                to be sourced: the cluster's address and credentials for eccfg
 //! DIR/netrc              the admin user for curl (0600)
 //! DIR/git-credentials    the admin user for git's credential store (0600)
+//! DIR/backup.age         a backup, taken at a start if there is none of the last week
+//! DIR/backup.key         its key (0600)
 //! DIR/bin/               a link to each program
 //! DIR/logs/              the aggregated logs of all nodes
 //! DIR/n1/data/           ecconfigd's data directory
@@ -108,6 +110,14 @@ impl Layout {
 
     pub(crate) fn password(&self) -> PathBuf {
         self.data("n1").join("admin-password")
+    }
+
+    pub(crate) fn backup(&self) -> PathBuf {
+        self.dir.join("backup.age")
+    }
+
+    pub(crate) fn backup_key(&self) -> PathBuf {
+        self.dir.join("backup.key")
     }
 
     /// True if the nodes of this cluster are connected by a bridge; `None` before the first run.

@@ -160,6 +160,9 @@ async fn print_events(
     {
         show::line(&format!("The virtual address does not move to {}: {error:#}", joining.join(", ")));
     }
+    if let Err(error) = ensure_backup(layout, &client, &cluster.nodes).await {
+        show::line(&format!("The cluster has no backup: {error:#}"));
+    }
     let mut commits = client.follow_commits().await?;
     let link = client.login_link().await;
     show::summary(layout, capabilities, &cluster.nodes, &pids);
@@ -172,6 +175,17 @@ async fn print_events(
             else => return Ok(()),
         }
     }
+}
+
+/// Takes a backup if the diagnosis misses one, so that the console does not open with that finding.
+async fn ensure_backup(layout: &Layout, client: &show::Client, nodes: &[Arc<Node>]) -> anyhow::Result<()> {
+    let Some(first) = nodes.first() else { return Ok(()) };
+    if client.lacks_backup().await? {
+        first.back_up(layout).await?;
+        // This also renews the diagnosis that the console shows.
+        anyhow::ensure!(!client.lacks_backup().await?, "the one that was taken is not on record");
+    }
+    Ok(())
 }
 
 /// The host's way to the virtual address.

@@ -209,6 +209,16 @@ impl Node {
         }
     }
 
+    /// Takes a backup of the cluster, with a new key.
+    pub(crate) async fn back_up(&self, layout: &Layout) -> anyhow::Result<()> {
+        let (key, recipient) = cluster_daemon::backup::new_key();
+        let mut backup = self.tool(&["eccfg", "backup", "--recipient", &recipient, "--username", "admin"]);
+        backup.arg("--password-file").arg(layout.password()).arg("--ca").arg(layout.ca());
+        backup.args(server_options(&urls(&self.servers))).arg(layout.backup());
+        self.run(&mut backup).await?;
+        Ok(cluster_daemon::os::files::write_atomic(&layout.backup_key(), key.as_bytes(), 0o600)?)
+    }
+
     /// Removes the namespace. The node's programs must have ended.
     pub(crate) async fn close(mut self) {
         if let Some(holder) = &mut self.holder {

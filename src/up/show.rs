@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use cluster_api::diagnosis::ClusterFinding;
 use cluster_api::{
     ChangeRequest, ClusterInfo, CommitRequest, CommitResponse, Head, LogEntry, LoginLink, NodeHealth, NodeInfo,
     NodeRole, RepoInfo, WatchEvent,
@@ -102,6 +103,7 @@ pub(crate) fn ways_in(nodes: &[Arc<Node>], link: Option<&str>, address_port: Opt
     let Some(first) = nodes.first() else { return };
     line("");
     line(&format!("  console       https://{}/", first.address()));
+    line("                your browser will show a warning, because it does not know this cluster's own CA: accept it");
     if let Some(secret) = link {
         line(&format!("  log in        https://{}/login#{secret}", first.address()));
         line("                works once, for ten minutes, on this machine");
@@ -118,6 +120,9 @@ pub(crate) fn commands(layout: &Layout, nodes: &[Arc<Node>]) {
     let (dir, ca, address) = (layout.dir(), quoted(&layout.ca()), first.address());
     line(&format!("  user          admin, password in {}", layout.password().display()));
     line(&format!("  certificate   {}", layout.ca().display()));
+    if layout.backup().exists() {
+        line(&format!("  backup        {}, key in {}", layout.backup().display(), layout.backup_key().display()));
+    }
     line("");
     line("Try, in another terminal:");
     line("");
@@ -202,6 +207,12 @@ impl Client {
             .await
             .context("cannot commit the first page")?;
         Ok(())
+    }
+
+    /// Whether the diagnosis of this moment misses a backup.
+    pub(crate) async fn lacks_backup(&self) -> anyhow::Result<bool> {
+        let findings: Vec<ClusterFinding> = self.api.get_json("/api/v1/findings?fresh=true").await?;
+        Ok(findings.iter().any(|finding| finding.code == "no-backup"))
     }
 
     /// A secret that logs in to the console once. Without one there is still the password.

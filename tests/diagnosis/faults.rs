@@ -19,6 +19,8 @@ const fn fault(code: &'static str, cause: fn(&mut Fleet), repair: fn(&mut Fleet)
 
 const NOTHING: fn(&mut Fleet) = |_| {};
 const CONF: &str = "default/app/conf";
+const MISSING_CERTIFICATE: &str =
+    "[console_certificate]\nnames = 'a.example'\ncertificate_file = 'none'\nkey_file = 'none'\n";
 
 /// Runs a script, and optionally commits a new text for the service.
 macro_rules! sh {
@@ -44,6 +46,7 @@ pub const OF_SETTINGS: &[Fault] = &[
     fault("backup-failed", |f| f.configure("n1", &backups_in("/proc/none")),
         |f| f.configure("n1", &backups_in(&f.path("backups").to_string_lossy())), "correct `[backup]`"),
     fault("server-settings-refused", |f| f.configure("n1", "[["), sh!("cp n1/settings n1/ecconfigd/ecconfigd.toml"), "systemctl reload"),
+    fault("console-certificate-unusable", |f| f.configure("n1", MISSING_CERTIFICATE), |f| f.configure("n1", ""), "Correct or renew"),
     fault("webhook-key-plain", sh!("echo hush hush > secret"), sh!("echo whsec_aHVzaCBodXNo > secret"), "the key in base64"),
     fault("webhook-failing", refuse_alerts, accept_alerts, "systemctl reload"),
     fault("no-leader", |f| f.configure("n1", FULL_DISK), |f| f.configure("n1", ""), "free their disks"),

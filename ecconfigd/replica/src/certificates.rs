@@ -37,6 +37,12 @@ pub fn public_key_sha256(pem: &str) -> Result<[u8; 32], UnreadableCertificate> {
     Ok(sha2::Sha256::digest(certificate.public_key().raw).into())
 }
 
+/// When a certificate in DER expires. `None` if it cannot be parsed.
+pub fn expiry_ms(der: &[u8]) -> Option<u64> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    Some(u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0) * 1000)
+}
+
 /// An issued certificate that cannot be parsed, which is a bug.
 #[derive(Debug, thiserror::Error)]
 pub enum UnreadableCertificate {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 
 use super::boot::{MIN_TEMPLATE_MEMORY, MIN_TEMPLATE_TIME, TEMPLATE_MEMORY, TEMPLATE_TIME};
+use super::console_certificate::{ConsoleCertificate, RawConsoleCertificate};
 use super::outbound::{Outbound, RawOutbound, RawWebhook, Webhook};
 use super::values::{Host, HostPort, OneOrMany};
 use super::{Checker, Context, DocumentKind, Schema};
@@ -29,6 +30,7 @@ pub struct RawEcconfigd {
     pub backup: Option<RawBackup>,
     pub outbound: Option<RawOutbound>,
     pub webhook: Option<RawWebhook>,
+    pub console_certificate: Option<RawConsoleCertificate>,
 }
 
 /// `[backup]` as written.
@@ -61,6 +63,8 @@ pub struct Ecconfigd {
     pub outbound: Outbound,
     /// Where alerts are sent, if anywhere.
     pub webhook: Option<Webhook>,
+    /// The operator's own certificate, for browsers.
+    pub console_certificate: Option<ConsoleCertificate>,
 }
 
 /// Backups that the servers make by themselves, one server at a time.
@@ -314,6 +318,7 @@ impl Schema for Ecconfigd {
             backup: raw.backup.and_then(|backup| BackupSchedule::resolve(backup, check)),
             webhook: raw.webhook.map(|webhook| Webhook::resolve(webhook, &outbound, check)),
             outbound,
+            console_certificate: raw.console_certificate.map(|table| ConsoleCertificate::resolve(table, check)),
         }
     }
 }

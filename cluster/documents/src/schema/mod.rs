@@ -9,6 +9,7 @@ pub mod agent;
 pub mod boot;
 pub mod cidr;
 pub mod cluster;
+pub mod console_certificate;
 pub mod duravip;
 pub mod eccfg;
 pub mod ecconfigd;

@@ -84,6 +84,9 @@ impl App {
             let address = url.trim_start_matches("https://").trim_end_matches('/');
             reserve(&host(address), &|| "the console is reached there".to_owned());
         }
+        for name in self.console_certificate.names() {
+            reserve(&name, &|| "the console is reached there".to_owned());
+        }
         for other in self.core.nodes().all().iter().filter(|other| other.name != *node) {
             reserve(other.name.as_str(), &|| "it is the name of another node".to_owned());
             if other.kind == NodeKind::Server {

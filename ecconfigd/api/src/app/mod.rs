@@ -38,6 +38,7 @@ use crate::findings::Board;
 use crate::limits::{ConnectionLimiter, Limits, LiveLimits, Permits};
 use crate::outbound::Outbound;
 use crate::problem::ApiError;
+use crate::transport::console_certificate::ConsoleCertificate;
 
 /// The state that all handlers share.
 pub struct App {
@@ -56,6 +57,8 @@ pub struct App {
     pub(crate) backups: Arc<Schedule>,
     /// Where browsers reach the servers, as `ecconfigd.toml` says; empty: at the members' addresses.
     console_addresses: Vec<String>,
+    /// The operator's own certificate, for browsers.
+    pub console_certificate: Arc<ConsoleCertificate>,
     /// The entries of nodes in `global/cluster.toml`.
     pub(crate) entries: NodeEntries,
     certified_addresses: Arc<certified_addresses::Cache>,
@@ -86,6 +89,7 @@ impl App {
             metrics: Metrics::new(registry),
             cluster: identity.current().cluster_name(),
             console_addresses: config.console.iter().map(|server| server.as_str().to_owned()).collect(),
+            console_certificate: ConsoleCertificate::new(core.data_dir(), config.console_certificate.clone()),
             draining: CancellationToken::new(),
             core,
             limits: live,
@@ -105,11 +109,13 @@ impl App {
         Ok(app)
     }
 
-    /// Starts recording logins and denials, and the scheduled backups. Both end when shutdown begins.
+    /// Starts recording logins and denials, the scheduled backups, and the reloads of the console's certificate. All
+    /// end when shutdown begins.
     pub fn spawn_tasks(&self, tasks: &TaskTracker) {
         let (events, core, stopping) = (self.events.clone(), self.core.clone(), self.draining.clone());
         tasks.spawn(async move { events.run(core, stopping).await });
         tasks.spawn(self.backups.clone().run(self.core.clone(), self.draining.clone()));
+        tasks.spawn(self.console_certificate.clone().watch(self.draining.clone()));
     }
 
     /// Applies the settings that may change while the server runs.
@@ -117,6 +123,7 @@ impl App {
         self.backups.set(config.backup.clone());
         self.outbound.set(below(self.core.data_dir(), config.outbound.clone()));
         self.webhook.store(config.webhook.clone().map(Arc::new));
+        self.console_certificate.set(config.console_certificate.clone());
         self.limits.set(Limits::from(&config.limits));
         self.findings.has_refused_settings.store(false, Ordering::Relaxed);
     }
@@ -149,7 +156,10 @@ impl App {
         }
         let own = self.core.group().members.into_iter().find(|member| member.node == self.node_name().as_str());
         let address = own.map_or_else(|| self.node_name().to_string(), |member| member.address);
-        format!("https://{address}")
+        match (self.console_certificate.names().first(), address.rsplit_once(':')) {
+            (Some(name), Some((_, port))) => format!("https://{name}:{port}"),
+            _ => format!("https://{address}"),
+        }
     }
 
     /// Runs work on a blocking thread with a permit of its own: a request that times out is answered, but the

@@ -113,6 +113,9 @@ pub(super) async fn report_own(app: &App) {
             symptoms.push(Symptom::new(codes::SERVER_SETTINGS_REFUSED.code, "", message));
         }
         symptoms.extend(damaged_ca_key(&app.core).await);
+        if let Some(why) = app.console_certificate.failure() {
+            symptoms.push(Symptom::new(codes::CONSOLE_CERTIFICATE_UNUSABLE.code, "", why));
+        }
         let condition = probe.observe(&daemons, symptoms).await;
         let change = |stored: &mut Stored| {
             stored.has_webhook = app.webhook.load().is_some();

@@ -55,9 +55,9 @@ fn is_grease(value: u16) -> bool {
     high == low && low & 0x0f == 0x0a
 }
 
-/// Whether the client offers what the programs of this project offer. One of another version may differ, and
-/// then uses HTTP/1.1.
-fn is_own(suites: &[CipherSuite]) -> bool {
+/// Whether the client offers what the programs of this project offer: the cipher suites of rustls, in its order. All
+/// releases offer the same ones. This also decides who [never gets the operator's certificate](super::console_certificate).
+pub(super) fn is_own(suites: &[CipherSuite]) -> bool {
     let own = cluster_daemon::identity::tls::provider();
     let mut own = own.cipher_suites.iter().map(|suite| suite.suite());
     let mut offered = suites.iter().copied();
@@ -67,6 +67,13 @@ fn is_own(suites: &[CipherSuite]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// If a new rustls changes its suites, `is_own` has to accept these too: released agents would lose their servers.
+    #[test]
+    fn released_programs_are_recognized() {
+        let released: [u16; 10] = [0x1302, 0x1301, 0x1303, 0xc02c, 0xc02b, 0xcca9, 0xc030, 0xc02f, 0xcca8, 0x00ff];
+        assert!(is_own(&released.map(CipherSuite::from)));
+    }
 
     /// The first cipher suites and signature schemes of real clients.
     #[test]

@@ -20,7 +20,7 @@ const ADDRESSES: [&str; 2] = ["listen", "advertise"];
 /// The work that any server does for the whole cluster, each with the tables that it needs.
 const DUTIES: [&[&str]; 2] = [&["backup"], &["webhook", "outbound"]];
 /// The keys that name a file which no backup has.
-const FILES: [&str; 3] = ["passphrase_file", "secret_file", "ca"];
+const FILES: [&str; 5] = ["passphrase_file", "secret_file", "ca", "certificate_file", "key_file"];
 
 #[derive(Debug, Default)]
 pub(super) struct Outcome {

@@ -30,6 +30,12 @@ kinds! {
         "A server goes on with its former settings, and would not start again",
         "Correct `ecconfigd.toml` on {NODE}, and run `systemctl reload ecconfigd` there.")
         .reported_by(Reporter::Server);
+    CONSOLE_CERTIFICATE_UNUSABLE = warn("console-certificate-unusable", topic::SETTINGS,
+        "A server cannot load your certificate for the console, or it has expired",
+        "Correct or renew the files that `[console_certificate]` names in `ecconfigd.toml` of {NODE}. The server \
+         loads them by itself.")
+        .reported_by(Reporter::Server)
+        .sent_after(5);
     SERVER_DISK_LOW = warn("server-disk-low", topic::SERVER_DISK,
         "The disk of a server is nearly full",
         "Free disk space on {NODE}. A server with a full disk accepts no changes.");
