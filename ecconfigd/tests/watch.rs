@@ -30,6 +30,7 @@ impl Events {
     fn new(response: Response) -> Self {
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
+        assert_eq!(response.headers()["x-heartbeat"], "5", "every client can notice a frozen server");
         Self { stream: Box::pin(response.bytes_stream()), text: String::new() }
     }
 

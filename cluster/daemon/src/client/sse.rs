@@ -11,8 +11,8 @@ use cluster_api::{ANSWER_LIMIT_BYTES, ClientError};
 
 /// The longest event. Most have a few kilobytes; the answer of a node's program may be much longer.
 const EVENT_LIMIT_BYTES: usize = ANSWER_LIMIT_BYTES + (1 << 20);
-/// The time without any data after which a server is considered dead. It sends a comment every 25 seconds, so
-/// two of them are missing then.
+/// The time without any data after which a server that promises no heartbeat is considered dead. Former releases send
+/// a comment every 25 seconds, so two of them are missing then.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The header in which a server promises more frequent comments: their interval in seconds.
 pub const X_HEARTBEAT: &str = "x-heartbeat";

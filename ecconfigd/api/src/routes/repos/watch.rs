@@ -45,11 +45,9 @@ use crate::transport::liveness::FollowAnswers;
 
 /// How long a long poll waits without `Prefer: wait=`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(60);
-/// Interval of comments in a quiet stream: they keep proxies from closing it, and reveal clients that have
-/// disconnected.
-const KEEP_ALIVE: Duration = Duration::from_secs(25);
-/// The same for agents. They must leave a server that stands still before the other servers take them for silent.
-const AGENT_HEARTBEAT: Duration = Duration::from_secs(5);
+/// Interval of comments in a quiet stream. They keep proxies from closing it, and a client that misses three leaves
+/// this server. An agent has to do so before the other servers take it for silent.
+const HEARTBEAT: Duration = Duration::from_secs(5);
 const COMMENT: &[u8] = b": still here\n\n";
 
 /// The longest interval of polls: an hour.
@@ -292,7 +290,6 @@ async fn target(
         let mut response = event_stream(app, caller, now.record.serial, target_events(targets, timed, agent), permit);
         if let Some(answers) = answers {
             response.extensions_mut().insert(answers);
-            response.headers_mut().insert(X_HEARTBEAT, HeaderValue::from(AGENT_HEARTBEAT.as_secs()));
         }
         return Ok(response);
     }
@@ -337,7 +334,6 @@ fn target_events(
             event = target => event?,
             () = retry => Bytes::from_static(b"event: retry\ndata: {}\n\n"),
             event = command => event,
-            () = tokio::time::sleep(AGENT_HEARTBEAT), if agent.is_some() => Bytes::from_static(COMMENT),
         };
         Some((event, (targets, timed, agent)))
     })
@@ -478,6 +474,7 @@ pub fn event_stream(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    headers.insert(X_HEARTBEAT, HeaderValue::from(HEARTBEAT.as_secs()));
     response.extensions_mut().insert(FinalResponse);
     response
 }
@@ -498,7 +495,7 @@ struct Watcher<S> {
 
 impl<S: Stream<Item = Bytes>> Watcher<S> {
     async fn next(&mut self) -> Option<Bytes> {
-        let next = tokio::time::timeout(KEEP_ALIVE, self.events.next()).await;
+        let next = tokio::time::timeout(HEARTBEAT, self.events.next()).await;
         if !self.revalidate() {
             return None;
         }
