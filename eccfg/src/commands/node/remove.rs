@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use cluster_api::ClientError;
+use cluster_api::{ClientError, ClusterInfo, MemberState, NodeRole};
 use cluster_documents::schema::duravip::owners;
 use cluster_documents::{Document, MemoryFiles, conf};
 use cluster_plan::gate::GLOBAL;
@@ -16,16 +16,20 @@ use crate::context::Context;
 use crate::error::CommandError;
 use crate::prompt::yes_or_no;
 
-/// Remove a node permanently
+/// Remove nodes permanently
 ///
-/// The node may be dead or alive. It leaves the group, its certificate becomes invalid, and its name is free
+/// A node may be dead or alive. It leaves the group, its certificate becomes invalid, and its name is free
 /// again. Waits until the other servers can do without it: until then its vote may be needed, so do not
 /// switch it off. On a terminal it asks first. It warns of virtual addresses that no other node may own.
+///
+/// Of several nodes, none is removed if one of the names is unknown.
 #[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg node remove web1 web2")]
 pub struct Args {
-    /// The node
-    #[arg(value_name = "NODE")]
-    node: String,
+    /// The nodes
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<String>,
     /// Do not ask
     #[arg(long, short)]
     yes: bool,
@@ -36,38 +40,94 @@ pub struct Args {
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
-    let members = client.cluster().await?.members;
-    let ids: BTreeSet<u64> = members.iter().filter(|member| member.node == args.node).map(|member| member.id).collect();
-    match addresses_only_on(&args.node, &client).await {
-        Ok(addresses) if addresses.is_empty() => {}
-        Ok(addresses) => cx.ui.warning(format!(
-            "no other member of DuraVIP may own the virtual address {}: first give another node the place of {} in \
-             global/cluster.toml",
-            owners::summary(&addresses),
-            args.node
-        )),
-        // A node can be removed while the documents are broken or unreadable.
-        Err(error) => tracing::debug!(%error, "it is not known which virtual addresses the node may own"),
+    let cluster = client.cluster().await?;
+    let mut nodes = Vec::from_iter(BTreeSet::from_iter(args.nodes.iter().map(String::as_str)));
+    if nodes.len() > 1 {
+        check_all(&nodes, &cluster, &client).await?;
+        sort_for_removal(&mut nodes, &cluster, &client.member_states().await?);
     }
-    if !args.yes && !confirmed(&args.node, !ids.is_empty(), cx)? {
-        return Err(CommandError::failed(format!("{} was not removed", args.node)));
+    for node in &nodes {
+        warn_of_addresses(node, &nodes, &client, cx).await;
     }
-    match client.remove_node(&args.node).await {
-        // An earlier attempt removed the node, but it was still a voter a moment ago.
-        Err(ClientError::Api(error)) if error.status == 404 && !ids.is_empty() => {}
-        removed => removed?,
+    if !args.yes && !confirmed(&nodes, &cluster, cx)? {
+        let verb = if nodes.len() == 1 { "was" } else { "were" };
+        return Err(CommandError::failed(format!("{} {verb} not removed", nodes.join(", "))));
     }
-    args.wait.until(&client, |info| info.members.iter().all(|member| !ids.contains(&member.id))).await?;
-    cx.ui.progress(format!("Removed {}", args.node))?;
-    // An entry that an operator has written or changed stays.
-    if client.node(&args.node).await.is_ok_and(|node| node.role.is_none()) {
-        cx.ui.note(format!("global/cluster.toml still names {}", args.node));
+    for node in nodes {
+        remove(node, &cluster, &args.wait, &client, cx).await?;
     }
     Ok(0)
 }
 
-/// The virtual addresses that this node may own, and no other one that has joined or enrolled.
-async fn addresses_only_on(name: &str, client: &ConfigClient) -> Result<BTreeSet<IpAddr>, CommandError> {
+/// Refuses a list that would fail halfway.
+async fn check_all(nodes: &[&str], cluster: &ClusterInfo, client: &ConfigClient) -> Result<(), CommandError> {
+    let known = client.nodes().await?;
+    let is_registered = |name: &str| known.iter().any(|node| node.name == name && node.role.is_some());
+    let unknown: Vec<&str> =
+        nodes.iter().copied().filter(|name| !is_registered(name) && !is_member(name, cluster)).collect();
+    if !unknown.is_empty() {
+        return Err(CommandError::failed(format!("no such node: {}", unknown.join(", "))).or_hint("none was removed"));
+    }
+    let mut voters = cluster.members.iter().filter(|member| member.role == NodeRole::Voter);
+    if voters.all(|voter| nodes.contains(&voter.node.as_str())) {
+        return Err(CommandError::failed("without a voter there is no cluster").or_hint("none was removed"));
+    }
+    Ok(())
+}
+
+/// Clients come first, and dead servers before living ones, so that the others keep their majority. The server that
+/// answers this command comes last.
+fn sort_for_removal(nodes: &mut [&str], cluster: &ClusterInfo, states: &[MemberState]) {
+    let has_trouble = |name: &str| states.iter().any(|state| state.node == name && state.trouble.is_some());
+    nodes.sort_by_key(|name| (is_member(name, cluster), cluster.node == *name, !has_trouble(name)));
+}
+
+fn is_member(node: &str, cluster: &ClusterInfo) -> bool {
+    cluster.members.iter().any(|member| member.node == node)
+}
+
+async fn remove(
+    node: &str,
+    cluster: &ClusterInfo,
+    wait: &Wait,
+    client: &ConfigClient,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
+    let ids: BTreeSet<u64> =
+        cluster.members.iter().filter(|member| member.node == node).map(|member| member.id).collect();
+    match client.remove_node(node).await {
+        // An earlier attempt removed the node, but it was still a voter a moment ago.
+        Err(ClientError::Api(error)) if error.status == 404 && !ids.is_empty() => {}
+        removed => removed?,
+    }
+    wait.until(client, |info| info.members.iter().all(|member| !ids.contains(&member.id))).await?;
+    cx.ui.progress(format!("Removed {node}"))?;
+    // An entry that an operator has written or changed stays.
+    if client.node(node).await.is_ok_and(|node| node.role.is_none()) {
+        cx.ui.note(format!("global/cluster.toml still names {node}"));
+    }
+    Ok(())
+}
+
+async fn warn_of_addresses(node: &str, leaving: &[&str], client: &ConfigClient, cx: &mut Context<'_>) {
+    match addresses_only_on(node, leaving, client).await {
+        Ok(addresses) if addresses.is_empty() => {}
+        Ok(addresses) => cx.ui.warning(format!(
+            "no other member of DuraVIP may own the virtual address {}: first give another node the place of {node} in \
+             global/cluster.toml",
+            owners::summary(&addresses)
+        )),
+        // A node can be removed while the documents are broken or unreadable.
+        Err(error) => tracing::debug!(%error, "it is not known which virtual addresses the node may own"),
+    }
+}
+
+/// The virtual addresses that this node may own, and no other one that has joined or enrolled, and stays.
+async fn addresses_only_on(
+    name: &str,
+    leaving: &[&str],
+    client: &ConfigClient,
+) -> Result<BTreeSet<IpAddr>, CommandError> {
     const CLUSTER: &str = "global/cluster.toml";
     let files =
         MemoryFiles(read(client, GLOBAL, CLUSTER).await?.map(|data| (CLUSTER.into(), data)).into_iter().collect());
@@ -90,7 +150,8 @@ async fn addresses_only_on(name: &str, client: &ConfigClient) -> Result<BTreeSet
     // The entry of a node that was removed earlier may have stayed.
     let nodes = client.nodes().await?;
     let is_registered = |name: &str| nodes.iter().any(|node| node.name == name && node.role.is_some());
-    let others = cluster.members_of(&node.subcluster).filter(|other| other.name != name && is_registered(&other.name));
+    let stays = |name: &str| is_registered(name) && !leaving.contains(&name);
+    let others = cluster.members_of(&node.subcluster).filter(|other| stays(&other.name));
     Ok(owners::without_owner(own, others, &layers))
 }
 
@@ -102,9 +163,13 @@ async fn read(client: &ConfigClient, subcluster: &str, path: &str) -> Result<Opt
 }
 
 /// Asks on a terminal. Scripts are not asked.
-fn confirmed(node: &str, is_server: bool, cx: &mut Context<'_>) -> Result<bool, CommandError> {
+fn confirmed(nodes: &[&str], cluster: &ClusterInfo, cx: &mut Context<'_>) -> Result<bool, CommandError> {
     let Some(terminal) = cx.ui.terminal() else { return Ok(true) };
-    let way_back = if is_server { "join again with an empty data directory" } else { "enrol again" };
-    let question = format!("Remove {node} permanently? To come back, it has to {way_back}.");
+    let way_back = match nodes {
+        [node] if is_member(node, cluster) => "it has to join again with an empty data directory",
+        [_] => "it has to enrol again",
+        _ => "each has to enrol or join again",
+    };
+    let question = format!("Remove {} permanently? To come back, {way_back}.", nodes.join(", "));
     yes_or_no(terminal, &question, false).map_err(|error| CommandError::caused_by("no answer", error))
 }
