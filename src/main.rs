@@ -11,8 +11,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use cluster_daemon::command_line;
 use cluster_daemon::control::record_panics;
+use cluster_daemon::{command_line, relocation};
 use cluster_plan::templates;
 
 /// A program in this binary. `main` takes the arguments, beginning with the program's name.
@@ -69,7 +69,11 @@ fn main() -> ExitCode {
     templates::use_workers();
     if let Some((program, rest)) = chosen_program(&arguments) {
         record_panics(program.name);
-        return (program.main)(rest);
+        let status = (program.main)(rest);
+        return match relocation::restart_if_moved() {
+            Ok(()) => status,
+            Err(error) => command_line::Failure::new(format!("cannot start anew after the move: {error}")).report(),
+        };
     }
     record_panics("eccluster");
     let arguments = match command_line::parse::<Arguments>(arguments) {

@@ -253,7 +253,7 @@ fn subcluster_must_match_the_nodes_certificate() {
     cluster.reports(
         &["global:cluster.toml"],
         "global/cluster.toml:3:7: the node e1 belongs to the subcluster \"east\", not \"default\"; hint: set subcluster = \"east\"\n\
-         global/cluster.toml:6:1: the node e2 belongs to the subcluster \"east\", not \"default\"; hint: a node's subcluster is part of its certificate; enrol it again to move it",
+         global/cluster.toml:6:1: the node e2 belongs to the subcluster \"east\", not \"default\"; hint: `eccfg node move` changes the subcluster of a node",
     );
 }
 

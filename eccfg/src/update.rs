@@ -181,7 +181,7 @@ async fn fetch_commit(client: &ConfigClient, wc: &WorkingCopy, repo: &str, commi
     Ok(u64::from(fetched.objects))
 }
 
-async fn request_commit(
+pub(crate) async fn request_commit(
     client: &ConfigClient,
     store: &Store,
     repo: &str,

@@ -71,6 +71,7 @@ const COMMANDS: &[&[&str]] = &[
     &["node", "list"],
     &["node", "promote"],
     &["node", "demote"],
+    &["node", "move"],
     &["node", "remove"],
     &["node", "replace"],
     &["user"],

@@ -6,7 +6,7 @@ use ecconfigd_replica::actor::Actor;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::support::TestServer;
+use crate::support::{DEADLINE, TestServer};
 
 async fn token(server: &TestServer) -> JoinToken {
     let answer: Value = server.post("/api/v1/node-tokens", &json!({})).await.json().await.unwrap();
@@ -154,15 +154,41 @@ async fn new_nodes_do_not_vote_about_existing_addresses() {
 
 /// A group has the name of the new node, so the gate refuses the entry.
 #[tokio::test(flavor = "multi_thread")]
-async fn refused_entry_is_left_to_the_operator() {
+async fn refused_entry_comes_once_it_is_accepted() {
     let server = TestServer::start().await;
     server.commit("global", &[("cluster.toml", "[node.n1]\ngroups = [\"web\"]\n")]).await;
     let note = enroll(&server, "web").await.unwrap();
     let expected = "global/cluster.toml does not name web: cluster.toml:2: the group \"web\" has the name of a node \
-                    (groups and nodes have their directories at the same level); add this to it:\n\n";
+                    (groups and nodes have their directories at the same level); the servers add this as soon as it is \
+                    accepted:\n\n";
     assert_eq!(note, format!("{expected}{}", entry("web", CLIENT).trim_start()));
     assert_eq!(server.head("global").await, 2);
     assert_eq!(enroll(&server, "db").await, None, "the others are not affected");
+    assert!(server.has_finding("node-unlisted", "web").await);
+
+    let without_group = document(&server).await.replace("groups = [\"web\"]\n", "");
+    server.commit("global", &[("cluster.toml", &without_group)]).await;
+    let ended = async {
+        while server.has_finding("node-unlisted", "web").await {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, ended).await.expect("the finding ends");
+    assert_eq!(document(&server).await, format!("{without_group}{}", entry("web", CLIENT)));
+}
+
+/// The connection comes from the loopback address, as from a load balancer on the server's machine.
+#[tokio::test(flavor = "multi_thread")]
+async fn entry_has_the_address_behind_a_balancer() {
+    let server = TestServer::start().await;
+    // The second machine claims the address of the first.
+    for (node, keys) in [("web1", format!("address = \"10.0.0.4\"\n{CLIENT}")), ("web2", CLIENT.to_owned())] {
+        let key = KeyRequest::generate(node).unwrap();
+        let body = json!({"token": token(&server).await.expose().to_string(), "node": node, "csr_pem": key.csr_pem()});
+        let request = server.anonymous(Method::POST, "/api/v1/enroll").header("x-node-addresses", "10.0.0.4");
+        assert_eq!(request.json(&body).send().await.unwrap().status(), 200);
+        assert!(document(&server).await.ends_with(&entry(node, &keys)), "{node}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -125,6 +125,7 @@ impl Run {
         let shutdown = Shutdown::on_signals().map_err(RunError::Signals)?;
         let wanted = Wanted::documents(["logd.toml", "cluster.toml"]);
         let mut daemon = self.daemon.open(PROGRAM, wanted, &shutdown).await?;
+        cluster_daemon::relocation::stop_daemon_on_move(&daemon, &self.daemon, &shutdown);
         data_owner::claim(&daemon.data, &daemon.node)?;
         fstab::refuse_unmounted(&daemon.data.join(JOURNALS))?;
         let data = daemon.data.clone();

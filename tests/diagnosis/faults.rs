@@ -94,6 +94,15 @@ pub const OF_NODES: &[Fault] = &[
     fault("node-never-reported", |f| f.enroll("idle"), NOTHING, "eccfg node remove"),
 ];
 
+/// These take long to show, too.
+#[rustfmt::skip]
+pub const OF_ENTRIES: &[Fault] = &[
+    fault("address-outdated", |f| add_to_entry(f, "address = '192.0.2.77'"), |f| remove_from_entry(f, "192.0.2.77"), "Correct the `address` of web"),
+    fault("node-unlisted", |f| { add_to_entry(f, "groups = ['spare']"); f.enroll("spare") }, |f| remove_from_entry(f, "spare"), "commit the entry of spare"),
+    fault("node-moved", |f| { f.kill("web", "eccfg-agent"); f.sh("eccfg subcluster copy default east; eccfg node move web east"); },
+        |f| f.restart("web", "eccfg-agent"), "restart its agent"),
+];
+
 /// With the daemons on `web`.
 #[rustfmt::skip]
 pub const OF_DAEMONS: &[Fault] = &[
@@ -176,6 +185,20 @@ fn enroll_for_a_day(fleet: &mut Fleet) {
 fn hold(fleet: &Fleet, text: &str) {
     fleet.commit_with(".rollout.toml", "[[ring]]\nnodes = ['web']\nhold = '1h'", "--wait");
     fleet.commit_with(CONF, text, "--wait");
+}
+
+/// Adds a line to the entry of `web` in `cluster.toml`.
+fn add_to_entry(fleet: &Fleet, line: &str) {
+    edit_entries(fleet, &format!("/^.node.web/a {line}"));
+}
+
+fn remove_from_entry(fleet: &Fleet, word: &str) {
+    edit_entries(fleet, &format!("/{word}/d"));
+}
+
+fn edit_entries(fleet: &Fleet, sed: &str) {
+    let edit = format!("eccfg --wc me pull; cd me; sed -i \"{sed}\" global/cluster.toml; eccfg commit -m change");
+    fleet.sh(&format!("ECCLUSTER_RUN=$PWD/run; {edit}"));
 }
 
 fn clone_node(fleet: &mut Fleet) {

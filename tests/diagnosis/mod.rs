@@ -35,6 +35,7 @@ fn faults_are_named_everywhere_and_remedies_work() {
         (1, false, faults::OF_SERVICES),
         (1, false, faults::OF_AGENTS),
         (1, false, faults::OF_NODES),
+        (1, false, faults::OF_ENTRIES),
         (1, true, faults::OF_DAEMONS),
         (1, true, faults::OF_BLOCKS),
     ];

@@ -1,5 +1,5 @@
 //! Services in the repository, with real servers and agents on the loopback address. Each test is a function of
-//! `stories.sh`, `alone.sh`, `machine.sh` or `previews.sh`.
+//! `stories.sh`, `alone.sh`, `machine.sh`, `machines.sh` or `previews.sh`.
 //! Packages, units and addresses need booted machines: `booted.rs`, and `tests/first_steps/situations/services.md`.
 
 mod booted;
@@ -11,7 +11,7 @@ fn play(story: &str) {
     let address = lab::reserve_port([127, 0, 0, 1]);
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
     let script = format!(
-        "for file in first_steps/helpers managed/{{site,stories,alone,machine,previews}}; do . \"$0/$file.sh\"; done; {story}"
+        "for file in first_steps/helpers managed/{{site,stories,alone,machine,machines,previews}}; do . \"$0/$file.sh\"; done; {story}"
     );
     let mut bash = Command::new("bash");
     bash.args(["-ec", &script, tests]).current_dir(dir.path());
@@ -76,6 +76,13 @@ stories! {
     prerequisites_wait_for_their_version,
     maintenance_stops_at_a_failure_and_resumes,
     maintenance_runs_once_although_its_drivers_die,
+    #[ignore = "system tier"]
+    moved_node_follows_and_retires_nothing,
+    #[ignore = "release tier"]
+    failed_move_keeps_the_former_files,
+    node_enrolled_elsewhere_keeps_its_working_copy,
+    several_nodes_are_removed_or_none,
+    agent_recovers_from_damaged_state_and_packs,
     preview_shows_what_leaves_with_a_secret,
     preview_shows_last_files_and_exact_modes,
     ignored_files_reach_no_preview,
@@ -93,6 +100,12 @@ fn upgraded_agent_ends_a_begun_update() {
 #[ignore = "release tier"]
 fn upgraded_agent_takes_an_unconfirmed_commit_back() {
     play_from_release("upgraded_agent_takes_an_unconfirmed_commit_back");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn moved_released_agent_gets_a_harmless_remedy() {
+    play_from_release("moved_released_agent_gets_a_harmless_remedy");
 }
 
 fn play_from_release(story: &str) {

@@ -95,8 +95,9 @@ pub async fn run(options: RunOptions) -> Result<(), BoxError> {
     let shutdown = Shutdown::on_signals()?;
     // First, since a large outbox takes time to open.
     service_manager::limit_start(START_TIMEOUT);
-    let Daemon { node, subcluster, data, identity, client, cluster_key, mut subscription, lock } =
-        options.daemon.open(PROGRAM, settings::wanted()?, &shutdown).await?;
+    let daemon = options.daemon.open(PROGRAM, settings::wanted()?, &shutdown).await?;
+    cluster_daemon::relocation::stop_daemon_on_move(&daemon, &options.daemon, &shutdown);
+    let Daemon { node, subcluster, data, identity, client, cluster_key, mut subscription, lock } = daemon;
     data_owner::claim(&data, &node)?;
     let identity = match (identity, &cluster_key) {
         (None, Some(key)) => {

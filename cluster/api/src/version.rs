@@ -103,6 +103,8 @@ pub enum Feature {
     WiderBlocks,
     /// The keys of nodes on record, the list of refused machines, and the rotation of the CA.
     Authority,
+    /// Moving a node to another subcluster. The rights for a deleted subcluster end with it.
+    NodeMoves,
 }
 
 impl Feature {
@@ -146,6 +148,7 @@ impl Feature {
             | Self::LogStorage
             | Self::WiderBlocks
             | Self::Authority
+            | Self::NodeMoves
             | Self::PartialUpdates => 4,
         }
     }

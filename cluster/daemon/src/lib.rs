@@ -2,11 +2,11 @@
 //!
 //! The modules form layers without import rings. From the bottom:
 //!
-//! * [`os`], [`telemetry`]: the machine.
+//! * [`os`], [`own_address`], [`telemetry`]: the machine.
 //! * [`identity`], `backup`: keys, certificates and TLS; the file of a backup.
 //! * [`client`], [`enroll`]: requests to the servers.
 //! * [`control`], [`delegation`], [`command_line`]: commands for a program.
-//! * [`subscription`], `http_server`: what a daemon is built from.
+//! * [`subscription`], [`relocation`], `http_server`: what a daemon is built from.
 
 #[cfg(feature = "backup")]
 pub mod backup;
@@ -20,6 +20,8 @@ pub mod enroll;
 pub mod http_server;
 pub mod identity;
 pub mod os;
+pub mod own_address;
+pub mod relocation;
 pub mod subscription;
 pub mod telemetry;
 

@@ -206,7 +206,7 @@ pub fn subcluster_mismatch(document: &Effective, node: &str, defined: &str, cert
     let message = format!("the node {node} belongs to the subcluster \"{certified}\", not \"{defined}\"");
     let hint = match document.get(&path) {
         None => format!("set subcluster = \"{certified}\""),
-        Some(_) => "a node's subcluster is part of its certificate; enrol it again to move it".to_owned(),
+        Some(_) => "`eccfg node move` changes the subcluster of a node".to_owned(),
     };
     document.finding(&path, message).with_hint(hint)
 }

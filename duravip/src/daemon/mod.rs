@@ -21,6 +21,7 @@
 
 pub mod addresses;
 pub mod engine;
+mod former_group;
 pub mod health;
 mod hold;
 pub mod inbox;
@@ -117,8 +118,12 @@ pub async fn run(
     abort_on_thread_panic();
     // Includes the layers of other members: the leader must know every address.
     let wanted = Wanted::documents([node_config::DOCUMENT, "cluster.toml"]).of_all_nodes();
-    let Daemon { node, data, identity, cluster_key, mut subscription, lock, .. } =
-        options.open(PROGRAM, wanted, shutdown).await?;
+    let daemon = options.open(PROGRAM, wanted, shutdown).await?;
+    cluster_daemon::relocation::stop_daemon_on_move(&daemon, options, shutdown);
+    let Daemon { node, subcluster, data, identity, cluster_key, mut subscription, lock, .. } = daemon;
+    if let Some(subcluster) = subcluster.filter(|_| votes_in.is_none()) {
+        former_group::forget(&data, &subcluster);
+    }
     let credentials = match (cluster_key, identity) {
         (Some(key), _) => Credentials::Shared(Key::new(*key.as_bytes())),
         (None, Some(identity)) => Credentials::Identity(identity),

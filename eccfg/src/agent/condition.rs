@@ -19,6 +19,7 @@ use cluster_daemon::client::{ApiClient, Call, escape};
 use cluster_daemon::control::probe::Probe;
 use tokio::time::{Instant, sleep};
 
+use super::address::AddressCheck;
 use super::rescued::Rescued;
 use crate::client::random_key;
 
@@ -38,6 +39,7 @@ pub(super) async fn report(
     let instance = random_key();
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let rescued = Rescued::new(&data);
+    let mut address = AddressCheck::new(&node, &wc);
     let mut probe = Probe::new(vec![data, wc]);
     let mut backoff = Backoff::new(Duration::from_millis(500), REPEAT_INTERVAL);
     let mut sent: Option<(Condition, Instant)> = None;
@@ -47,6 +49,7 @@ pub(super) async fn report(
         let mut symptoms = blocking(move || rescued.symptoms()).await.unwrap_or_default();
         symptoms.extend(locked(&drifts).clone());
         symptoms.extend(wrong_clock.clone());
+        symptoms.extend(address.symptom().await);
         let observed = probe.observe(&PROGRAMS, symptoms).await;
         let condition = Condition { instance: instance.clone(), host: host.clone(), ..observed };
         if sent.as_ref().is_none_or(|(last, when)| *last != condition || when.elapsed() >= REPEAT_INTERVAL) {

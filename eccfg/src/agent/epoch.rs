@@ -11,6 +11,8 @@ use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_api::{Target, epoch};
 
+pub(super) const FILE: &str = "epoch";
+
 pub(crate) struct SeenEpoch {
     path: PathBuf,
     cluster_id: String,
@@ -19,7 +21,7 @@ pub(crate) struct SeenEpoch {
 
 impl SeenEpoch {
     pub(crate) fn open(data: &Path, cluster_id: &str) -> Self {
-        let path = data.join("epoch");
+        let path = data.join(FILE);
         let stored = std::fs::read_to_string(&path).unwrap_or_default();
         let epoch = stored.trim().split_once(' ').filter(|(id, _)| *id == cluster_id);
         let epoch = epoch.and_then(|(_, epoch)| epoch.parse().ok()).unwrap_or(0);

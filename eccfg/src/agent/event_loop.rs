@@ -22,6 +22,7 @@ use crate::working_copy::CopyMetadata;
 use super::config::{Config, ConfigError};
 use super::control::revert::{Discard, Reverted, Reverts};
 use super::control::trial::{Trial, Trials};
+use super::damage::Stores;
 use super::report::Reporter;
 use super::servers::Cluster;
 use super::services::health::Watcher;
@@ -41,6 +42,8 @@ const HOLD_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duratio
 pub(super) struct Agent {
     pub(super) options: Options,
     pub(super) node: String,
+    /// That of the certificate at the agent's start.
+    pub(super) subcluster: String,
     pub(super) config: Config,
     pub(super) identity: Arc<ReloadingIdentity>,
     pub(super) cluster: Cluster,
@@ -112,6 +115,7 @@ enum Wake {
 impl Agent {
     pub(super) async fn run(mut self, stored: Stored, stop: Stop) -> Result<(), AgentError> {
         let Some(wc) = self.open_or_create(&stored.data).await? else { return Ok(()) };
+        let mut stores = Stores::new(wc.clone());
         let mut driver = self.start(wc, stored, stop).await;
         let mut reverted: Option<Reverted> = None;
         let mut backoff = Backoff::default();
@@ -121,6 +125,12 @@ impl Agent {
         let mut is_verifying = false;
         loop {
             let mut wait = self.config.boot.poll.get();
+            if let Some(target) = self.target()
+                && stores.repair(&self.cluster, &target).await
+            {
+                driver.expect_installation();
+                driver.retry_failed();
+            }
             let attempted = self.attempt(&mut driver).await;
             self.has_attempted = true;
             if std::mem::take(&mut is_verifying) {
@@ -148,6 +158,9 @@ impl Agent {
                     let why = error.explain();
                     if persistent_error.has_to_log(&why) {
                         tracing::warn!(error = why, "the update is tried again");
+                        if !error.is_outage() {
+                            stores.suspect();
+                        }
                     }
                     let target = self.target().filter(|_| !error.is_outage());
                     if let Some(target) = target.filter(|_| backoff.failures() > 1)
@@ -160,6 +173,7 @@ impl Agent {
             }
             wait = wait.min(driver.agent().pause(Instant::now()).unwrap_or(wait));
             wait = wait.min(driver.effects.managed.retry_pause.unwrap_or(wait));
+            wait = wait.min(stores.pause().unwrap_or(wait));
             // Concurrently with the wait: work that is done now does not delay the next update.
             let maintenance = driver.effects.tree.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));
             let event = self.wait(wait, &mut driver).await;
@@ -208,8 +222,7 @@ impl Agent {
 
     /// Returns the driver of updates, once it has ended what the last agent has left, and has restored lost files.
     async fn start(&mut self, wc: WorkingCopy, stored: Stored, stop: Stop) -> Driver {
-        let subcluster = self.identity.current().peer().subcluster.clone();
-        let (mut effects, files) = Effects::new(wc, &self.node, &subcluster, stored, self.reporter.clone(), stop);
+        let (mut effects, files) = Effects::new(wc, &self.node, &self.subcluster, stored, self.reporter.clone(), stop);
         effects.commands.turns = self.watcher.turns();
         effects.expected = self.expected.clone();
         effects.managed.machine = Some(Machine {
@@ -401,12 +414,13 @@ impl Agent {
         match WorkingCopy::open(&self.options.wc) {
             Err(WorktreeError::NotAWorkingCopy(_)) => {}
             opened => {
-                let wc = opened?;
+                let wc = opened?.remount(&self.subcluster)?;
                 // No servers: a crash came before the metadata was written, or another program made the
                 // working copy.
                 if CopyMetadata::load(&wc).is_ok_and(|metadata| metadata.servers.is_empty()) {
                     self.write_metadata(&wc);
                 }
+                self.follow_move(&wc);
                 self.refresh_metadata(&wc);
                 return Ok(Some(wc));
             }
@@ -443,6 +457,22 @@ impl Agent {
         self.write_metadata(&wc);
         tracing::info!(path = %self.options.wc.display(), "created the working copy");
         Ok(wc)
+    }
+
+    /// Lets `eccfg` and plain git in the working copy use the repository of the node's new subcluster.
+    fn follow_move(&self, wc: &WorkingCopy) {
+        let Ok(mut metadata) = CopyMetadata::load(wc) else { return };
+        if metadata.subcluster == self.subcluster {
+            return;
+        }
+        let mounts = crate::update::mounts([self.subcluster.as_str()], &self.cluster.client.preferred_server());
+        if let Err(error) = crate::update::connect_git(wc, &mounts) {
+            tracing::warn!(error = %Chain(&error), "plain git in the working copy still uses the former subcluster");
+        }
+        metadata.subcluster.clone_from(&self.subcluster);
+        if let Err(error) = metadata.store(wc, self.cluster.client.ca_pem().as_bytes()) {
+            tracing::warn!(error = %Chain(&error), "eccfg in the working copy still uses the former subcluster");
+        }
     }
 
     /// Updates the servers in the metadata of a working copy that the agent made, so that `eccfg` in it uses

@@ -9,9 +9,11 @@
 //! [`eccfg_agent_core`] decides what is due, and [`update`] does it. That runs the commands of [`services`], and has
 //! [`install`] put their files in place. [`control`] answers the requests of operators.
 
+mod address;
 mod condition;
 mod config;
 mod control;
+mod damage;
 mod drift;
 mod epoch;
 mod event_loop;
@@ -42,11 +44,13 @@ use cluster_api::error::Chain;
 use cluster_daemon::client::ApiClient;
 use cluster_daemon::continuity::TargetGuard;
 use cluster_daemon::delegation::{ApiUplink, Delegate};
+use cluster_daemon::enroll::Renewer;
 use cluster_daemon::http_server::{MetricsError, MetricsOptions, serve_metrics};
 use cluster_daemon::identity::{IdentityError, ReloadingIdentity};
 use cluster_daemon::os::service_manager;
 use cluster_daemon::os::shutdown::Shutdown;
 use cluster_daemon::os::watch_dir::{DirWatch, WatchError};
+use cluster_daemon::relocation;
 use dir_lock::{DirLock, LockError, Owner};
 use repos::worktree::WorktreeError;
 use tokio::sync::{Notify, mpsc, watch};
@@ -136,7 +140,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let _lock = acquire(&data, &node).await?;
     leftover::end(&data, &options.wc, TERM_GRACE).await;
     health::end_leftovers(&data, &options.wc).await;
-    let ledger = LedgerFiles::open(&data, system_clock()).map_err(|error| AgentError::Record(Box::new(error)))?;
+    let subcluster = identity.current().peer().subcluster.clone();
+    let mut ledger = LedgerFiles::open(&data, system_clock()).map_err(|error| AgentError::Record(Box::new(error)))?;
+    update::moved::follow(&data, &mut ledger, &subcluster).map_err(|error| AgentError::Record(Box::new(error)))?;
     let accepted = ledger.record().accepted();
     let is_new = ledger.record().applied.is_empty();
     let running = config.services.0.iter().filter(|_| !is_new).map(|service| service.name.clone());
@@ -158,7 +164,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let (sender, mut delegated) = mpsc::channel(DELEGATED_QUEUE);
     let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
     let (reporter, reporting) = Reporter::new(client.clone(), node.clone(), &data);
-    let gatekeeper = held::Gatekeeper::new(TargetGuard::open(client.clone(), &node, PROGRAM, &data), reporter.clone());
+    let renewer = Renewer::new(Arc::clone(&identity));
+    let guard = TargetGuard::open(client.clone(), &node, PROGRAM, &data);
+    let gatekeeper = held::Gatekeeper::new(guard, reporter.clone(), subcluster.clone(), renewer.names_changed());
     let (targets, outage, following) =
         follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
     reporter.declare(&update::managed::declarations(&config.services, config.boot.managed));
@@ -182,13 +190,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         // The last run may have ended before a server received it.
         reporter.send(report.clone(), accepted.partial());
     }
-    shutdown.spawn(renewal::run(
-        Arc::clone(&identity),
-        client.clone(),
-        targets.clone(),
-        options.wc.clone(),
-        stop.clone(),
-    ));
+    shutdown.spawn(renewal::run(renewer, client.clone(), targets.clone(), stop.clone()));
+    shutdown.spawn(renewal::share_ca(Arc::clone(&identity), options.wc.clone(), stop.clone()));
+    relocation::stop_on_move(Arc::clone(&identity), subcluster.clone(), None, &shutdown);
 
     let status = AgentStatus {
         node: node.clone(),
@@ -218,7 +222,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         retries: Arc::clone(&retries),
         shutdown: shutdown.clone(),
         wc: options.wc.clone(),
-        subcluster: identity.current().peer().subcluster.clone(),
+        subcluster: subcluster.clone(),
     };
     let (commands, reverts) = revert::add_commands(commands.router(), Arc::clone(&installer));
     let (commands, trials) = trial::add_command(commands);
@@ -245,6 +249,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let agent = Agent {
         rescue: rescue::Rescue::open(&data, &node, Arc::clone(&installer)),
         node,
+        subcluster,
         config,
         identity,
         cluster: Cluster { client, stop: shutdown.token(), cut_off },

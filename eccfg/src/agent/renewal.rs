@@ -14,24 +14,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::follow::Targets;
 
-pub(super) async fn run(
-    identity: Arc<ReloadingIdentity>,
-    client: ApiClient,
-    targets: Targets,
-    wc: PathBuf,
-    stop: CancellationToken,
-) {
-    let renewer = Renewer::new(identity.clone());
+pub(super) async fn run(renewer: Renewer, client: ApiClient, targets: Targets, stop: CancellationToken) {
     let notifying = notify_of_global(targets, renewer.names_changed());
-    let following = async { tokio::join!(notifying, share_ca(&identity, wc)) };
-    tokio::join!(renewer.run(client, stop.clone()), stop.run_until_cancelled(following));
+    tokio::join!(renewer.run(client, stop.clone()), stop.run_until_cancelled(notifying));
 }
 
 /// Plain git in the working copy reads the CA from there.
-async fn share_ca(identity: &ReloadingIdentity, wc: PathBuf) {
+pub(super) async fn share_ca(identity: Arc<ReloadingIdentity>, wc: PathBuf, stop: CancellationToken) {
     let mut changes = identity.changes();
     let mut shared = identity.current();
-    while changes.changed().await.is_ok() {
+    while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
         let current = identity.current();
         if std::mem::replace(&mut shared, current.clone()).ca_pem() == current.ca_pem() {
             continue;

@@ -1,12 +1,12 @@
-//! The servers' own commits to `global/cluster.toml`: a node that joins or enrols gets an entry there, and a
-//! removed node loses it.
+//! The servers' own commits to `global/cluster.toml`: a node that joins or enrols gets an entry there, the entry
+//! follows it to another subcluster, and a removed node loses it.
 //!
 //! An entry is committed within the request that adds the node, after the node is registered. If the server
-//! dies in between, the client gets no answer and repeats the request, which commits the entry then. So there
-//! is nothing to reconcile: a cluster at rest writes no log entries, and an entry that an operator deletes
+//! dies in between, the client gets no answer and repeats the request, which commits the entry then. Only a commit
+//! that has failed is [`owed`]. So a cluster at rest writes no log entries, and an entry that an operator deletes
 //! stays deleted until the node joins or enrols again.
 //!
-//! Invariants: an existing entry is never changed. One that an operator writes replaces the server's. The
+//! Invariants: only a move changes an existing entry. One that an operator writes replaces the server's. The
 //! node is added whether or not its entry can be; the client then gets the entry and the reason. Apart from
 //! nodes that are added, only the first of these commits names others: all that are registered, because
 //! documents may refer only to named nodes once there are any. Client nodes, learners, and nodes whose
@@ -14,6 +14,9 @@
 //! addresses' quorum, whether it runs or not.
 //!
 //! Non-goals: clusters below the version of [`Feature::DuravipKey`], where every entry makes a member.
+
+mod moves;
+pub mod owed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,6 +33,7 @@ use cluster_documents::{ConfError, Files as _, MemoryFiles, Mounted, SearchPath,
 use repos::{Content, TreeChange};
 use tokio::time::Instant;
 
+use self::owed::{Change, Owed};
 use crate::actor::Actor;
 use crate::cluster_toml::FILE;
 use crate::cluster_toml::text::{self, Entry};
@@ -51,7 +55,7 @@ const NAMED: usize = 5;
 /// Writes the entries of nodes that this server adds and removes.
 #[derive(Debug, Default)]
 pub struct NodeEntries {
-    /// The nodes whose requests wait for their entries, with the address that each came from. The next commit
+    /// The nodes whose requests wait for their entries, with the address of each. The next commit
     /// names all of them, so that many machines that enrol at once cost few revisions.
     waiting: Mutex<BTreeMap<NodeName, Option<IpAddr>>>,
     /// Held during a commit: concurrent ones would conflict.
@@ -67,20 +71,23 @@ struct Edit {
 }
 
 impl NodeEntries {
-    /// Commits the entry of a node that has joined or enrolled from this address. Returns what is left to the
-    /// operator if that fails.
-    pub async fn add(&self, core: &Core, node: &NodeName, from: IpAddr) -> Option<String> {
+    /// Commits the entry of a node that has joined or enrolled in a request `from` there. `address` is the node's own,
+    /// if it is known. Returns a note for the operator if the commit fails.
+    pub async fn add(&self, core: &Core, node: &NodeName, from: IpAddr, address: Option<IpAddr>) -> Option<String> {
         // The machine has no login, but the audit log knows it by now.
         let actor = &Actor::node(node.as_str(), from);
-        let address = reachable(from);
         locked(&self.waiting).insert(node.clone(), address);
         let added = in_time(core, self.add_in_turn(core, actor, node, address)).await;
         locked(&self.waiting).remove(node);
-        let why = reason(&added.err()?);
-        tracing::warn!(%node, "the node has no entry in global/cluster.toml: {why}");
-        let mut note = format!("global/cluster.toml does not name {node}: {why}");
+        let change = Change::Add { address };
+        let failure = owed::failure(core, node, change, added).await;
+        owed::record(core, node, failure.clone().map(|why| Owed { change, from, why })).await;
+        let mut note = failure?;
+        tracing::warn!(%node, "{note}");
         if let Some(entry) = entry_of(core, node, address).await {
-            note.push_str(&format!("; add this to it:\n\n{entry}"));
+            let is_retried = core.supports(Feature::Diagnosis);
+            let next = if is_retried { "the servers add this as soon as it is accepted" } else { "add this to it" };
+            note.push_str(&format!("; {next}:\n\n{entry}"));
         }
         Some(note)
     }
@@ -149,13 +156,20 @@ async fn in_time(core: &Core, committed: impl Future<Output = Result<()>> + Send
     }
 }
 
-/// The entry that an operator can add for a node; `None` if the cluster does not know all of its keys.
+/// The entry that a node lacks; `None` if it has one, or if the cluster does not know all of its keys.
 async fn entry_of(core: &Core, node: &NodeName, address: Option<IpAddr>) -> Option<Entry> {
     if !core.supports(Feature::DuravipKey) {
         return None;
     }
     let (core, record) = (core.clone(), core.nodes().get(node).ok()?);
-    blocking(move || Document::read(&core)?.entry(&core, &record, address)).await.ok()?.ok()
+    let lacking = move || {
+        let document = Document::read(&core).ok()?;
+        if document.cluster.nodes.contains_key(record.name.as_str()) {
+            return None;
+        }
+        document.entry(&core, &record, address).ok()
+    };
+    blocking(lacking).await.ok()?
 }
 
 /// Commits the entries that these nodes lack, or `all` registered nodes.

@@ -100,8 +100,9 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
 }
 
 fn is_on_record(app: &App, identity: &Identity) -> bool {
-    let record = app.core.nodes().get(app.core.node_name());
-    record.map_or(true, |record| issued_to(&record, &identity.peer().fingerprint.to_string()))
+    let Ok(record) = app.core.nodes().get(app.core.node_name()) else { return true };
+    let peer = identity.peer();
+    issued_to(&record, &peer.fingerprint.to_string()) && record.subcluster.as_str() == peer.subcluster
 }
 
 fn until(moment: OffsetDateTime) -> Duration {

@@ -128,6 +128,13 @@ impl TestServer {
         answer["revision"].as_u64().unwrap()
     }
 
+    /// Whether an examination has a finding with this code about a node.
+    pub async fn has_finding(&self, code: &str, node: &str) -> bool {
+        let lines = self.get("/api/v1/doctor").await.text().await.unwrap();
+        let mut events = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        events.any(|event| event["code"] == code && event["node"] == node)
+    }
+
     /// Creates an account with [`PASSWORD`].
     pub async fn add_account(&self, name: &str, mut account: Value) {
         account["password"] = PASSWORD.into();

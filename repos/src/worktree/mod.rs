@@ -10,7 +10,7 @@
 //! <wc>/                     the tree of the outer repository; `.git` is a real directory, branch `main`
 //! <wc>/global/              a nested repository with its own `.git`, ignored by the outer one
 //! <parent>/.<name>.eccfg/   private state beside <wc>, mode 0700:
-//!   copy.json               mounts, ownership; written once by `create`
+//!   copy.json               mounts, ownership; written by `create` and `remount`
 //!   lock                    flock, held by the process that changes anything; its content names the holder
 //!   objects/<repo>.git      a bare store per repository; `.git/objects/info/alternates` of both trees names it
 //!   spare/                  the spare tree, which the next update patches and swaps in
@@ -81,6 +81,7 @@ mod objects;
 mod patch;
 mod plan;
 mod recover;
+mod remount;
 mod saved;
 mod scan;
 mod settle;

@@ -22,6 +22,7 @@ mod documents;
 pub mod epoch;
 mod join_tokens;
 pub mod managed;
+pub mod moves;
 mod node_state;
 mod nodes;
 mod old_form;

@@ -16,9 +16,10 @@ use tokio_util::sync::CancellationToken;
 use self::reissue::reissue;
 #[doc(hidden)]
 pub use self::trust::fetch_trust;
-use crate::client::ApiClient;
+use crate::client::{ApiClient, Call};
 use crate::identity::{Fingerprint, Identity, IdentityError, JoinToken, KeyRequest, Peer, ReloadingIdentity};
 use crate::os::files;
+use crate::own_address::{self, X_NODE_ADDRESSES};
 use cluster_api::backoff::Backoff;
 use cluster_api::error::Chain;
 use cluster_api::{EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, ServerUrl};
@@ -55,11 +56,13 @@ pub async fn enroll_with_names(
     names: Vec<String>,
 ) -> Result<(Identity, Option<String>), IdentityError> {
     let request = |source| IdentityError::Request { action: "enroll", source: Box::new(source) };
+    let addresses = own_address::towards(&servers).await;
     let (client, _) = ApiClient::pinned(servers, token.ca_fingerprint()).map_err(request)?;
     let key = KeyRequest::generate(node)?;
     let body =
         EnrollRequest { token: token.expose().to_string(), node: node.into(), csr_pem: key.csr_pem().into(), names };
-    let answer: EnrollResponse = client.post_json("/api/v1/enroll", &body).await.map_err(request)?;
+    let call = Call::post("/api/v1/enroll").json(&body).map_err(request)?.header(X_NODE_ADDRESSES, &addresses);
+    let answer: EnrollResponse = client.send(call).await.map_err(request)?.json().await.map_err(request)?;
     let identity = key.into_identity(&answer.certificate_pem, &answer.ca_pem)?;
     expect_ca(&identity, token.ca_fingerprint())?;
     expect_node(&identity, node)?;

@@ -55,6 +55,11 @@ pub fn limit_start(time: Duration) {
     });
 }
 
+/// Whether a service manager has started this process.
+pub(crate) fn is_listening() -> bool {
+    std::env::var_os(SOCKET).is_some()
+}
+
 /// Reports that the program stops.
 pub(crate) fn notify_stopping() {
     send("STOPPING=1", Wait::Yes);

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::future::Future;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,6 +17,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::os::service_manager;
+
+static WAS_SIGNALLED: AtomicBool = AtomicBool::new(false);
+
+/// Whether this process has received SIGTERM or SIGINT, also after it had begun to stop by itself.
+pub(crate) fn was_signalled() -> bool {
+    WAS_SIGNALLED.load(Ordering::Relaxed)
+}
 
 /// What requested the shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,6 +154,7 @@ impl Shutdown {
 
     /// Begins the shutdown. A second call ends the drain at once; the first reason remains.
     pub fn trigger(&self, reason: Reason) {
+        WAS_SIGNALLED.fetch_or(reason != Reason::Requested, Ordering::Relaxed);
         if self.inner.reason.set(reason).is_ok() {
             self.inner.stop.cancel();
         } else {

@@ -286,6 +286,11 @@ impl Order {
         // The objects of the accepted revisions may be missing, as after the store was made anew.
         let before = self.limit.as_ref().and_then(|(accepted, _)| self.tree.files_at(accepted).ok());
         let limit = before.as_ref().zip(self.limit.as_ref()).map(|(before, (_, changed))| Limit { before, changed });
+        // A move to another subcluster is never partial, so all parts are of one.
+        let subcluster = match self.parts.first().zip(trees.first()) {
+            Some(((heads, _), files)) => self.tree.subcluster_at(heads, files),
+            None => self.tree.subcluster.clone(),
+        };
         Ok(installer.plan(&Request {
             parts: &parts,
             untouched: &self.untouched,
@@ -295,7 +300,7 @@ impl Order {
             is_trial: self.course == Course::Trial,
             revisions: &self.revisions,
             node: &self.tree.node,
-            subcluster: &self.tree.subcluster,
+            subcluster: &subcluster,
             undone: &self.undone,
             keep_as: self.way_back,
         })?)

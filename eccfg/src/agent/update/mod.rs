@@ -12,6 +12,7 @@ pub(super) mod error;
 mod files;
 mod loading;
 pub(super) mod managed;
+pub(super) mod moved;
 pub(super) mod persistent_error;
 mod recovery;
 mod reverts;

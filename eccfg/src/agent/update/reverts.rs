@@ -77,6 +77,9 @@ async fn undoings(
     servers: &impl Servers,
 ) -> Result<Vec<Undoing>, UpdaterError> {
     let mut undoings = Vec::new();
+    if tree.is_foreign(runs) {
+        return Ok(undoings);
+    }
     for (repo, head) in target {
         let Some(running) = runs.get(repo) else { continue };
         if head.revision < running.revision {

@@ -1,7 +1,8 @@
 //! The agent's [`Ledger`] on disk: `state.json` and `way-back.json` in its data directory.
 //!
 //! They are two files because released agents refuse a record with unknown fields. Each is replaced atomically and synced.
-//! What has happened is true even if the disk is full, so the ledger in memory may be ahead of them.
+//! What has happened is true even if the disk is full, so the ledger in memory may be ahead of them. A damaged file
+//! counts as missing, which costs a repeated reload. One of a newer agent is refused.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,17 +51,9 @@ pub(crate) enum RecordError {
 impl LedgerFiles {
     /// Reads the files of this data directory. At an agent's first start there are none.
     pub(crate) fn open(data: &Path, now: Now) -> Result<Self, RecordError> {
-        let path = data.join(WAY_BACK);
-        let mut way_back: WayBack = match read(&path)? {
-            Some(bytes) => serde_json::from_slice(&bytes).map_err(|cause| RecordError::Parse(path, cause))?,
-            None => WayBack::default(),
-        };
+        let mut way_back = load(&data.join(WAY_BACK), parse_way_back)?;
         way_back.resume_timers(now);
-        let path = data.join(RECORD);
-        let record = match read(&path)? {
-            Some(bytes) => parse_record(&path, &bytes)?,
-            None => Record::default(),
-        };
+        let record = load(&data.join(RECORD), parse_record)?;
         Ok(Self { data: data.to_owned(), record, way_back, is_behind: false })
     }
 
@@ -116,6 +109,21 @@ impl LedgerFiles {
     }
 }
 
+/// Returns the default for a file that is missing, and for a damaged one, which is kept as `NAME.damaged`.
+fn load<T: Default>(path: &Path, parse: fn(&Path, &[u8]) -> Result<T, RecordError>) -> Result<T, RecordError> {
+    let Some(bytes) = read(path)? else { return Ok(T::default()) };
+    match parse(path, &bytes) {
+        Err(error @ RecordError::Parse(..)) => {
+            tracing::warn!(error = %Chain(&error), "the agent starts without this damaged file");
+            if let Err(error) = std::fs::rename(path, path.with_extension("json.damaged")) {
+                tracing::warn!(path = %path.display(), %error, "the damaged file is not kept");
+            }
+            Ok(T::default())
+        }
+        parsed => parsed,
+    }
+}
+
 fn read(path: &Path) -> Result<Option<Vec<u8>>, RecordError> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -130,13 +138,29 @@ fn write(path: &Path, value: &impl Serialize) -> Result<(), RecordError> {
         .map_err(|cause| RecordError::Write(path.to_owned(), io::Error::other(cause)))
 }
 
+fn parse_way_back(path: &Path, bytes: &[u8]) -> Result<WayBack, RecordError> {
+    serde_json::from_slice(bytes).map_err(|cause| RecordError::Parse(path.to_owned(), cause))
+}
+
 fn parse_record(path: &Path, bytes: &[u8]) -> Result<Record, RecordError> {
     let bad = |cause| RecordError::Parse(path.to_owned(), cause);
     let Versioned { version, record } = serde_json::from_slice(bytes).map_err(bad)?;
     if ![WHOLE_VERSION, PARTIAL_VERSION].contains(&version) {
         return Err(RecordError::Version(path.to_owned(), version));
     }
-    serde_json::from_value(serde_json::Value::Object(record)).map_err(bad)
+    let record: Record = serde_json::from_value(serde_json::Value::Object(record)).map_err(bad)?;
+    if !has_commit_ids(&record) {
+        return Err(bad(serde::de::Error::custom("a revision has no commit id")));
+    }
+    Ok(record)
+}
+
+/// Every update would fail at a revision that cannot be opened.
+fn has_commit_ids(record: &Record) -> bool {
+    let accepted = record.accepted();
+    let pending = record.pending.iter().flat_map(|pending| [&pending.from, &pending.to]);
+    let mut heads = accepted.distinct().into_iter().chain(pending).flat_map(|heads| heads.values());
+    heads.all(|head| head.commit.parse::<repos::Oid>().is_ok())
 }
 
 #[cfg(test)]
@@ -156,6 +180,17 @@ mod tests {
             assert_eq!(*LedgerFiles::open(dir.path(), system_clock()).unwrap().record(), record);
             let stored: Versioned = serde_json::from_slice(&std::fs::read(dir.path().join(RECORD)).unwrap()).unwrap();
             assert_eq!(stored.version, version);
+        }
+    }
+
+    #[test]
+    fn damaged_record_counts_as_missing() {
+        let bad_commit = r#"{"version": 1, "applied": {"default": {"revision": 2, "commit": "x"}}}"#;
+        for damaged in ["", "{\"version\": 1, \"appl", "\0\0\0", r#"{"version": 1, "appliex": {}}"#, bad_commit] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join(RECORD), damaged).unwrap();
+            assert_eq!(*LedgerFiles::open(dir.path(), system_clock()).unwrap().record(), Record::default());
+            assert_eq!(std::fs::read_to_string(dir.path().join("state.json.damaged")).unwrap(), damaged);
         }
     }
 

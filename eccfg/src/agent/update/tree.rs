@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_api::Head;
+use cluster_documents::conf;
 use eccfg_agent_core::Heads;
 use repos::Oid;
 use repos::worktree::{OnOverlap, Scan, Settled, StageOptions, Staged, Status, WorkingCopy, WorktreeError};
@@ -68,13 +69,27 @@ impl Tree {
         Ok(changed)
     }
 
-    /// Whether each repository of `to` has the commit of `from` in its history.
+    /// Whether these revisions are from before the node was [moved](super::moved) to its subcluster.
+    pub(super) fn is_foreign(&self, heads: &Heads) -> bool {
+        heads.get(&self.subcluster).is_some_and(|head| head.revision == 0)
+    }
+
+    /// The subcluster as which the node plans the files of these revisions: their `cluster.toml` refuses any other.
+    pub(super) fn subcluster_at(&self, heads: &Heads, files: &CommittedFiles) -> String {
+        let cluster = self.is_foreign(heads).then(|| conf::read_cluster(files).ok()).flatten();
+        let entry = cluster.and_then(|mut cluster| cluster.nodes.remove(&self.node));
+        entry.map_or_else(|| self.subcluster.clone(), |entry| entry.subcluster)
+    }
+
+    /// Whether each repository of `to` has the commit of `from` in its history. Another subcluster continues nothing,
+    /// even if it is a copy with the same history.
     pub(super) fn continues(&self, from: &Heads, to: &Heads) -> bool {
         let is_ancestor = |repo: &str, old: &Head, new: &Head| {
             let reader = self.wc.objects(repo).ok()?.reader().ok()?;
             reader.is_ancestor(commit_of(old).ok()?, commit_of(new).ok()?).ok()
         };
-        from.iter().all(|(repo, old)| to.get(repo).is_some_and(|new| is_ancestor(repo, old, new) == Some(true)))
+        !self.is_foreign(from)
+            && from.iter().all(|(repo, old)| to.get(repo).is_some_and(|new| is_ancestor(repo, old, new) == Some(true)))
     }
 
     /// Writes the tree of these revisions beside the working copy, and holds the working copy's lock.

@@ -7,6 +7,7 @@ pub mod enroll;
 pub mod facts;
 pub mod list;
 pub mod maintain;
+mod move_node;
 pub mod promote;
 pub mod remove;
 pub mod replace;
@@ -79,6 +80,7 @@ enum NodeCommand {
     List(list::Args),
     Promote(promote::Args),
     Demote(demote::Args),
+    Move(move_node::Args),
     Remove(remove::Args),
     Replace(replace::Args),
     Retry(retry::Args),
@@ -95,6 +97,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         NodeCommand::List(args) => list::run(args, cx).await,
         NodeCommand::Promote(args) => promote::run(args, cx).await,
         NodeCommand::Demote(args) => demote::run(args, cx).await,
+        NodeCommand::Move(args) => move_node::run(args, cx).await,
         NodeCommand::Remove(args) => remove::run(args, cx).await,
         NodeCommand::Replace(args) => replace::run(args, cx).await,
         NodeCommand::Retry(args) => retry::run(args, cx).await,

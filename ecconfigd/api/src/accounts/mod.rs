@@ -396,11 +396,6 @@ impl Accounts {
         };
         let name: NodeName = peer.node.parse().map_err(|_| unregistered())?;
         let record = self.core.nodes().get(&name).map_err(|_| unregistered())?;
-        if record.subcluster.as_str() != peer.subcluster {
-            let message =
-                format!("the node {name} belongs to {}, its certificate says {}", record.subcluster, peer.subcluster);
-            return Err(ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN).certificate_revoked());
-        }
         let view = self.core.authority().view();
         if !is_on_record(&view, &record, peer) {
             let message = format!("this certificate is not among the newest that were issued to node {name}");
@@ -419,6 +414,7 @@ impl Accounts {
             Some(_) => NodeRole::Learner,
             None => peer.role,
         };
+        // The same holds for its subcluster when the node is moved.
         let principal = Principal::Node { name, subcluster: record.subcluster.clone(), role };
         Ok(Caller { principal, authentication: Authentication::Certificate { peer: Arc::new(peer.clone()) }, address })
     }

@@ -41,6 +41,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         | Action::IssueNodeToken
         | Action::ManageJoinTokens
         | Action::ManageNodes
+        | Action::MoveNode
         | Action::OwnAccount
         | Action::AllAccounts
         | Action::ReadAudit
@@ -137,6 +138,7 @@ mod tests {
             (Action::IssueNodeToken, [true, false, false, false, false]),
             (Action::ManageJoinTokens, [true, false, false, false, false]),
             (Action::ManageNodes, [true, false, false, false, false]),
+            (Action::MoveNode, [true, false, false, false, false]),
             (Action::OwnAccount, [true, true, true, false, false]),
             (Action::AllAccounts, [true, false, false, false, false]),
             (Action::ResetPassword, [true, false, false, false, false]),
@@ -212,6 +214,7 @@ mod tests {
         assert_eq!(Rights::new(vec![of(Role::Admin)], Some(web)).role(), Role::Reader, "daemons know no paths");
         let token = Rights::new(vec![of(Role::Admin)], Some(of(Role::Admin)));
         assert!(token.allow(Action::ManageNodes) && !token.allow(Action::ResetPassword));
+        assert!(!token.allow(Action::MoveNode));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! nothing that the forwarding node could not do itself.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,7 +21,6 @@ use ecconfigd_replica::certificates::{certificate_record, peer_of, public_key_sh
 use ecconfigd_replica::core::{Certifier, JoinMember};
 use ecconfigd_replica::entry::{CertificateRecord, EnrolmentRecord, NodeKey, NodeKind, NodeName, NodeRecord, RepoName};
 use ecconfigd_replica::environment::now_ms;
-use ecconfigd_replica::node_entries::reachable;
 use ecconfigd_replica::peer::{Refusal, RefusalCode};
 use ecconfigd_replica::state::node_key;
 use futures::FutureExt as _;
@@ -116,6 +116,19 @@ impl App {
         }
     }
 
+    /// [`App::certify`] for a machine that enrols, and is about to get this address in `cluster.toml`.
+    pub(crate) async fn enroll_at(
+        &self,
+        actor: &Actor,
+        request: EnrollRequest,
+        address: Option<IpAddr>,
+    ) -> Result<Issued, ApiError> {
+        match self.ca().await? {
+            Some(ca) => self.enroll(actor, &ca, &request, address).await.map(Issued::Enroll),
+            None => self.certify(actor, CertificateRequest::Enroll(request)).await,
+        }
+    }
+
     async fn issue(
         &self,
         actor: &Actor,
@@ -124,7 +137,7 @@ impl App {
         verified_by: VerifiedBy,
     ) -> Result<Issued, ApiError> {
         match request {
-            CertificateRequest::Enroll(request) => self.enroll(actor, ca, &request).await.map(Issued::Enroll),
+            CertificateRequest::Enroll(request) => self.enroll(actor, ca, &request, None).await.map(Issued::Enroll),
             CertificateRequest::Join(request) => self.join(actor, ca, &request).await.map(Issued::Join),
             CertificateRequest::Renew { node, csr_pem, names, as_client, former } => {
                 let contents = self.renewal(&node, &names, as_client, &verified_by).await?;
@@ -156,13 +169,18 @@ impl App {
         text.parse().map_err(|error: ecconfigd_replica::entry::BadName| invalid(error.to_string()))
     }
 
-    async fn enroll(&self, actor: &Actor, ca: &CaKeys, request: &EnrollRequest) -> Result<EnrollResponse, ApiError> {
+    async fn enroll(
+        &self,
+        actor: &Actor,
+        ca: &CaKeys,
+        request: &EnrollRequest,
+        from: Option<IpAddr>,
+    ) -> Result<EnrollResponse, ApiError> {
         let name = self.new_node_name(&request.node)?;
         let token = find_token(self, &name, &request.token).await?;
         let existing = self.core.nodes().all().into_iter().find(|node| node.name == name);
         check_existing(existing.as_deref(), &name, &token)?;
         let names = self.check_given_names(&name, &request.names).await?;
-        let from = actor.client().and_then(|client| reachable(client.address.parse().ok()?));
         let contents = self.certificate_with(&name, &token.subcluster, names.clone(), from).await?;
         let chain = self.sign(ca, &request.csr_pem, &contents)?;
         let record = NodeRecord {
@@ -391,7 +409,7 @@ fn check_existing(existing: Option<&NodeRecord>, name: &NodeName, token: &ValidT
     }
     if existing.subcluster != *subcluster {
         let message = format!("{name} belongs to {}, the token is for {subcluster}", existing.subcluster);
-        return refuse(message, "to change its subcluster, remove the node first");
+        return refuse(message, "`eccfg node move` changes its subcluster");
     }
     if token.scope.node.is_none() {
         // In the message, because former releases print no hint here.

@@ -6,6 +6,7 @@ mod certified_addresses;
 pub(crate) mod certify;
 mod client_names;
 pub mod metrics;
+mod node_address;
 pub(crate) mod node_repos;
 pub(crate) mod required_daemons;
 mod server_list;
@@ -59,8 +60,10 @@ pub struct App {
     console_addresses: Vec<String>,
     /// The operator's own certificate, for browsers.
     pub console_certificate: Arc<ConsoleCertificate>,
+    /// The `certificate_names` of `ecconfigd.toml`, such as the name of a load balancer.
+    shared_names: Vec<String>,
     /// The entries of nodes in `global/cluster.toml`.
-    pub(crate) entries: NodeEntries,
+    pub(crate) entries: Arc<NodeEntries>,
     certified_addresses: Arc<certified_addresses::Cache>,
     virtual_addresses: Arc<virtual_addresses::Cache>,
     /// For requests to the outside.
@@ -95,7 +98,8 @@ impl App {
             limits: live,
             identity,
             backups: Arc::new(Schedule::new(config.backup.clone())),
-            entries: NodeEntries::default(),
+            shared_names: config.certificate_names.iter().map(ToString::to_string).collect(),
+            entries: Arc::default(),
             certified_addresses: Arc::default(),
             virtual_addresses: Arc::default(),
             outbound,
@@ -109,13 +113,15 @@ impl App {
         Ok(app)
     }
 
-    /// Starts recording logins and denials, the scheduled backups, and the reloads of the console's certificate. All
-    /// end when shutdown begins.
+    /// Starts recording logins and denials, the scheduled backups, the reloads of the console's certificate, and the
+    /// retries of entries. All end when shutdown begins.
     pub fn spawn_tasks(&self, tasks: &TaskTracker) {
         let (events, core, stopping) = (self.events.clone(), self.core.clone(), self.draining.clone());
         tasks.spawn(async move { events.run(core, stopping).await });
         tasks.spawn(self.backups.clone().run(self.core.clone(), self.draining.clone()));
         tasks.spawn(self.console_certificate.clone().watch(self.draining.clone()));
+        let (entries, core) = (self.entries.clone(), self.core.clone());
+        tasks.spawn(self.draining.clone().run_until_cancelled_owned(async move { entries.retry_owed(&core).await }));
     }
 
     /// Applies the settings that may change while the server runs.

@@ -116,6 +116,10 @@ pub(super) async fn report_own(app: &App) {
         if let Some(why) = app.console_certificate.failure() {
             symptoms.push(Symptom::new(codes::CONSOLE_CERTIFICATE_UNUSABLE.code, "", why));
         }
+        if !has_agent {
+            symptoms.extend(app.check_own_address().await);
+            app.drop_confirmed_address(app.node_name(), None, &mut symptoms);
+        }
         let condition = probe.observe(&daemons, symptoms).await;
         let change = |stored: &mut Stored| {
             stored.has_webhook = app.webhook.load().is_some();

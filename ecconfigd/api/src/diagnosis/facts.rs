@@ -15,11 +15,13 @@ use ecconfigd_replica::entry::{
 };
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::error::Result;
+use ecconfigd_replica::node_entries::owed::Owed;
 use time::OffsetDateTime;
 
 use super::conditions::{OF_AGENT, OF_SERVER, Stored};
 use super::date_refusals::{self, Source};
 use super::forgotten::Past;
+use super::moved::{self, Formers};
 use crate::app::App;
 use crate::app::authority::lacking_nodes;
 use crate::app::node_repos::NodeRepos;
@@ -86,6 +88,9 @@ pub(super) struct NodeFacts {
     /// The daemons that its documents give work.
     pub needs: Vec<String>,
     pub past: Past,
+    /// The programs that have not followed it to its subcluster.
+    pub left_behind: Formers,
+    pub owed_entry: Option<Owed>,
     pub agents_condition: Option<Stored>,
     pub servers_condition: Option<Stored>,
 }
@@ -161,6 +166,7 @@ impl NodeFacts {
                 other_failures.push((core.effects().blame(&record, &agent, failure), reason));
             }
         }
+        let reports: Vec<NodeReport> = reports.into_iter().map(|report| report.progress).collect();
         Ok(Self {
             target: core.watches().target(name).ok().map(|target| target.api()),
             failure,
@@ -170,7 +176,9 @@ impl NodeFacts {
             past: Past::read(core, name)?,
             agents_condition: Stored::read(core, name, OF_AGENT)?,
             servers_condition: Stored::read(core, name, OF_SERVER)?,
-            reports: reports.into_iter().map(|report| report.progress).collect(),
+            left_behind: moved::left_behind(core, name, &reports)?,
+            owed_entry: Owed::read(core, name)?,
+            reports,
             record,
         })
     }

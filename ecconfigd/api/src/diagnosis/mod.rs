@@ -14,6 +14,7 @@ pub(crate) mod date_refusals;
 mod examination;
 mod facts;
 pub(crate) mod forgotten;
+pub(crate) mod moved;
 mod rules;
 mod survey;
 

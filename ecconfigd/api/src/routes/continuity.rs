@@ -15,7 +15,7 @@ use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::diagnosis::forgotten;
+use crate::diagnosis::{forgotten, moved};
 use crate::extract::{self, Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
 
@@ -50,7 +50,11 @@ async fn of_target(
     Json(followed): Json<FollowedTarget>,
 ) -> Result<JsonBody<TargetContinuity>, ApiError> {
     authorize(&caller, Action::Report(&node))?;
-    // A node's report does not count for the repositories of other subclusters.
+    // Serials of different subclusters say nothing about each other. A program keeps what it runs after this error.
+    if moved::is_left_behind(&app.core, &node, &followed.program, &Vec::from_iter(followed.repos.keys())).await? {
+        let message = format!("{node} was moved to another subcluster, and this program has to start anew there");
+        return Err(ApiError::new(Code::Invalid, message).hint("install the present release, and restart it"));
+    }
     let mut heads = BTreeMap::new();
     for repo in [app.core.nodes().get(&node)?.subcluster.clone(), RepoName::global()] {
         if let Some(head) = followed.repos.get(repo.as_str()) {

@@ -157,10 +157,14 @@ async fn condition(
     State(app): State<Arc<App>>,
     caller: Caller,
     Path(node): Path<NodeName>,
-    Json(condition): Json<Condition>,
+    uri: http::Uri,
+    headers: http::HeaderMap,
+    Json(mut condition): Json<Condition>,
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Report(&node))?;
     app.core.nodes().get(&node)?;
+    let seen = (!app.is_sent_to_shared_name(&uri, &headers)).then_some(caller.address);
+    app.drop_confirmed_address(&node, seen, &mut condition.symptoms);
     conditions::receive(&app.core, &node, condition, &caller.actor().record().address).await?;
     let clock = format!("{} {}", app.node_name(), now_ms());
     Ok((StatusCode::NO_CONTENT, [(X_CLOCK, clock)]).into_response())

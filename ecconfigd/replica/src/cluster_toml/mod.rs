@@ -2,11 +2,13 @@
 //! [`crate::node_entries`] decides when one is written.
 
 mod merge;
+mod subcluster;
 pub(crate) mod text;
 
 use repos::TreeChange;
 
 pub(crate) use self::merge::{merge, without_repeated_entries};
+pub(crate) use self::subcluster::with_subcluster;
 
 pub(crate) const FILE: &str = "cluster.toml";
 

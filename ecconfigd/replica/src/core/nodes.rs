@@ -11,7 +11,7 @@ use super::replicated::Replicated;
 use crate::actor::Actor;
 use crate::entry::{
     AddressRecord, CertificateRecord, EnrolmentRecord, MAX_CERTIFICATES, NodeName, NodeRecord, NodeTokenRecord, Op,
-    TrustChange,
+    RepoName, TrustChange,
 };
 use crate::error::{Error, Result};
 
@@ -53,6 +53,13 @@ impl Nodes<'_> {
             record.certificates = record.certificates.iter().cycle().take(MAX_CERTIFICATES).cloned().collect();
         }
         self.register(actor, RegisterNode { record, token: Some(enrolment.token) }).await.map(drop)
+    }
+
+    /// Makes a node belong to another subcluster. Its entry in `cluster.toml` has to follow.
+    pub(crate) async fn move_to(self, actor: &Actor, node: &NodeName, to: &RepoName) -> Result<()> {
+        self.replicated.require(Feature::NodeMoves)?;
+        let op = Op::MoveNode { node: node.clone(), to: to.clone() };
+        self.replicated.propose_simple(actor, op, "node", node.as_str()).await
     }
 
     /// How a node was admitted. `None` for the first server, and for nodes from before [`Feature::Trust`].

@@ -7,7 +7,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Role;
+use super::paths::NO_FILES;
+use super::{RepoName, Role};
 
 /// Where a role holds. Patterns are `REPO:GLOB`, see [`super::PathSet`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,19 @@ pub struct Limits {
     pub read: Vec<String>,
     /// Whether the role includes changing what runs commands on the nodes.
     pub control: bool,
+}
+
+impl Limits {
+    /// These limits without the patterns that name a repository. They never allow more than before.
+    pub(crate) fn without(&self, repo: &RepoName) -> Self {
+        Self { paths: without(&self.paths, repo), read: without(&self.read, repo), control: self.control }
+    }
+}
+
+fn without(patterns: &[String], repo: &RepoName) -> Vec<String> {
+    let prefix = format!("{repo}:");
+    let kept: Vec<String> = patterns.iter().filter(|pattern| !pattern.starts_with(&prefix)).cloned().collect();
+    if kept.is_empty() && !patterns.is_empty() { vec![NO_FILES.to_owned()] } else { kept }
 }
 
 /// What an account has beside its [`super::UserRecord`].

@@ -20,8 +20,10 @@ use repos::{Oid, RefName};
 use serde::{Deserialize, Serialize};
 
 use super::{
-AccountRecord, ActorRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord, CommandRecord, DiagnosisChange, GrantRecord, Head, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName, ReportRecord, JoinTokenChange,
-    RevertsRecord, RolloutRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord, WitnessRecord,
+    AccountRecord, ActorRecord, AlertChanges, AuditEvent, AuthorityChange, CertificateRecord, CommandRecord,
+    DiagnosisChange, GrantRecord, Head, JoinTokenChange, MemberRecord, NodeName, NodeRecord, NodeTokenRecord, RepoName,
+    ReportRecord, RevertsRecord, RolloutRecord, SecretChange, TargetRecord, TokenRecord, TrustChange, UserRecord,
+    WitnessRecord,
 };
 
 /// An encoded [`Proposal`]. Cloning is cheap.
@@ -292,6 +294,11 @@ pub enum Op {
     JoinToken(JoinTokenChange),
     /// Takes a step of a rotation of the CA, or changes the keys of a node on record.
     Authority(AuthorityChange),
+    /// Makes a node belong to another subcluster, and drops its reports. Idempotent.
+    MoveNode {
+        node: NodeName,
+        to: RepoName,
+    },
 }
 
 impl Op {
@@ -304,6 +311,7 @@ impl Op {
             Op::Authority(_) => Feature::Authority.version(),
             Op::Secret(_) => Feature::Secrets.version(),
             Op::SetMaintenance { .. } => Feature::Maintenance.version(),
+            Op::MoveNode { .. } => Feature::NodeMoves.version(),
             Op::Alerts(_) => Feature::Alerts.version(),
             Op::RecordCommand(_) => Feature::Commands.version(),
             Op::SetRollout { .. } | Op::SetReverts { .. } => Feature::Rollouts.version(),
@@ -528,6 +536,13 @@ mod tests {
         let raise = Op::RaiseVersion { version: 2, members: BTreeSet::from([1, 3]), global: 5 };
         let bytes = Proposal { ops: vec![Op::Tick, raise], ..Proposal::default() }.encode().0;
         assert_eq!(hex::encode(&bytes), "020b0000000000020e19020201030500");
+    }
+
+    #[test]
+    fn move_of_a_node_keeps_its_bytes() {
+        let op = Op::MoveNode { node: "web".parse().unwrap(), to: "east".parse().unwrap() };
+        let bytes = Proposal { ops: vec![op], ..Proposal::default() }.encode().0;
+        assert_eq!(hex::encode(&bytes), "040e0000000000013003776562046561737400");
     }
 
     #[test]

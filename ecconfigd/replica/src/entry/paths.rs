@@ -15,6 +15,8 @@ use super::RepoName;
 
 /// A longer one is a mistake.
 const MAX_PATTERN_BYTES: usize = 1024;
+/// The pattern for no file. An empty list of patterns would mean no limit.
+pub(crate) const NO_FILES: &str = "none";
 const WILDCARDS: [char; 7] = ['*', '?', '[', ']', '{', '}', '\\'];
 
 /// Why a text is no pattern.
@@ -49,7 +51,7 @@ impl PathSet {
 
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, BadPattern> {
         let mut globs: BTreeMap<Option<RepoName>, (Files, Vec<&str>)> = BTreeMap::new();
-        for pattern in patterns {
+        for pattern in patterns.into_iter().filter(|pattern| *pattern != NO_FILES) {
             let (repo, glob) = split(pattern)?;
             let (files, others) = globs.entry(repo).or_default();
             let name = glob.strip_suffix("/**").unwrap_or(glob).trim_end_matches('/');
@@ -84,7 +86,7 @@ impl PathSet {
 
     /// Whether all files of a pattern are in the set, judged by the pattern's directory before its first wildcard.
     pub fn includes(&self, pattern: &str) -> bool {
-        let Ok((repo, glob)) = split(pattern) else { return false };
+        let Ok((repo, glob)) = split(pattern) else { return pattern == NO_FILES };
         let literal = glob.trim_end_matches('/').split('/').take_while(|part| !part.contains(WILDCARDS));
         let directory = literal.collect::<Vec<_>>().join("/");
         match repo {

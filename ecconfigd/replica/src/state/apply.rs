@@ -46,7 +46,7 @@ use super::records::{decode, encode, scan_table};
 use super::view::{RepoView, View};
 use crate::entry::{
     ActorRecord, Applied, ChangeSet, Head, IdempotencyKey, NodeTokenRecord, Op, Outcome, PackSource, Proposal,
-    RepoName, RepoRecord, RepoUpdate, RevisionRecord, TargetRecord, TokenRecord, UploadId,
+    RepoName, RepoRecord, RepoUpdate, RevisionRecord, TokenRecord, UploadId,
 };
 use crate::error::KEY_REUSED;
 use crate::raft::Entry;
@@ -323,6 +323,7 @@ impl Applying<'_, '_> {
             Op::Join { record, voter, key_sha256, token } => self.join(record, *voter, *key_sha256, token),
             Op::SetVoter { node, voter } => self.set_voter(node, *voter),
             Op::RemoveNode { node } => self.remove_node(node),
+            Op::MoveNode { node, to } => self.move_node(node, to),
             Op::AllowReplace { node, token } => self.allow_replace(node, token),
             Op::SetAddress { node, raft_id, address } => self.set_address(node, *raft_id, address),
             Op::RebuildMember { node, former, run, lost } => self.rebuild_member(node, *former, *run, lost),
@@ -398,7 +399,7 @@ impl Applying<'_, '_> {
         self.pending.refs.insert(name.clone());
         self.pending.packs.insert(name.clone());
         if !name.is_global() {
-            self.set_target(name, TargetRecord { serial: 0, repos: BTreeMap::new() })?;
+            self.set_first_target(name)?;
         }
         Ok(Outcome::Done)
     }

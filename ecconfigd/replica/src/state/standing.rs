@@ -69,7 +69,9 @@ impl View {
         let record = self.key_record(peer);
         let issuer = record.map_or(peer.issuer.0, |record| record.key.issuer);
         let is_renewing = self.rotation().is_some_and(|rotation| rotation.is_renewing);
-        (is_renewing && self.is_ca_ending(&issuer)) || record.is_some_and(|record| record.is_reissued)
+        let node = peer.node.parse::<NodeName>().ok().and_then(|name| self.nodes.get(&name));
+        let has_moved = node.is_some_and(|node| node.subcluster.as_str() != peer.subcluster);
+        has_moved || (is_renewing && self.is_ca_ending(&issuer)) || record.is_some_and(|record| record.is_reissued)
     }
 
     /// Whether a node will work without the old CA: it has used a key of the new one, and as a voter has its key.

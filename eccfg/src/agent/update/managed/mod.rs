@@ -125,6 +125,17 @@ pub(crate) fn declarations(services: &Services, is_managed: bool) -> Declaration
     Declarations { services: services.declarations(), systems: is_managed.then(system::names) }
 }
 
+/// Prepares the stored state for another subcluster, if `rename` finds revisions of a former one in it. The new one has
+/// neither judged its commits with this node's services, nor has it the node's facts.
+pub(super) fn follow_move(data: &Path, rename: impl FnOnce(&mut Heads) -> bool) {
+    StateFile::open(data).change(|state| {
+        if rename(&mut state.cleared) {
+            state.is_final = false;
+            state.has_sent_facts = false;
+        }
+    });
+}
+
 impl Managed {
     pub(super) fn open(data: &Path, tree: Tree, reporter: Reporter) -> Self {
         Self {

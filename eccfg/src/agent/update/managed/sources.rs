@@ -59,7 +59,7 @@ impl Managed {
         let heads = plan.of(&service.name).clone();
         os::perform(move || {
             let files = tree.files_at(&heads).map_err(|error| Obstacle::Temporary(error.explain()))?;
-            let wanted = wanted_files(&files, &tree.node, Some(&tree.subcluster), &targets)
+            let wanted = wanted_files(&files, &tree.node, Some(&tree.subcluster_at(&heads, &files)), &targets)
                 .map_err(|error| Obstacle::refused(Chain(&error).to_string()))?;
             if let Some(file) = wanted.values().find(|file| file.is_link() || !file.secrets.is_empty()) {
                 return Err(Obstacle::refused(format!("{}: a source can be no link, and have no secret", file.layer)));

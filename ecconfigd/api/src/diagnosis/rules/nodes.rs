@@ -1,12 +1,13 @@
 //! A node's identity, what its programs made of its target, and its services.
 
 use cluster_api::clock::is_of_the_future;
+use cluster_api::diagnosis::DaemonState;
 use cluster_api::{FailureCause, NodeFailure, NodeHealth, NodeReport, ReportState, ServiceHealth};
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::NodeKind;
 
-use super::DAY_MS;
+use super::{DAY_MS, daemons};
 use crate::diagnosis::facts::{Facts, NodeFacts};
 use crate::findings::{Found, Verdicts, codes, one_line};
 
@@ -28,9 +29,16 @@ pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
         let message = format!("two agents report under this name: on {one}, and on {other}");
         verdicts.add(Found::new(&codes::NODE_CLONED, message).on(node.name()));
     }
-    if node.agent.exists() {
+    if let Some(owed) = &node.owed_entry {
+        verdicts.add(Found::new(&codes::NODE_UNLISTED, &owed.why).on(node.name()));
+    }
+    left_behind(node, verdicts);
+    if node.left_behind.contains_key(AGENT) {
+        // Nothing that it says is about the node's target.
+        verdicts.unobserved.insert(node.name().to_owned());
+    } else if node.agent.exists() {
         agent(facts, node, verdicts);
-    } else if node.reports.is_empty() && node.record.kind == NodeKind::Client {
+    } else if node.reports.is_empty() && node.left_behind.is_empty() && node.record.kind == NodeKind::Client {
         // A server may do without an agent.
         let message = "no program of this node has ever reported";
         verdicts.add(Found::new(&codes::NODE_NEVER_REPORTED, message).on(node.name()));
@@ -38,6 +46,16 @@ pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
     if !verdicts.unobserved.contains(node.name()) {
         let subscribers = node.reports.iter().filter(|report| report.program != AGENT);
         subscribers.for_each(|report| subscriber(node, report, verdicts));
+    }
+}
+
+/// A daemon that was stopped finds the new subcluster at its next start.
+fn left_behind(node: &NodeFacts, verdicts: &mut Verdicts) {
+    for (program, former) in &node.left_behind {
+        if program == AGENT || daemons::state(node.agents_condition.as_ref(), program) != DaemonState::Stopped {
+            let message = format!("{program} has not followed the node from {former} to {}", node.record.subcluster);
+            verdicts.add(Found::new(&codes::NODE_MOVED, message).on(node.name()).about(program));
+        }
     }
 }
 

@@ -23,6 +23,22 @@ kinds! {
         "Two machines have one identity",
         "Stop the agent of the copy, and enrol that machine under a name of its own. Then run `systemctl restart \
          eccfg-agent` on the original.");
+    NODE_MOVED = bad("node-moved", topic::TARGET,
+        "A program has not followed its node to another subcluster",
+        "Install the present release on {NODE}. Remove `subcluster` from its `boot.toml`, if that has one. Then restart \
+         its agent and its daemons. Its services keep running meanwhile.")
+        .sent_after(30);
+    NODE_UNLISTED = warn("node-unlisted", topic::TARGET,
+        "The entry of a node in `cluster.toml` is missing, or has another subcluster",
+        "Remove the cause that the message names. The servers then commit the entry of {NODE} by themselves. You can \
+         also write it by hand.")
+        .sent_after(20);
+    ADDRESS_OUTDATED = warn("address-outdated", topic::TARGET,
+        "A node does not have the `address` that `cluster.toml` gives it",
+        "Correct the `address` of {NODE} in `global/cluster.toml`. If other nodes do reach it there, through NAT, \
+         silence this finding.")
+        .reported()
+        .sent_after(10);
     CERTIFICATE_EXPIRING = warn("certificate-expiring", topic::CERTIFICATE,
         "A certificate expires within a week, and was not renewed",
         "Start eccfg-agent or ecconfigd on {NODE}. They renew it when they reach a server.");

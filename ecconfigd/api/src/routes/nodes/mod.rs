@@ -6,6 +6,7 @@ pub(super) mod effective;
 pub(super) mod join_tokens;
 pub(super) mod maintenance;
 pub(super) mod managed;
+mod moves;
 pub(super) mod rendered;
 mod reports;
 pub(super) mod rollout_history;
@@ -47,6 +48,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(list))
         .routes(routes!(node))
         .merge(reports::routes())
+        .merge(moves::routes())
         .routes(routes!(retry))
         .routes(routes!(promote))
         .routes(routes!(demote))

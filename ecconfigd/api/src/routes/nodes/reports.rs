@@ -16,6 +16,7 @@ use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
+use crate::diagnosis::moved;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
 
@@ -50,6 +51,9 @@ async fn report(
     authorize(&caller, Action::Report(&node))?;
     app.core.nodes().get(&node)?;
     sanitize(&mut report)?;
+    if moved::is_left_behind(&app.core, &node, &report.program, &Vec::from_iter(report.repos.keys())).await? {
+        return Ok(StatusCode::NO_CONTENT);
+    }
     report.time = Some(rfc3339(now_ms()));
     let json = serde_json::to_vec(&report).map_err(|error| ApiError::internal(&error))?;
     app.core.reports().store(ReportRecord { node, program: report.program, json }).await?;
@@ -76,6 +80,9 @@ async fn agent_report(
         return Err(ApiError::new(Code::Invalid, format!("progress.program must be {AGENT}")));
     }
     sanitize(&mut report.progress)?;
+    if moved::is_left_behind(&app.core, &node, AGENT, &Vec::from_iter(report.progress.repos.keys())).await? {
+        return Ok(StatusCode::NO_CONTENT);
+    }
     report.progress.steps.retain(|step| !step.is_old_form());
     drop_invalid_directories(&mut report.declarations);
     if report.declarations.services.iter().map(|service| service.directories.len()).sum::<usize>() > DIRECTORIES_MAX {

@@ -21,10 +21,10 @@ use cluster_api::{
 use cluster_daemon::enroll::reissue::Claim;
 use cluster_daemon::identity::{self, JoinToken, TokenScope};
 use ecconfigd_replica::actor::Actor;
-use ecconfigd_replica::entry::{AuditEvent, NodeName, NodeTokenRecord, RepoName, rfc3339, JoinTokenTerms};
+use ecconfigd_replica::entry::{AuditEvent, JoinTokenTerms, NodeName, NodeTokenRecord, RepoName, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::node_key;
-use http::{Extensions, HeaderMap, HeaderValue, StatusCode, header};
+use http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, header};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -159,6 +159,7 @@ async fn replace(
 ))]
 async fn enroll(
     State(app): State<Arc<App>>,
+    uri: Uri,
     headers: HeaderMap,
     extensions: Extensions,
     Json(request): Json<EnrollRequest>,
@@ -172,9 +173,10 @@ async fn enroll(
     }
     let node = request.node.clone();
     let from = extract::connection(&extensions)?.remote.ip();
-    match app.certify(&Actor::anonymous(from), CertificateRequest::Enroll(request)).await? {
+    let address = app.enrolling_address(&node, from, &uri, &headers).await;
+    match app.enroll_at(&Actor::anonymous(from), request, address).await? {
         Issued::Enroll(mut body) => {
-            body.note = app.add_entry(&node, from).await?;
+            body.note = app.add_entry(&node, from, address).await?;
             Ok((no_store(), JsonBody(body)).into_response())
         }
         _ => Err(unexpected_certificate()),
@@ -199,7 +201,8 @@ async fn join(
     let from = extract::connection(&extensions)?.remote.ip();
     match app.certify(&Actor::anonymous(from), CertificateRequest::Join(request)).await? {
         Issued::Join(mut body) => {
-            body.note = app.add_entry(&node, from).await?;
+            // A server has the address that it advertises.
+            body.note = app.add_entry(&node, from, None).await?;
             Ok((no_store(), JsonBody(body)).into_response())
         }
         _ => Err(unexpected_certificate()),
@@ -247,19 +250,30 @@ async fn renew(
 }
 
 /// Returns the host names and addresses that a renewal would put into the certificate of the calling node, which runs
-/// no server. Needs cluster version 3.
+/// no server. If the node was moved since its certificate was issued, the list also has its new URI. Needs cluster
+/// version 3.
 #[utoipa::path(get, path = "/api/v1/certificate-names", tag = "trust", operation_id = "getCertificateNames", responses(
     (status = 200, description = "The names", body = Vec<String>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
-async fn certificate_names(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<String>>, ApiError> {
+async fn certificate_names(
+    State(app): State<Arc<App>>,
+    caller: Caller,
+    extensions: Extensions,
+) -> Result<JsonBody<Vec<String>>, ApiError> {
     let (node, role) = renewing_node(&caller)?;
     // A voter of a former release would issue other names, and the node would renew again and again.
     if role != NodeRole::Client || !app.core.supports(version::Feature::Trust) {
         return Err(ApiError::new(Code::NotPossible, "this needs a node without a server, and cluster version 3"));
     }
     let record = app.core.nodes().get(node)?;
-    Ok(JsonBody(app.client_certificate(&record).await?.names))
+    let mut names = app.client_certificate(&record).await?.names;
+    // A program renews its certificate when the list differs from it.
+    let connection = extract::connection(&extensions)?;
+    if let Some(peer) = connection.peer.as_ref().filter(|peer| peer.subcluster != record.subcluster.as_str()) {
+        names.push(format!("eccluster://{}/{}/{node}", peer.cluster_id, record.subcluster));
+    }
+    Ok(JsonBody(names))
 }
 
 fn renewing_node(caller: &Caller) -> Result<(&NodeName, NodeRole), ApiError> {
@@ -336,9 +350,9 @@ impl App {
     }
 
     /// Names a node that was just added in `global/cluster.toml`. Returns what is left to the operator.
-    async fn add_entry(&self, node: &str, from: IpAddr) -> Result<Option<String>, ApiError> {
+    async fn add_entry(&self, node: &str, from: IpAddr, address: Option<IpAddr>) -> Result<Option<String>, ApiError> {
         let node = node.parse().map_err(|error: ecconfigd_replica::entry::BadName| ApiError::internal(&error))?;
-        Ok(self.entries.add(&self.core, &node, from).await)
+        Ok(self.entries.add(&self.core, &node, from, address).await)
     }
 }
 

@@ -3,8 +3,10 @@
 //! Invariants: what an entry of the first release does, and which writes it hashes, stays as it was; a cluster of
 //! accounts always has an administrator.
 
+use cluster_api::version::Feature;
+
 use super::Applying;
-use crate::entry::{AccountRecord, GrantRecord, Outcome, Role, TokenRecord, UserRecord};
+use crate::entry::{AccountRecord, GrantRecord, Outcome, RepoName, Role, TokenRecord, UserRecord};
 use crate::state::db::StateError;
 use crate::state::keys;
 
@@ -104,6 +106,28 @@ impl Applying<'_, '_> {
         }
         self.accounts_changed()?;
         Ok(Outcome::Done)
+    }
+
+    /// Removes a deleted repository from all limits: a later one of the name would inherit them.
+    pub(super) fn end_rights_for(&mut self, repo: &RepoName) -> Result<(), StateError> {
+        if self.view.version < Feature::NodeMoves.version() {
+            return Ok(());
+        }
+        for (key, account) in self.table.scan::<AccountRecord>(keys::ACCOUNT_RECORDS)? {
+            let limits = account.limits.without(repo);
+            if limits != account.limits {
+                self.table.put_record(&key, &AccountRecord { limits, ..account })?;
+            }
+        }
+        for prefix in [keys::GROUPS, keys::TOKEN_LIMITS] {
+            for (key, grant) in self.table.scan::<GrantRecord>(prefix)? {
+                let limits = grant.limits.without(repo);
+                if limits != grant.limits {
+                    self.table.put_record(&key, &GrantRecord { limits, ..grant })?;
+                }
+            }
+        }
+        self.accounts_changed()
     }
 
     pub(super) fn put_token(&mut self, token: &TokenRecord) -> Result<Outcome, StateError> {

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Applying;
 use crate::entry::{
-ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, Limits, Op, Outcome, Role, JoinTokenChange,
-    SecretChange, TrustChange, rfc3339,
+    ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, JoinTokenChange, Limits, Op,
+    Outcome, Role, SecretChange, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -240,6 +240,9 @@ fn describe(op: &Op) -> Option<Description> {
         Op::SetVoter { node, voter: true } => description("node.promote", node),
         Op::SetVoter { node, voter: false } => description("node.demote", node),
         Op::RemoveNode { node } => description("node.remove", node),
+        Op::MoveNode { node, to } => {
+            Some(Description { action: "node.move", on: node.to_string(), detail: format!("to {to}") })
+        }
         Op::AllowReplace { node, .. } => description("node.replace", node),
         Op::BeginEpoch { .. } => description("cluster.new-epoch", &""),
         Op::PinLeader { node } => description("leader.pin", node),

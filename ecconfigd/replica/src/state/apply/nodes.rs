@@ -223,9 +223,7 @@ impl Applying<'_, '_> {
         if self.table.remove(&keys::member(node))? {
             Arc::make_mut(&mut self.view.members).remove(node);
         }
-        for (key, _) in self.table.scan::<ReportRecord>(&keys::reports(node))? {
-            self.table.remove(&key)?;
-        }
+        self.remove_reports(node)?;
         self.table.remove(&keys::node(node))?;
         self.forget_enrolment(node)?;
         self.refuse_machine(&removed)?;
@@ -234,8 +232,38 @@ impl Applying<'_, '_> {
             self.table.put_record(&keys::removed_node(node), &())?;
         }
         Arc::make_mut(&mut self.view.nodes).remove(node);
-        self.view.forget_reports(node);
         self.schedule_backups(node, false)
+    }
+
+    /// The node keeps its certificates: this record decides what they may read.
+    pub(super) fn move_node(&mut self, node: &NodeName, to: &RepoName) -> Result<Outcome, StateError> {
+        let Some(before) = self.view.nodes.get(node).cloned() else { return Ok(Outcome::NotFound) };
+        if before.subcluster == *to {
+            return Ok(Outcome::Done);
+        }
+        if !self.view.targets.contains_key(to) {
+            return Ok(Outcome::Refused(format!("there is no subcluster {to}")));
+        }
+        // Its rings were chosen without this node.
+        if self.view.ahead.contains_key(to) {
+            return Ok(Outcome::Refused(format!("a rollout is running in {to}; move the node when it has ended")));
+        }
+        // For the new subcluster this is an enrolment: earlier commits were not judged for the node's services, and
+        // its facts are not there yet.
+        let joined_time_ms = self.proposal.time_ms.max(before.joined_time_ms.saturating_add(1));
+        if self.table.get::<u64>(&keys::approval(node))? == Some(before.joined_time_ms) {
+            self.table.put_record(&keys::approval(node), &joined_time_ms)?;
+        }
+        self.remove_reports(node)?;
+        self.put_node(NodeRecord { subcluster: to.clone(), joined_time_ms, ..before.as_ref().clone() })
+    }
+
+    fn remove_reports(&mut self, node: &NodeName) -> Result<(), StateError> {
+        for key in self.table.keys(&keys::reports(node))? {
+            self.table.remove(&key)?;
+        }
+        self.view.forget_reports(node);
+        Ok(())
     }
 
     pub(super) fn allow_replace(&mut self, node: &NodeName, token: &NodeTokenRecord) -> Result<Outcome, StateError> {

@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 
+use cluster_api::epoch;
+use cluster_api::version::Feature;
+
 use super::{Applying, open_store};
 use crate::entry::{NodeName, NodeTokenRecord, Outcome, RepoName, RevisionRecord, TargetRecord};
 use crate::state::db::StateError;
@@ -46,7 +49,7 @@ impl Applying<'_, '_> {
         self.pending.refs.insert(to.clone());
         self.pending.packs.insert(to.clone());
         if !to.is_global() && !self.view.targets.contains_key(to) {
-            self.set_target(to, TargetRecord { serial: 0, repos: Default::default() })?;
+            self.set_first_target(to)?;
         }
         // Watchers get one event, not the whole history.
         if let Some(newest) = newest {
@@ -89,6 +92,7 @@ impl Applying<'_, '_> {
         self.table.remove(&keys::repo(name))?;
         self.table.remove(&keys::target(name))?;
         self.end_rollouts(name)?;
+        self.end_rights_for(name)?;
         Arc::make_mut(&mut self.view.repos).remove(name);
         Arc::make_mut(&mut self.view.targets).remove(name);
         self.moved.remove(name);
@@ -97,6 +101,14 @@ impl Applying<'_, '_> {
         self.effects.deleted.insert(name.clone());
         self.pending.deleted_repos.insert(name.clone());
         Ok(Outcome::Done)
+    }
+
+    /// The target of a new subcluster. Its serials have the present epoch: a node that moves there would otherwise take
+    /// them for those of a lost history.
+    pub(super) fn set_first_target(&mut self, name: &RepoName) -> Result<(), StateError> {
+        let has_moves = self.view.version >= Feature::NodeMoves.version();
+        let serial = if has_moves { epoch::first_serial(self.view.epoch()) } else { 0 };
+        self.set_target(name, TargetRecord { serial, repos: Default::default() })
     }
 
     /// Copies all revisions and returns the newest.

@@ -54,6 +54,8 @@ pub enum Action<'a> {
     ManageJoinTokens,
     /// Promote, demote, remove and replace nodes.
     ManageNodes,
+    /// Move a node to another subcluster, whose files and secrets it then gets.
+    MoveNode,
     /// Manage one's own API tokens and password.
     OwnAccount,
     /// Manage accounts and groups; list and revoke the API tokens of all users.
@@ -87,7 +89,13 @@ impl Rights {
 fn needs_whole_login(action: Action<'_>) -> bool {
     matches!(
         action,
-        Action::OwnAccount | Action::AllAccounts | Action::ManageJoinTokens | Action::ResetPassword | Action::Backup | Action::RotateCa
+        Action::OwnAccount
+            | Action::AllAccounts
+            | Action::ManageJoinTokens
+            | Action::ResetPassword
+            | Action::Backup
+            | Action::RotateCa
+            | Action::MoveNode
     )
 }
 
@@ -115,6 +123,7 @@ impl Grant {
             | Action::IssueNodeToken
             | Action::ManageJoinTokens
             | Action::ManageNodes
+            | Action::MoveNode
             | Action::AllAccounts
             | Action::ResetPassword
             | Action::ReadAudit
@@ -150,6 +159,7 @@ fn describe(action: Action<'_>) -> String {
         Action::IssueNodeToken => "create node tokens".into(),
         Action::ManageJoinTokens => "list or revoke join tokens".into(),
         Action::ManageNodes => "manage nodes".into(),
+        Action::MoveNode => "move nodes, which only an administrator without limits may".into(),
         Action::OwnAccount => "manage an account".into(),
         Action::AllAccounts => "manage other accounts".into(),
         Action::ResetPassword => {

@@ -1,0 +1,98 @@
+//! The addresses of this machine, for its `address` in `cluster.toml`.
+//!
+//! A server sees only where a connection comes from, which may be a load balancer. So the machine says at its enrolment
+//! which address it has, and notices itself when it no longer has it.
+//!
+//! Non-goals: host names. They follow the machine through DNS.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use cluster_api::ServerUrl;
+use cluster_api::symptoms::Symptom;
+use futures::future::join_all;
+use nix::sys::socket::SockaddrStorage;
+use tokio::net::{UdpSocket, lookup_host};
+
+/// In a request to enrol: the result of [`towards`]. A header, because former releases refuse unknown fields.
+pub const X_NODE_ADDRESSES: &str = "x-node-addresses";
+/// The code of the symptom. Its subject is the address.
+pub const OUTDATED: &str = "address-outdated";
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The addresses that a message names. A machine may have thousands.
+const NAMED: usize = 4;
+
+/// The addresses from which this machine would connect to these servers, with commas. Sends nothing to them.
+pub async fn towards(servers: &[ServerUrl]) -> String {
+    let mut sources = Vec::new();
+    for destination in join_all(servers.iter().map(resolve)).await.into_iter().flatten() {
+        if let Some(source) = source_for(destination).await.map(|source| source.to_string())
+            && !sources.contains(&source)
+        {
+            sources.push(source);
+        }
+    }
+    sources.join(",")
+}
+
+async fn resolve(server: &ServerUrl) -> Vec<SocketAddr> {
+    match tokio::time::timeout(LOOKUP_TIMEOUT, lookup_host(server.authority())).await {
+        Ok(Ok(found)) => found.collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Connecting a datagram socket only has the kernel choose a route.
+async fn source_for(destination: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr = if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await.ok()?;
+    socket.connect(destination).await.ok()?;
+    Some(socket.local_addr().ok()?.ip().to_canonical())
+}
+
+/// A symptom if no interface of this machine has the address that `cluster.toml` gives it. Blocks.
+pub fn check(address: IpAddr) -> Option<Symptom> {
+    let interfaces = nix::ifaddrs::getifaddrs().ok()?;
+    let own: Vec<IpAddr> = interfaces.filter_map(|interface| ip_of(&interface.address?)).collect();
+    judge(address, &own)
+}
+
+fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+    v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())))
+}
+
+fn judge(address: IpAddr, own: &[IpAddr]) -> Option<Symptom> {
+    let address = address.to_canonical();
+    if address.is_loopback() || own.contains(&address) {
+        return None;
+    }
+    let alike = own.iter().filter(|own| own.is_ipv4() == address.is_ipv4() && !own.is_loopback());
+    let named: Vec<String> = alike.take(NAMED).map(ToString::to_string).collect();
+    let instead = if named.is_empty() { String::new() } else { format!("; it has {}", named.join(", ")) };
+    let message = format!("the machine does not have its address {address} of global/cluster.toml{instead}");
+    Some(Symptom::new(OUTDATED, address.to_string(), message))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn only_a_missing_address_is_outdated() {
+        let own = ["127.0.0.1", "10.0.0.7", "fe80::1"].map(|address| address.parse::<IpAddr>().unwrap());
+        let message = |address: &str| judge(address.parse().unwrap(), &own).map(|symptom| symptom.message);
+        assert_eq!(message("10.0.0.7"), None);
+        assert_eq!(message("127.0.0.9"), None);
+        let expected = "the machine does not have its address 10.0.0.4 of global/cluster.toml; it has 10.0.0.7";
+        assert_eq!(message("10.0.0.4").as_deref(), Some(expected));
+    }
+
+    #[tokio::test]
+    async fn each_source_address_is_named_once() {
+        let servers = ["127.0.0.1:1", "127.0.0.1:2"].map(|server| server.parse::<ServerUrl>().unwrap());
+        assert_eq!(towards(&servers).await, "127.0.0.1");
+    }
+}

@@ -1,0 +1,78 @@
+//! Notices programs that still follow the former subcluster of their node.
+//!
+//! What such a program reports or asks is about another repository. Taken at its word, it would pass for healthy,
+//! or for being ahead of servers that went back in time.
+
+use std::collections::BTreeMap;
+
+use cluster_api::sync::blocking;
+use cluster_api::version::{self, Feature};
+use cluster_api::{GLOBAL, NodeReport};
+use ecconfigd_replica::applied::AGENT;
+use ecconfigd_replica::core::Core;
+use ecconfigd_replica::entry::{NodeName, RepoName, ReportRecord};
+use ecconfigd_replica::error::{Error, Result};
+
+/// Among a node's reports: [`Formers`] as JSON.
+const NAME: &str = "+moved";
+/// A node chooses the names of its programs. Further ones are not recorded.
+const MAX_PROGRAMS: usize = 16;
+/// As in reports.
+const MAX_PROGRAM_BYTES: usize = 32;
+
+/// The subcluster that each program has followed before.
+pub(super) type Formers = BTreeMap<String, String>;
+
+/// The programs that have not arrived in the node's subcluster, according to its reports. Blocks.
+pub(super) fn left_behind(core: &Core, node: &NodeName, reports: &[NodeReport]) -> Result<Formers> {
+    let mut formers = read(core, node)?;
+    formers.retain(|program, _| !reports.iter().any(|report| report.program == *program && proves_arrival(report)));
+    Ok(formers)
+}
+
+/// The agent of a former release reports the new subcluster's targets while its working copy stays in the old one.
+fn proves_arrival(report: &NodeReport) -> bool {
+    report.program != AGENT || version::known_by(&report.version) >= Feature::NodeMoves.version()
+}
+
+/// Whether a program that has these repositories follows another subcluster than its node's. That becomes a finding.
+pub(crate) async fn is_left_behind(core: &Core, node: &NodeName, program: &str, repos: &[&String]) -> Result<bool> {
+    if !core.supports(Feature::Diagnosis) || foreign(core, node, repos)?.is_none() {
+        return Ok(false);
+    }
+    // The program may know of a move before this server does.
+    core.catch_up().await?;
+    let Some(former) = foreign(core, node, repos)? else { return Ok(false) };
+    record(core, node, program, former.as_str()).await;
+    Ok(true)
+}
+
+fn foreign(core: &Core, node: &NodeName, repos: &[&String]) -> Result<Option<RepoName>> {
+    let record = core.nodes().get(node)?;
+    let is_foreign = |repo: &str| repo != GLOBAL && repo != record.subcluster.as_str();
+    Ok(repos.iter().find(|repo| is_foreign(repo)).and_then(|repo| repo.parse().ok()))
+}
+
+/// Records that a program has followed this subcluster, if that is new.
+pub(crate) async fn record(core: &Core, node: &NodeName, program: &str, former: &str) {
+    if let Err(error) = store(core, node, program, former).await {
+        tracing::warn!(%node, %error, "the diagnosis does not know yet that a program has to follow a move");
+    }
+}
+
+async fn store(core: &Core, node: &NodeName, program: &str, former: &str) -> Result<()> {
+    let (reader, name) = (core.clone(), node.clone());
+    let mut formers = blocking(move || read(&reader, &name)).await.map_err(Error::internal)??;
+    let is_known = formers.insert(program.to_owned(), former.to_owned()).is_some();
+    if is_known || formers.len() > MAX_PROGRAMS || program.len() > MAX_PROGRAM_BYTES {
+        return Ok(());
+    }
+    let json = serde_json::to_vec(&formers).map_err(Error::internal)?;
+    core.reports().store(ReportRecord { node: node.clone(), program: NAME.to_owned(), json }).await
+}
+
+/// Blocks.
+fn read(core: &Core, node: &NodeName) -> Result<Formers> {
+    let record = core.diagnosis().condition(node, NAME)?;
+    Ok(record.and_then(|record| serde_json::from_slice(&record.json).ok()).unwrap_or_default())
+}

@@ -1,0 +1,97 @@
+# The tests of mod.rs in which machines move, leave, or lose their state. site.sh and alone.sh have the commands.
+
+# east: a copy of default with its history, in which web has another text. Its working copy is me.
+east() {
+  eccfg subcluster copy --with-history default east
+  eccfg bootstrap --clustername east --wc me
+  mkdir -p me/default/web
+  echo east > me/default/web/conf
+  eccfg commit --wc me --add-all -m East
+}
+
+moved_node_follows_and_retires_nothing() {
+  web_and_mail "$(service app a)\non_removal = 'retire'"
+  east
+  printf '%s\n' "$(service web a)" "$(service mail a)" > me/a/services.toml
+  eccfg commit --wc me -m 'East has no app'
+  eccfg node move a east | has 'Moved a from default to east'
+  eventually 'has east < a/web/conf'
+  is a healthy
+  reloaded a web
+  has one < a/app/conf
+  git -C a/conf remote get-url origin | has /east.git
+  eccfg node move a east | has 'a is in east already'
+
+  echo later > me/default/mail/conf
+  eccfg commit --wc me -m Later --wait
+  has later < a/mail/conf
+}
+
+failed_move_keeps_the_former_files() {
+  web_and_mail
+  east
+  echo BAD > me/default/web/conf
+  eccfg commit --wc me -m Bad
+  eccfg node move a east
+  is a failed
+  has one < a/web/conf
+  put default/web/conf back
+  eccfg node move a default
+  eventually 'has back < a/web/conf'
+  is a healthy
+}
+
+node_enrolled_elsewhere_keeps_its_working_copy() {
+  web_and_mail
+  east
+  stop a
+  eccfg node remove a
+  token=$(eccfg node token --client --node a --subcluster east)
+  ECCLUSTER_CONFIG=$D/a/etc eccfg node enroll --replace --managed --token "$token" --node a
+  agent a
+  eventually 'has east < a/web/conf'
+  is a healthy
+}
+
+# The agent is $RELEASED at first.
+moved_released_agent_gets_a_harmless_remedy() {
+  server
+  enroll a
+  E=$RELEASED agent a
+  is a healthy
+  east
+  eccfg node move a east
+  eventually "fails eccfg doctor | has 'agent has not followed the node from default to east'"
+  fails eccfg doctor > said
+  fails grep new-epoch said
+  stop a
+  agent a
+  eventually 'has east < a/conf/default/web/conf'
+  is a healthy
+  eventually '! { eccfg doctor || :; } | grep node-moved'
+}
+
+several_nodes_are_removed_or_none() {
+  server
+  for name in a b c; do enroll $name; done
+  fails eccfg node remove a d | has 'no such node: d'
+  fails eccfg node remove a n1 | has 'without a voter'
+  eccfg node remove b a | xargs | has 'Removed a Removed b'
+  eccfg node list | grep -o '^[abc] ' | xargs | grep -x c
+}
+
+agent_recovers_from_damaged_state_and_packs() {
+  web_and_mail
+  stop a
+  truncate --size 20 a/data/state.json
+  for pack in a/.conf.eccfg/objects/default.git/objects/pack/*.pack; do
+    chmod u+w "$pack"
+    echo 'not what was here' | dd of="$pack" bs=1 seek=20 conv=notrunc
+  done
+  agent a
+  put default/web/conf two
+  eventually 'has two < a/web/conf'
+  is a healthy
+  has one < a/mail/conf
+  git -C a/conf fsck --full
+}
