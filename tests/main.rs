@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod agent;
+mod alerts;
 mod ansible_import;
 mod api_clients;
 mod cidr;

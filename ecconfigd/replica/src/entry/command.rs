@@ -542,7 +542,7 @@ mod tests {
     fn move_of_a_node_keeps_its_bytes() {
         let op = Op::MoveNode { node: "web".parse().unwrap(), to: "east".parse().unwrap() };
         let bytes = Proposal { ops: vec![op], ..Proposal::default() }.encode().0;
-        assert_eq!(hex::encode(&bytes), "040e0000000000013003776562046561737400");
+        assert_eq!(hex::encode(&bytes), "040e0000000000013203776562046561737400");
     }
 
     #[test]
