@@ -75,7 +75,8 @@ fn dispatch(cli: Cli, login: Login) -> Result<(), Failure> {
     }
     let mut builder = match &cli.command {
         Command::Run(_) => {
-            crate::memory::limit_heaps();
+            // Blocks of lines pass from thread to thread, and each heap would keep the memory of what has passed.
+            cluster_daemon::os::heap::limit(2, 256 << 10);
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             // Processing lines is cheap; more threads would only cost memory.
             builder.worker_threads(std::thread::available_parallelism().map_or(2, |cores| cores.get().clamp(2, 8)));

@@ -1,22 +1,7 @@
 //! Reduces the daemon's memory, which the node's services need more.
 //!
-//! Blocks of lines pass from thread to thread. By default the C library gives every thread a heap of its own,
-//! and each heap keeps the memory of what passed through it once. Also, the program is large (it contains
-//! every program of the cluster), and most pages that the start reads, for command lines, documents and keys,
-//! are never read again.
-
-/// Configures the C library's allocator. Must be called before threads are started.
-pub(crate) fn limit_heaps() {
-    #[cfg(target_env = "gnu")]
-    #[allow(unsafe_code)] // Neither nix nor the standard library has this call; it takes plain numbers.
-    // SAFETY: it changes settings of the allocator and touches no memory of ours.
-    unsafe {
-        libc::mallopt(libc::M_ARENA_MAX, 2);
-        // Larger blocks are returned to the system when they are freed.
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 256 << 10);
-        libc::mallopt(libc::M_TRIM_THRESHOLD, 512 << 10);
-    }
-}
+//! The program is large (it contains every program of the cluster), and most pages that the start reads, for command
+//! lines, documents and keys, are never read again.
 
 /// Drops the program's pages that the start has read. Pages that are needed again are loaded from the page
 /// cache, with one fault per 64 KiB.

@@ -31,7 +31,8 @@ pub(crate) fn commit_info(id: Oid, data: &[u8]) -> Option<CommitInfo> {
 
 fn tree_and_parents(data: &[u8]) -> Option<(Oid, Vec<Oid>, &[u8])> {
     let (tree, mut rest) = id_line(data, b"tree ")?;
-    let mut parents = Vec::new();
+    // Caches keep this list for many commits, and nearly all have one parent.
+    let mut parents = Vec::with_capacity(1);
     while let Some((parent, after)) = id_line(rest, b"parent ") {
         parents.push(parent);
         rest = after;

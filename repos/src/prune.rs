@@ -29,7 +29,7 @@ pub struct Unreachable {
 impl Store {
     /// Finds the objects that `tips` do not reach.
     pub fn find_unreachable(&self, tips: &[Oid]) -> Result<Unreachable> {
-        locked(self.installed_since()).clear();
+        *locked(self.installed_since()) = Some(HashSet::new());
         let packs = self.packs()?;
         let reachable = self.reader()?.reachable(tips, None)?;
         let mut objects = pack::object_ids(&packs.iter().map(source).collect::<Vec<_>>())?;
@@ -81,7 +81,7 @@ impl Store {
     /// False if the log has brought the same pack meanwhile: then its objects may be needed again.
     fn remove_unless_installed_since(&self, info: &PackInfo) -> Result<bool> {
         let installed = locked(self.installed_since());
-        if installed.contains(&info.id) {
+        if installed.as_ref().is_none_or(|packs| packs.contains(&info.id)) {
             return Ok(false);
         }
         self.remove_packs(&[info])?;

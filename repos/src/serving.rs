@@ -64,6 +64,15 @@ impl Serving {
         }
     }
 
+    /// Replaces the mappings of the open packs by new ones, of which no page was read yet.
+    pub(crate) fn remap_packs(&self) {
+        // Under the lock, so that it cannot undo a concurrent `forget`.
+        let mut open = locked(&self.open);
+        *open = Arc::new(open.remapped(&self.directory));
+        drop(open);
+        self.refresh_packs();
+    }
+
     /// The newest packs for clones, the last one first.
     pub(crate) fn clones(&self) -> Vec<Arc<ClonePack>> {
         locked(&self.clones).iter().rev().cloned().collect()

@@ -35,6 +35,8 @@ use crate::{Error, RefMap, RefName, Result};
 const PACK_SLOTS: u16 = 4096;
 /// From this many files on, one `syncfs` is cheaper than an `fsync` of each.
 const SYNC_ALL_FROM_FILES: usize = 32;
+/// The packs of a smaller store are not worth mapping again.
+const UNMAP_FROM_BYTES: u64 = 1 << 20;
 
 /// A repository on disk. Clones share it; it can be used by all threads concurrently.
 #[derive(Clone)]
@@ -56,8 +58,8 @@ struct Inner {
     /// The packs in quarantines, which were checked and indexed there.
     received: Mutex<HashMap<PackId, PathBuf>>,
     /// Packs that were installed since the last search for unreachable objects, also those that existed. Locked
-    /// while one is installed.
-    installed_since: Mutex<HashSet<PackId>>,
+    /// while one is installed. `None` before the first search: a store that is never pruned must not collect them.
+    installed_since: Mutex<Option<HashSet<PackId>>>,
     names: AtomicU64,
     /// Installed files that may not be on disk yet.
     unsynced: Mutex<BTreeSet<PathBuf>>,
@@ -170,11 +172,29 @@ impl Store {
         self.inner.damaged_reads.load(Ordering::Relaxed)
     }
 
+    /// Releases the pages of packs that were read so far. A resident program should call this from time to time, or
+    /// its memory grows with the history. Existing readers keep their mappings until they are dropped.
+    pub fn unmap_packs(&self) -> Result<()> {
+        if self.packs()?.iter().map(|info| info.bytes).sum::<u64>() >= UNMAP_FROM_BYTES {
+            self.replace_odb()?;
+            self.inner.serving.remap_packs();
+        }
+        Ok(())
+    }
+
     /// Drops all mappings. Readers that are made from now on see the present files.
     pub(crate) fn reopen(&self) -> Result<()> {
-        let objects = &self.inner.objects;
-        *locked(&self.inner.odb) = Arc::new(open_odb(objects, PACK_SLOTS).map_err(Error::io("open", objects))?);
+        self.replace_odb()?;
         self.inner.serving.forget();
+        Ok(())
+    }
+
+    fn replace_odb(&self) -> Result<()> {
+        let objects = &self.inner.objects;
+        let fresh = Arc::new(open_odb(objects, PACK_SLOTS).map_err(Error::io("open", objects))?);
+        let former = std::mem::replace(&mut *locked(&self.inner.odb), fresh);
+        // Outside of the lock, which every new reader takes.
+        drop(former);
         Ok(())
     }
 
@@ -212,7 +232,7 @@ impl Store {
         locked(&self.inner.unsynced).extend([self.pack_path(id, "pack"), self.pack_path(id, "idx")]);
     }
 
-    pub(crate) fn installed_since(&self) -> &Mutex<HashSet<PackId>> {
+    pub(crate) fn installed_since(&self) -> &Mutex<Option<HashSet<PackId>>> {
         &self.inner.installed_since
     }
 
@@ -410,6 +430,22 @@ pub(crate) mod tests {
         #[allow(unsafe_code)] // nix has it behind a feature for one call.
         // SAFETY: the call takes a number.
         let _ = unsafe { libc::personality(libc::UNAME26.unsigned_abs().into()) };
+    }
+
+    #[test]
+    fn only_a_pruned_store_remembers_installed_packs() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::init(dir.path()).unwrap();
+        let install = |text: &[u8]| {
+            let mut writer = crate::pack::PackWriter::new(Vec::new(), 1).unwrap();
+            writer.object(crate::ObjectKind::Blob, text).unwrap();
+            store.install_pack(&writer.finish().unwrap().1).unwrap()
+        };
+        install(b"before");
+        assert_eq!(*locked(store.installed_since()), None);
+        store.find_unreachable(&[]).unwrap();
+        let id = install(b"after");
+        assert_eq!(*locked(store.installed_since()), Some(HashSet::from([id])));
     }
 
     #[test]

@@ -14,13 +14,28 @@ const WINDOW: usize = 8;
 const SHORTEST_LINE: usize = 4;
 const REPLACEMENT: &[u8] = b"[secret]";
 
-static PATTERNS: Mutex<BTreeSet<Vec<u8>>> = Mutex::new(BTreeSet::new());
+static PATTERNS: Mutex<BTreeSet<Pattern>> = Mutex::new(BTreeSet::new());
+
+/// Up to [`WINDOW`] bytes. It has no allocation of its own, because every renewal of a key adds thousands.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Pattern {
+    bytes: [u8; WINDOW],
+    length: u8,
+}
+
+impl Pattern {
+    fn new(run: &[u8]) -> Self {
+        let mut bytes = [0; WINDOW];
+        bytes[..run.len()].copy_from_slice(run);
+        Self { bytes, length: run.len() as u8 }
+    }
+}
 
 /// Hides this value from now on.
 pub(crate) fn add(value: &[u8]) {
     let mut patterns = locked(&PATTERNS);
     for part in telling_parts(value) {
-        patterns.extend(part.windows(WINDOW.min(part.len())).map(<[u8]>::to_vec));
+        patterns.extend(part.windows(WINDOW.min(part.len())).map(Pattern::new));
     }
 }
 
@@ -49,7 +64,8 @@ pub(crate) fn apply(output: &[u8], is_cut: bool) -> Vec<u8> {
     let first = if is_cut { WINDOW - 1 } else { 0 };
     let (mut shown, mut hidden_until) = (Vec::new(), 0);
     for (at, byte) in output.iter().enumerate() {
-        let end = (at + 1..=output.len().min(at + WINDOW)).rfind(|end| patterns.contains(&output[at..*end]));
+        let end =
+            (at + 1..=output.len().min(at + WINDOW)).rfind(|end| patterns.contains(&Pattern::new(&output[at..*end])));
         if end.is_some() && at >= hidden_until {
             shown.extend_from_slice(REPLACEMENT);
         }

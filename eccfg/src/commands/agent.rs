@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use cluster_daemon::http_server::MetricsOptions;
 use cluster_daemon::identity::default_dir;
-use cluster_daemon::os::node_files;
 use cluster_daemon::os::shutdown::Shutdown;
+use cluster_daemon::os::{heap, node_files};
 use cluster_daemon::telemetry::{self, TelemetryOptions};
 
 use crate::agent::{self, AgentError, Options};
@@ -42,6 +42,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    heap::limit(2, 256 << 10);
     telemetry::init(&TelemetryOptions::from_env())
         .map_err(|error| CommandError::caused_by("logging cannot start", error))?;
     let shutdown =

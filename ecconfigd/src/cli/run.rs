@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cluster_api::error::Chain;
+use cluster_api::sync::blocking;
 use cluster_daemon::command_line::Failure;
 use cluster_daemon::identity::IdentityError;
+use cluster_daemon::os::heap;
 use cluster_daemon::os::shutdown::{Reason, Shutdown};
 use cluster_daemon::telemetry;
 use cluster_documents::schema::values::{HostPort, ValueError};
@@ -23,6 +25,8 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTART_PAUSE: Duration = Duration::from_millis(200);
 /// How long the service manager waits for a server that is not ready.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often free memory is returned to the system.
+const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Run the server until it is stopped.
 ///
@@ -65,7 +69,7 @@ fn peer(text: &str) -> Result<(String, HostPort), BadPeer> {
 
 pub(super) async fn run(options: Run, log: &str) -> Result<(), Failure> {
     raise_file_limit();
-    return_large_blocks();
+    tokio::spawn(trim_heap());
     let failed = |message: String| Failure::new(message);
     let shutdown = Shutdown::on_signals().map_err(|error| failed(format!("cannot wait for signals: {error}")))?;
     let inherited =
@@ -237,14 +241,10 @@ fn raise_file_limit() {
     }
 }
 
-/// Makes the allocator return the working memory of password hashing to the kernel when it is freed. glibc
-/// would raise its own threshold after the first such block and keep all later ones.
-fn return_large_blocks() {
-    #[cfg(target_env = "gnu")]
-    #[allow(unsafe_code, reason = "neither nix nor the standard library has this call")]
-    // SAFETY: mallopt takes plain numbers and changes a setting of the allocator; no memory of ours is
-    // involved.
-    unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20);
+/// Returns free memory to the system, for as long as the process runs.
+async fn trim_heap() {
+    loop {
+        tokio::time::sleep(TRIM_INTERVAL).await;
+        let _ = blocking(heap::trim).await;
     }
 }

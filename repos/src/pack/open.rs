@@ -35,7 +35,7 @@ pub(crate) struct OpenPack {
     index: gix_pack::index::File,
     data: gix_pack::data::File,
     /// The entries in the order of their offsets, as positions in the index.
-    by_offset: Vec<u32>,
+    by_offset: Arc<[u32]>,
 }
 
 /// An entry of a pack, without its header.
@@ -65,6 +65,14 @@ impl OpenPacks {
         let mut packs: Vec<Arc<OpenPack>> = names.iter().filter_map(open).collect();
         packs.sort_by(|a, b| a.modified.cmp(&b.modified).then_with(|| a.name.cmp(&b.name)));
         Some(OpenPacks { names, packs })
+    }
+
+    /// The same packs with new mappings, except for those that were removed.
+    pub(crate) fn remapped(&self, directory: &Path) -> OpenPacks {
+        let packs: Vec<_> = self.packs.iter().filter_map(|pack| pack.remapped(directory).map(Arc::new)).collect();
+        let mut names: Vec<OsString> = packs.iter().map(|pack| pack.name.clone()).collect();
+        names.sort_unstable();
+        OpenPacks { names, packs }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -170,16 +178,29 @@ impl Prefix {
     }
 }
 
+/// Maps an index and its pack.
+fn map_files(index_path: &Path) -> Option<(gix_pack::index::File, gix_pack::data::File)> {
+    let index = gix_pack::index::File::at(index_path, gix::hash::Kind::Sha1).ok()?;
+    let data = gix_pack::data::File::at(index_path.with_extension("pack"), gix::hash::Kind::Sha1).ok()?;
+    Some((index, data))
+}
+
 impl OpenPack {
     fn open(directory: &Path, name: &OsString) -> Option<OpenPack> {
         let path = directory.join(name);
-        let index = gix_pack::index::File::at(&path, gix::hash::Kind::Sha1).ok()?;
-        let path = path.with_extension("pack");
-        let data = gix_pack::data::File::at(&path, gix::hash::Kind::Sha1).ok()?;
-        let modified = std::fs::metadata(&path).and_then(|meta| meta.modified()).ok()?;
+        let (index, data) = map_files(&path)?;
+        let modified = std::fs::metadata(path.with_extension("pack")).and_then(|meta| meta.modified()).ok()?;
         let mut by_offset: Vec<u32> = (0..index.num_objects()).collect();
         by_offset.sort_unstable_by_key(|at| index.pack_offset_at_index(*at));
-        Some(OpenPack { name: name.clone(), modified, index, data, by_offset })
+        Some(OpenPack { name: name.clone(), modified, index, data, by_offset: by_offset.into() })
+    }
+
+    /// Keeps the order of the entries: sorting them again would delay the next request.
+    fn remapped(&self, directory: &Path) -> Option<OpenPack> {
+        let (index, data) = map_files(&directory.join(&self.name))?;
+        let is_same = index.num_objects() as usize == self.by_offset.len();
+        let by_offset = Arc::clone(&self.by_offset);
+        is_same.then(|| OpenPack { name: self.name.clone(), modified: self.modified, index, data, by_offset })
     }
 
     /// The offset of the entry with this rank.

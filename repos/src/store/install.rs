@@ -204,7 +204,9 @@ impl Store {
             let to = self.pack_path(staged.id, extension);
             fs::rename(from, &to).map_err(Error::io("install", &to))?;
         }
-        installed.insert(staged.id);
+        if let Some(packs) = installed.as_mut() {
+            packs.insert(staged.id);
+        }
         drop(installed);
         if replaces { self.reopen() } else { Ok(()) }
     }
@@ -214,7 +216,9 @@ impl Store {
         let mut again = locked(&self.inner.installed_since);
         let is_installed = self.is_installed(id, pack, bytes);
         if is_installed {
-            again.insert(id);
+            if let Some(packs) = again.as_mut() {
+                packs.insert(id);
+            }
             self.add_unsynced(id);
         }
         is_installed

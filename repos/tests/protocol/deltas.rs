@@ -114,6 +114,29 @@ impl Own {
 }
 
 #[test]
+fn unmapped_store_serves_as_before() {
+    let sandbox = Sandbox::new();
+    let own = own_commits(&sandbox, 100_000, 2);
+    assert!(packed_bytes(&own.server) > 1 << 20, "a smaller store stays mapped");
+    own.fetch(&Store::init(&sandbox.path("first.git")).unwrap(), own.commits[1], None);
+    let mapped_before = mapped_kib(&own.server);
+    own.server.unmap_packs().unwrap();
+    // The headers of the files are read again.
+    assert!(mapped_kib(&own.server) < mapped_before, "{mapped_before} KiB before");
+    let second = Store::init(&sandbox.path("second.git")).unwrap();
+    own.fetch(&second, own.commits[1], None);
+    assert_eq!(second.verify(&own.commits).unwrap(), []);
+}
+
+/// How much of a store's files is resident in this process.
+fn mapped_kib(store: &Store) -> u64 {
+    let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+    let mappings = maps.split(store.objects_dir().to_str().unwrap()).skip(1);
+    let fields = mappings.filter_map(|mapping| mapping.lines().find_map(|line| line.strip_prefix("Rss:")));
+    fields.map(|field| field.trim_end_matches("kB").trim().parse::<u64>().unwrap()).sum()
+}
+
+#[test]
 fn changed_line_is_small_fetch() {
     let sandbox = Sandbox::new();
     let own = own_commits(&sandbox, 20_000, 12);

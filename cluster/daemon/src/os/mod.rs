@@ -7,6 +7,8 @@ pub mod data_owner;
 pub mod files;
 #[doc(hidden)]
 pub mod fstab;
+#[doc(hidden)]
+pub mod heap;
 pub mod listen;
 pub mod mounts;
 pub mod new_files;

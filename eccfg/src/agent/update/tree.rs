@@ -126,10 +126,14 @@ impl Tree {
     }
 
     /// Starts work on the working copy that the next update need not do then. It runs while the agent waits
-    /// for that.
+    /// for that, and then releases the memory that the last update has used.
     pub(crate) fn start_maintenance(&self, scan: Scan) -> Maintenance {
         let wc = self.wc.clone();
-        tokio::task::spawn_blocking(move || wc.maintain(scan))
+        tokio::task::spawn_blocking(move || {
+            let settled = wc.maintain(scan);
+            release_memory(&wc);
+            settled
+        })
     }
 
     /// Waits for [`start_maintenance`](Self::start_maintenance), which holds the working copy's lock.
@@ -148,6 +152,15 @@ impl Tree {
             other => UpdaterError::Update(other),
         }
     }
+}
+
+fn release_memory(wc: &WorkingCopy) {
+    for store in wc.mounts().iter().filter_map(|mount| wc.objects(&mount.name).ok()) {
+        if let Err(error) = store.unmap_packs() {
+            tracing::debug!(%error, "the packs stay mapped");
+        }
+    }
+    cluster_daemon::os::heap::trim();
 }
 
 /// Logs what became of edits that were made during an update, or later through file handles from before it.

@@ -51,7 +51,7 @@ impl Effects<'_> {
 
     fn changed_services(self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<BTreeSet<String>> {
         let view = self.core.view();
-        let key = (node.name.clone(), from.clone(), to.clone());
+        let key = (node.name.clone(), compact(from), compact(to));
         self.core.inner.effects.services.get(&view, key, || rollout::changed_services(&view, node, from, to))
     }
 
@@ -127,7 +127,7 @@ impl Effects<'_> {
         let Some((from, to)) = rollout::heads_of(node, runs).zip(tried) else { return Ok(None) };
         let view = self.core.view();
         let newest = view.target_heads(&node.subcluster);
-        let key = (node.name.clone(), failure.service.clone(), [from.clone(), to.clone(), newest]);
+        let key = (node.name.clone(), failure.service.clone(), [compact(&from), compact(&to), compact(&newest)]);
         let find = || self.first_revertible(node, failure.service.as_deref(), &from, &to);
         self.core.inner.effects.blamed.get(&view, key, find)
     }
@@ -166,7 +166,7 @@ impl Effects<'_> {
             let head = self.core.repos().head(&other)?;
             let with = |own| Heads::from([(other.clone(), head), (repo.clone(), own)]);
             let (from, to) = (with(self.head_at(repo, revision - 1)?), with(self.head_at(repo, revision)?));
-            let key = (from.clone(), to.clone());
+            let key = (compact(&from), compact(&to));
             if self.core.inner.effects.used.get(&view, key, || rollout::is_used(&view, subcluster, &from, &to))? {
                 return Ok(false);
             }
@@ -180,14 +180,23 @@ impl Effects<'_> {
     }
 }
 
+/// [`Heads`] in a key. A map allocates space for eleven entries, and each commit that a client follows adds keys.
+type CompactHeads = Vec<(RepoName, Head)>;
+
+fn compact(heads: &Heads) -> CompactHeads {
+    let mut entries = Vec::with_capacity(heads.len());
+    entries.extend(heads.iter().map(|(repo, head)| (repo.clone(), *head)));
+    entries
+}
+
 /// A node, its failed service, and the revisions that it runs, that it has tried, and that are the newest.
-type Failed = (NodeName, Option<String>, [Heads; 3]);
+type Failed = (NodeName, Option<String>, [CompactHeads; 3]);
 
 #[derive(Default)]
 pub(super) struct KnownEffects {
-    services: Memo<(NodeName, Heads, Heads), BTreeSet<String>>,
+    services: Memo<(NodeName, CompactHeads, CompactHeads), BTreeSet<String>>,
     blamed: Memo<Failed, Option<BlamedRevision>>,
-    used: Memo<(Heads, Heads), bool>,
+    used: Memo<(CompactHeads, CompactHeads), bool>,
 }
 
 /// Results by what was compared.

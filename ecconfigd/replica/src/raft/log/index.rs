@@ -13,7 +13,7 @@ use crate::raft::{Entry, LogId, Vote};
 
 /// The cache's capacity, so that applying and replicating new entries reads no file. Entries that are not
 /// written yet come on top; openraft bounds those.
-const CACHE_BYTES: usize = 32 << 20;
+const CACHE_BYTES: usize = 8 << 20;
 
 /// Where a written entry's record is.
 #[derive(Debug, Clone)]
