@@ -25,6 +25,7 @@ mod data_dir;
 mod delegation;
 mod diagnosis;
 mod disk;
+mod disk_probe;
 mod editions;
 mod effects;
 mod epochs;

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Core;
-use super::last_heard::LastHeard;
+use super::last_heard::{LastHeard, WriteSchedule};
 use crate::applied::{Contacts, SILENT_AFTER};
 use crate::delegation::MAX_RUNNING;
 use crate::entry::NodeName;
@@ -394,9 +394,12 @@ pub(super) async fn run(core: Core) {
     let data = core.data_dir().to_owned();
     let remembered = blocking(move || LastHeard::read(&data)).await.unwrap_or_default();
     *locked(&core.inner.contacts.remembered) = remembered;
+    let mut schedule = WriteSchedule::default();
     while core.inner.stopping.run_until_cancelled(tokio::time::sleep(COLLECT_INTERVAL)).await.is_some() {
         core.agents().collect_contacts().await;
-        core.agents().remember().await;
+        if schedule.take_due(&core.agents().ago(Duration::ZERO), Instant::now()) {
+            core.agents().remember().await;
+        }
         let view = core.view();
         locked(&core.inner.contacts.nodes)
             .retain(|node, contact| !contact.streams.is_empty() || view.nodes.contains_key(node));

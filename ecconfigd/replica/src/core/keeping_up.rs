@@ -4,20 +4,14 @@
 //! agents move to a server that has their commits.
 
 use std::collections::VecDeque;
-use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster_api::sync::locked;
-use tokio::sync::oneshot;
 
 use super::Core;
 use crate::timing::Timing;
 
-/// An idle disk is probed so often. With the default `disk_timeout`, a hang shows within five seconds.
-const PROBE_INTERVAL: Duration = Duration::from_millis(1500);
-/// Probes take no more than one part in so many of a slow disk's time.
-const PROBE_SHARE: u32 = 10;
 /// Watchers stay for so long: a short stall is not worth thousands of new connections.
 const MOVE_AFTER: Duration = Duration::from_secs(3);
 /// The leader's progress is noted at this interval, …
@@ -105,40 +99,6 @@ impl Core {
     /// Why requests that need the log are left to other servers, if so: here they would only wait.
     pub(super) fn stuck(&self) -> Option<String> {
         self.inner.keeping_up.refusal().filter(|_| self.timing().hung().is_some())
-    }
-}
-
-/// Writes to the disk while the log does not, so that its speed is always known. Runs until the core stops.
-pub(super) async fn probe_disk(core: Core) {
-    let timing = &core.inner.proposer.election.timing;
-    let probing = async {
-        loop {
-            let (syncs, now) = (timing.syncs(), timing.now());
-            let interval = PROBE_INTERVAL.max(PROBE_SHARE * syncs.last().min(syncs.typical().unwrap_or_default()));
-            match (syncs.idle_since().unwrap_or(now) + interval).checked_sub(now) {
-                Some(left) => tokio::time::sleep(left.min(PROBE_INTERVAL)).await,
-                None => probe(timing.clone(), core.data_dir().to_owned()).await,
-            }
-        }
-    };
-    core.inner.stopping.run_until_cancelled(probing).await;
-}
-
-/// On a thread of its own, for which the end of the process does not wait.
-async fn probe(timing: Arc<Timing>, dir: std::path::PathBuf) {
-    let (running, ended) = oneshot::channel::<()>();
-    let started = std::thread::Builder::new().name("disk-probe".into()).spawn(move || {
-        let begun = timing.begin_sync();
-        // A disk that fails or is full has answered.
-        drop(
-            tempfile::tempfile_in(dir).and_then(|file| file.write_all_at(b"probe", 0).and_then(|()| file.sync_data())),
-        );
-        timing.end_sync(begun);
-        drop(running);
-    });
-    match started {
-        Ok(_) => drop(ended.await),
-        Err(_) => tokio::time::sleep(PROBE_INTERVAL).await,
     }
 }
 

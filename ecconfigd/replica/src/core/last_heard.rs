@@ -1,15 +1,23 @@
 //! The file with the times at which the agents were last heard, so that a restarted server knows for how long a node
 //! has been silent. It is only shown to people, so it has wall-clock times and is never synced.
+//!
+//! The time of a silent node does not change, and that of the others changes always. So the file is written when a node
+//! falls silent or returns, when the server stops, and otherwise rarely.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use crate::applied::SILENT_AFTER;
 use crate::entry::NodeName;
 use crate::environment::now_ms;
 
 const FILE: &str = "last-heard.json";
+/// After a crash of the server, a node that does not return may seem silent for this much longer than it is.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Milliseconds since 1970, by node.
 #[derive(Default)]
@@ -37,9 +45,50 @@ impl LastHeard {
     }
 }
 
+/// Decides when the file is written.
+#[derive(Default)]
+pub(super) struct WriteSchedule {
+    written: Option<Instant>,
+    /// Whether each node was silent then.
+    is_silent: BTreeMap<NodeName, bool>,
+}
+
+impl WriteSchedule {
+    /// Returns true if these times have to be written, and counts them as written.
+    pub(super) fn take_due(&mut self, ago: &BTreeMap<NodeName, Duration>, now: Instant) -> bool {
+        let is_silent: BTreeMap<_, _> = ago.iter().map(|(node, ago)| (node.clone(), *ago > SILENT_AFTER)).collect();
+        let is_fresh = self.written.is_some_and(|written| now < written + REFRESH_INTERVAL);
+        if is_fresh && is_silent == self.is_silent {
+            return false;
+        }
+        *self = Self { written: Some(now), is_silent };
+        true
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_is_written_at_changes_and_rarely() {
+        let node: NodeName = "web1".parse().unwrap();
+        let begun = Instant::now();
+        let mut schedule = WriteSchedule::default();
+        for (now_s, ago_s, is_due) in [
+            (0, 0, true),
+            (10, 0, false),
+            (290, 0, false),
+            (300, 0, true),
+            (330, 30, false),
+            (340, 40, true),
+            (350, 50, false),
+            (360, 0, true),
+        ] {
+            let ago = BTreeMap::from([(node.clone(), Duration::from_secs(ago_s))]);
+            assert_eq!(schedule.take_due(&ago, begun + Duration::from_secs(now_s)), is_due, "after {now_s} s");
+        }
+    }
 
     #[test]
     fn times_are_read_back_and_damage_ignored() {

@@ -20,7 +20,7 @@ use super::options::{Bootstrap, CoreOptions, Readiness};
 use super::peers::PeerService;
 use super::reports::ReportQueue;
 use super::{
-    Core, Inner, audit, contacts, continuity, delegation, disk, health, keeping_up, leadership, maintenance, readiness,
+    Core, Inner, audit, contacts, continuity, delegation, disk, disk_probe, health, leadership, maintenance, readiness,
     rebuild, reconciler, reports, rollout_task, version,
 };
 use crate::commit::{BatchBuilder, CommitQueue, Decision, NewRepo, Proposer};
@@ -253,7 +253,7 @@ impl Core {
             leadership: spawn(leadership::follow_pin(proposer.clone(), raft_id, client, stopping.clone()).boxed()),
             maintenance: spawn(maintenance::run(core.clone()).boxed()),
             disk: spawn(disk::run(proposer, options.data, options.limits, disk_full, stopping).boxed()),
-            probe: spawn(keeping_up::probe_disk(core.clone()).boxed()),
+            probe: spawn(disk_probe::run(core.clone()).boxed()),
             pacemaker: spawn(pacemaker.boxed()),
             readiness: spawn(readiness::run(core.clone(), readiness.clone()).boxed()),
             reconciler: spawn(reconciler::run(core.clone()).boxed()),

@@ -22,12 +22,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A checkpoint takes about ten syncs, and commits wait for some of them. So a slow disk gets the time of this many
 /// syncs between two checkpoints.
 const CHECKPOINT_SYNCS: u32 = 300;
+/// An idle cluster applies only ticks. A checkpoint writes many times as much as a tick, and the log has the ticks
+/// already. So they wait until there are this many, which is an hour.
+const CHECKPOINT_TICKS: u64 = 60;
 /// Packs are checked after this many entries, and after each checkpoint.
 const CONSOLIDATE_ENTRIES: u64 = 16;
 /// While a history is indexed (after a start, and after large pushes), other work waits for so long at most.
 const INDEX_TIME: Duration = Duration::from_secs(2);
 /// The leader writes the cluster clock to the log at least this often; a restart loses no more of it.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the pages of packs that a clone or a scrub has read stay mapped.
+const UNMAP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The readiness after a failed write: the disk filled up between two checks of the free space.
 pub(super) fn disk_full(message: String) -> Readiness {
@@ -43,6 +48,7 @@ pub(super) async fn run(core: Core) {
     let limits = &core.inner.options.limits;
     let mut dirty_since: Option<Instant> = None;
     let mut ticked = Instant::now();
+    let mut unmapped = Instant::now();
     let mut lost = LostContents::default();
     let mut snapshot_index = 0;
     let mut consolidated = 0;
@@ -53,17 +59,19 @@ pub(super) async fn run(core: Core) {
             () = core.inner.stopping.cancelled() => break,
         }
         let (durable, entries) = proposer.state.durable();
-        if entries == 0 {
-            dirty_since = None;
-        } else {
+        let is_due = if proposer.state.has_changes() {
             let since = *dirty_since.get_or_insert_with(Instant::now);
             let interval = limits.checkpoint_interval.max(CHECKPOINT_SYNCS * core.timing().syncs().expected());
-            if entries >= limits.checkpoint_entries || since.elapsed() >= interval {
-                dirty_since = None;
-                core.checkpoint_or_stop().await;
-                // It has written what was in memory as new packs.
-                let _ = consolidate.try_send(());
-            }
+            entries >= limits.checkpoint_entries || since.elapsed() >= interval
+        } else {
+            dirty_since = None;
+            entries >= CHECKPOINT_TICKS.min(limits.checkpoint_entries)
+        };
+        if is_due {
+            dirty_since = None;
+            core.checkpoint_or_stop().await;
+            // It has written what was in memory as new packs.
+            let _ = consolidate.try_send(());
         }
         let applied = proposer.state.view().applied_index();
         if applied >= consolidated + CONSOLIDATE_ENTRIES {
@@ -96,6 +104,11 @@ pub(super) async fn run(core: Core) {
             }
             core.remove_lost_contents(&mut lost).await;
         }
+        if unmapped.elapsed() >= UNMAP_INTERVAL {
+            unmapped = Instant::now();
+            let state = proposer.state.clone();
+            let _ = blocking(move || unmap_packs(&state)).await;
+        }
     }
     drop(consolidate);
     let _ = consolidator.await;
@@ -115,6 +128,14 @@ impl Core {
                 }
             }
             Err(error) => tracing::error!("a checkpoint panicked: {error}"),
+        }
+    }
+}
+
+fn unmap_packs(state: &State) {
+    for (name, repo) in state.view().repos.iter() {
+        if let Err(error) = repo.store.unmap_packs() {
+            tracing::debug!(repo = %name, "the packs stay mapped: {}", Chain(&error));
         }
     }
 }

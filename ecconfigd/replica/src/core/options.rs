@@ -67,7 +67,7 @@ pub struct CoreLimits {
     pub segment_bytes: u64,
     /// A checkpoint is due after this many entries …
     pub checkpoint_entries: u64,
-    /// … or this long after the first entry since the last one.
+    /// … or this long after the first change since the last one.
     pub checkpoint_interval: Duration,
     /// The log is compacted when the checkpoint is this many entries ahead of the last snapshot.
     pub compact_entries: u64,

@@ -63,7 +63,7 @@ impl State {
 
     /// Records that all entries up to this one are durable. The caller holds the apply lock.
     pub(super) fn set_durable(&self, upto: Option<LogId>) {
-        *locked(&self.progress) = Progress { durable: upto, entries: 0 };
+        *locked(&self.progress) = Progress { durable: upto, ..Progress::default() };
     }
 
     fn take_work(&self) -> Pending {

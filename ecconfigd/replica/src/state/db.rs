@@ -130,6 +130,19 @@ pub(super) struct Pending {
     pub(super) poisoned: Option<String>,
 }
 
+impl Pending {
+    /// Whether the next checkpoint has to sync or remove a file beside the database.
+    fn has_files(&self) -> bool {
+        let is_empty = self.packs.is_empty()
+            && self.refs.is_empty()
+            && self.uploads.is_empty()
+            && self.finished_uploads.is_empty()
+            && self.audit_parts.is_empty()
+            && self.deleted_repos.is_empty();
+        !is_empty
+    }
+}
+
 /// How much of the state is durable.
 #[derive(Default, Clone, Copy)]
 pub(super) struct Progress {
@@ -137,6 +150,8 @@ pub(super) struct Progress {
     pub(super) durable: Option<LogId>,
     /// The number of entries after it.
     pub(super) entries: u64,
+    /// See [`State::has_changes`].
+    pub(super) has_changes: bool,
 }
 
 impl Drop for State {
@@ -200,7 +215,7 @@ impl State {
         let view = load_view(&db, data, &environment)?;
         let hub = Hub::new(max_watchers);
         hub.restore(&view);
-        let progress = Progress { durable: view.applied, entries: 0 };
+        let progress = Progress { durable: view.applied, ..Progress::default() };
         let hashes = Hashes::default();
         hashes.restart(view.applied.map(|id| (id.index, view.hash)));
         let state = State {
@@ -255,6 +270,11 @@ impl State {
     pub fn durable(&self) -> (Option<LogId>, u64) {
         let progress = *locked(&self.progress);
         (progress.durable, progress.entries)
+    }
+
+    /// Whether the entries after the last checkpoint are more than ticks of the cluster clock. Never blocks.
+    pub(crate) fn has_changes(&self) -> bool {
+        locked(&self.progress).has_changes
     }
 
     /// Opens the object store of a repository, or creates it. The repository need not exist in the state yet.
@@ -344,7 +364,12 @@ impl State {
         assert!(!answered.is_empty(), "each transaction applies at least one entry, or this would never end");
         write.commit()?;
         self.add_work(pending, work);
-        locked(&self.progress).entries += answered.len() as u64;
+        // Only a tick requests a digest, and each operation has one outcome.
+        let is_only_tick = effects.digest && matches!(answered.as_slice(), [Applied(outcomes)] if outcomes.len() == 1);
+        let mut progress = locked(&self.progress);
+        progress.entries += answered.len() as u64;
+        progress.has_changes |= !is_only_tick || pending.has_files();
+        drop(progress);
         let index = view.applied_index();
         self.view.store(Arc::new(view));
         self.hashes.add(effects.hashes.iter().copied());

@@ -833,3 +833,23 @@ fn opening_waits_for_the_previous_holder() {
     drop(previous);
     assert!(opened.recv().unwrap());
 }
+
+#[test]
+fn ticks_alone_are_no_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = open(dir.path());
+    let chunk = Op::UploadChunk { upload: UploadId([1; 16]), offset: 0, attachment: 0 };
+    apply(&state, entry(1, vec![chunk], vec![Bytes::from_static(b"x")]));
+    assert!(state.has_changes());
+    state.checkpoint().unwrap();
+    apply(&state, entry(2, vec![Op::Tick], vec![]));
+    assert!(!state.has_changes());
+    assert_eq!(state.durable().1, 1);
+
+    let name = Op::InitCluster { cluster: "named".into() };
+    state.apply(&[entry(3, vec![name], vec![]), entry(4, vec![Op::Tick], vec![])]).unwrap();
+    assert!(state.has_changes(), "a change in the same batch");
+    state.checkpoint().unwrap();
+    apply(&state, entry(700, vec![Op::Tick], vec![]));
+    assert!(state.has_changes(), "the file of the expired upload waits for a checkpoint");
+}

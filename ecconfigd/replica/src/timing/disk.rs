@@ -22,12 +22,16 @@ impl SyncTimes {
     }
 
     pub(super) fn end(&mut self, begun: Duration, now: Duration) {
+        self.end_unmeasured(begun, now);
+        self.newest.push_front(now.saturating_sub(begun));
+        self.newest.truncate(KEPT);
+    }
+
+    pub(super) fn end_unmeasured(&mut self, begun: Duration, now: Duration) {
         if let Some(at) = self.running.iter().position(|running| *running == begun) {
             self.running.remove(at);
         }
         self.last_end = now;
-        self.newest.push_front(now.saturating_sub(begun));
-        self.newest.truncate(KEPT);
     }
 
     /// The median.
@@ -74,5 +78,18 @@ mod tests {
         assert_eq!(hangs_after([0, 0, 0]), Some(4));
         assert_eq!(hangs_after([0, 0, 60]), Some(4), "one hang does not hide the next");
         assert_eq!(hangs_after([1, 1, 1]), Some(8));
+    }
+
+    #[test]
+    fn unmeasured_sync_keeps_the_typical_time() {
+        let ms = Duration::from_millis;
+        let mut times = SyncTimes::default();
+        times.end(ms(0), ms(20));
+        for begun in [1000, 2000, 3000] {
+            times.begin(ms(begun));
+            times.end_unmeasured(ms(begun), ms(begun + 1));
+        }
+        assert_eq!(times.typical(), Some(ms(20)));
+        assert_eq!(times.idle_since(), Some(ms(3001)));
     }
 }

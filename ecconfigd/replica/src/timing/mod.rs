@@ -195,6 +195,11 @@ impl Timing {
         locked(&self.syncs).end(begun, self.now());
     }
 
+    /// Ends a sync that had nothing to write, and whose duration therefore says nothing about the next one.
+    pub(crate) fn end_unmeasured(&self, begun: Duration) {
+        locked(&self.syncs).end_unmeasured(begun, self.now());
+    }
+
     pub(crate) fn syncs(&self) -> SyncTimes {
         locked(&self.syncs).clone()
     }
