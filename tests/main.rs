@@ -2,6 +2,7 @@
 //! `docs/internals/testing.md` has the tiers.
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
+mod ageing;
 mod agent;
 mod alerts;
 mod ansible_import;

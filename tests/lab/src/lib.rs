@@ -46,7 +46,8 @@ pub use agent::Agent;
 pub use dirs::{kept_dir, memory_dir};
 pub use port::reserve_port;
 pub use process::{
-    Program, assert_success, binary, children_of, clean, eccluster, fails, git, ok, signal, systemd_below,
+    Program, assert_success, binary, children_of, clean, eccluster, fails, git, ok, process_figure, signal,
+    systemd_below,
 };
 pub use promtool::check_metrics;
 pub use random::Random;

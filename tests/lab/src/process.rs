@@ -116,6 +116,13 @@ pub fn children_of(pid: u32) -> Vec<u32> {
     children.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
+/// A number in a file of `/proc/PID`, such as `VmRSS` in `status`, which is in KiB, or `write_bytes` in `io`.
+pub fn process_figure(pid: u32, file: &str, key: &str) -> u64 {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
+    let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':')).unwrap();
+    value.trim_end_matches("kB").trim().parse().unwrap()
+}
+
 /// The nearest descendant of a process that is a systemd: the first process of a container.
 pub fn systemd_below(pid: u32) -> Option<u32> {
     let is_systemd =

@@ -26,7 +26,11 @@ pub struct Server {
 impl Server {
     /// Initialises a new cluster and starts its server.
     pub fn start() -> Server {
-        let dir = memory_dir();
+        Server::start_in(memory_dir())
+    }
+
+    /// The same in a given directory, such as one on a disk.
+    pub fn start_in(dir: TempDir) -> Server {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut server = Server { dir, runtime, socket, child: None };
