@@ -66,17 +66,22 @@ impl<'a> Context<'a> {
         Ok(wc)
     }
 
-    /// Warns a caller whose current directory is in a displaced tree: files edited there are no longer in the
-    /// working copy. Such edits are carried over first, as the next update would do, so that the command sees
+    /// Warns a caller whose current directory is in the spare tree, as after entering the working copy during an
+    /// update. Files edited there are carried over first, as the next update would do, so that the command sees
     /// them.
     fn carry_over_displaced_edits(&mut self, wc: &WorkingCopy) {
         if !working_copy::is_displaced(wc, &self.environment) {
             return;
         }
-        self.ui.warning(
-            "an update replaced the current directory, which is no longer in the working copy; `cd \"$PWD\"` enters the new one",
-        );
-        match wc.carry_late_edits() {
+        // This waits for a running update, which may have displaced the directory only for a moment.
+        let carried = wc.carry_late_edits();
+        match std::env::current_dir() {
+            Ok(path) if path.starts_with(wc.root()) => self.environment.set_current_dir(path),
+            _ => self.ui.warning(
+                "an update replaced the current directory, which is no longer in the working copy; `cd \"$PWD\"` enters the new one",
+            ),
+        }
+        match carried {
             Ok(settled) => {
                 for path in &settled.carried {
                     self.ui.note(format!("{path} was edited in the old directory; the edit was carried over"));

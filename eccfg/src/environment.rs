@@ -65,6 +65,11 @@ impl Environment {
         &self.current_dir
     }
 
+    /// Records that the current directory has another path now.
+    pub(crate) fn set_current_dir(&mut self, path: PathBuf) {
+        self.current_dir = path;
+    }
+
     /// Makes `path` absolute against the current directory, and removes `.` and `..` lexically. Symbolic
     /// links are not followed: a path names an entry of the working copy, not the target of a link there.
     pub fn absolute(&self, path: &Path) -> PathBuf {

@@ -230,7 +230,7 @@ pub async fn exchange(staged: Staged) -> Result<Exchanged, UpdateError> {
     start(move || staged.exchange()).await
 }
 
-/// Carries edits over that reached the old tree after it was staged, and makes that tree the next spare. The
+/// Carries edits over that reached the old tree after it was staged, and reinstates its directories. The
 /// work begins at once and runs concurrently with the caller, who awaits the result when it is needed.
 pub fn settle(exchanged: Exchanged) -> impl Future<Output = Result<Settled, UpdateError>> + Send {
     start(move || exchanged.settle())
@@ -292,7 +292,7 @@ pub struct UpdateSummary {
     pub saved: Vec<SavedEdit>,
     /// Edits made during the update that were carried over.
     pub carried: Vec<RepoPath>,
-    /// True when the directory was exchanged: shells inside it are in the old one.
+    /// True when the former directories could not be kept: shells inside are no longer in the working copy.
     pub directory_replaced: bool,
     /// Frozen repositories that have newer revisions and were not moved.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -405,13 +405,14 @@ async fn finish(
         conflicts: exchanged.conflicts().to_vec(),
         saved: exchanged.saved().to_vec(),
         carried: Vec::new(),
-        directory_replaced: exchanged.directory_replaced(),
+        directory_replaced: false,
         held: Vec::new(),
         ahead: BTreeMap::new(),
     };
     let settled = settle(exchanged).await?;
     summary.saved.extend(settled.saved);
     summary.carried = settled.carried;
+    summary.directory_replaced = settled.directory_replaced;
     Ok(summary)
 }
 

@@ -154,13 +154,12 @@ pub fn shown_path(wc: Option<&WorkingCopy>, repo: &str, path: &str) -> String {
     wc.map_or_else(|| format!("{repo}:{path}"), |wc| display_path(wc, repo, path))
 }
 
-/// True if the current directory is in a tree of `wc` that an earlier update has displaced.
+/// True if the current directory is in the spare tree of `wc`.
 pub fn is_displaced(wc: &WorkingCopy, environment: &Environment) -> bool {
     is_inside(environment.current_dir(), &wc.state_dir().join(SPARE_TREE))
 }
 
-/// True if the current directory is in `wc`. After an exchange it is in the displaced tree, and the user's
-/// shell has to enter the new one.
+/// True if the current directory is in one of the two trees of `wc`.
 pub fn contains_current_dir(wc: &WorkingCopy, environment: &Environment) -> bool {
     is_inside(environment.current_dir(), wc.root()) || is_inside(environment.current_dir(), wc.state_dir())
 }

@@ -29,7 +29,6 @@ fn main() {
     stage(&wc, tip, Scan::Full, Durability::BeforeExchange).exchange().unwrap().settle().unwrap();
     println!("first checkout of {files} files: {:?}", start.elapsed());
     let start = Instant::now();
-    wc.prepare().unwrap();
     println!("preparing the second tree: {:?}", start.elapsed());
     wc.watch().unwrap();
     wc.maintain(Scan::Watched).unwrap();
@@ -59,9 +58,7 @@ fn main() {
         }
         let [stage, exchange, settle] = times.map(quantiles);
         let [on, off] = cpu.map(|t| t.as_secs_f64() * 1e3 / rounds as f64);
-        println!(
-            "{name}: stage {stage}, exchange {exchange} (CPU {on:.2} ms); settle, off the path, {settle} (CPU {off:.2} ms)"
-        );
+        println!("{name}: stage {stage}, exchange {exchange} (CPU {on:.2} ms); settle {settle} (CPU {off:.2} ms)");
     }
     let start = Instant::now();
     wc.status().unwrap();

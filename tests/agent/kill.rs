@@ -123,12 +123,16 @@ fn agent_killed_during_rollback_completes_it() {
     let mut node = node_with_local_edits();
     let mut applied = node.server.head("default").revision;
     let mut content = "0".to_owned();
-    // The second pass of an exchange's points is the rollback, or the third where both repositories pass them in
-    // turn. A third of the points suffices: the working copy recovers as in the test above, and has tests of its
-    // own.
+    // The rollback passes a point after the update has passed it for the last time. A third of the points
+    // suffices: the working copy recovers as in the test above, and has tests of its own.
     let rollback = exchange_points().step_by(3).map(|point| {
-        let pass = if ["settle.scanned", "settle.carried", "settle.git-carried"].contains(&point) { 3 } else { 2 };
-        format!("{point}#{pass}")
+        let passes_of_update = match point {
+            "stage.locked" | "stage.planned" => 1,
+            // Each of the two exchanges passes these for both repositories.
+            "stage.patched" | "stage.refs-written" | "settle.git-carried" => 4,
+            _ => 2,
+        };
+        format!("{point}#{}", passes_of_update + 1)
     });
     for (number, point) in rollback.chain(agent::ROLLBACK_POINTS.iter().map(|point| (*point).to_owned())).enumerate() {
         let bad = format!("{number} bad-verify");

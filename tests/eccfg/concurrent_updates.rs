@@ -7,8 +7,8 @@ use repos::worktree::{StageOptions, Target, Targets, WorkingCopy};
 
 use crate::eccfg::session::{Server, Session};
 
-/// An update exchanges the whole tree. A shell that was in the old one stays there, and so do the files that
-/// it writes.
+/// A shell that enters the working copy in the middle of an update ends up in the spare tree, and so do the files
+/// that it writes.
 #[test]
 fn edits_in_a_replaced_tree_are_carried_over() {
     let server = Server::start();
@@ -18,7 +18,7 @@ fn edits_in_a_replaced_tree_are_carried_over() {
     session.edit("a/default/x", "1\n");
     session.run("a", &["commit", "--add-all", "-m", "x"]);
     session.run("b/default", &["pull"]);
-    session.comment("the shell that ran the last command is in this directory now");
+    session.comment("a shell that entered during the last command is in this directory now");
     session.run(".b.eccfg/spare/default", &["status"]);
     session.run(".b.eccfg/spare/default", &["commit", "-q", "-m", "nothing"]);
     session.run("b/default", &["commit", "-m", "nothing"]);

@@ -9,7 +9,6 @@ use super::fs_at;
 use super::gitdir;
 use super::gitlock::GitLocks;
 use super::inner::Inner;
-use super::settle::Displaced;
 use super::stage::{Prepared, UpdateKind};
 use super::survey::ScanMode;
 use super::types::{
@@ -139,12 +138,12 @@ impl WorkingCopy {
     /// The upstream base of a mount; `None` before the first update.
     pub fn base(&self, mount: &str) -> Result<Option<Base>> {
         let i = self.inner.mount_index(mount)?;
-        Ok(self.inner.live()?.mounts[i].state()?.base)
+        self.inner.read_unlocked(|| Ok(self.inner.live()?.mounts[i].state()?.base))
     }
 
     /// Lists everything local. Checks every file.
     pub fn status(&self) -> Result<Status> {
-        self.inner.status(ScanMode::ReadOnly)
+        self.inner.read_unlocked(|| self.inner.status(ScanMode::ReadOnly))
     }
 
     /// [`status`](Self::status) for a resident program that [watches](Self::watch) the working copy. With
@@ -169,7 +168,7 @@ impl WorkingCopy {
         mount: &str,
         wanted: &mut dyn FnMut(&LocalChange) -> bool,
     ) -> Result<(Base, Vec<TreeChange>)> {
-        self.inner.local_changes(mount, wanted)
+        self.inner.read_unlocked(|| self.inner.local_changes(mount, &mut *wanted))
     }
 
     /// Prepares the tree with the mounts at `targets`, which may be older commits than the present ones. Does
@@ -216,15 +215,17 @@ impl WorkingCopy {
     /// The local changes at or below `paths` (all if there are none) as a patch against the base, with paths
     /// relative to the root of the working copy.
     pub fn diff(&self, paths: &[RepoPath], options: &PatchOptions) -> Result<Patch> {
-        self.inner.diff(paths, options)
+        self.inner.read_unlocked(|| self.inner.diff(paths, options))
     }
 
-    /// Finds writes that reached the displaced tree after it was settled, and carries them over. Meant for
-    /// idle times.
+    /// Finds writes that reached the spare tree or a replaced file after an update, and carries them over.
+    /// Meant for idle times.
     pub fn carry_late_edits(&self) -> Result<Settled> {
         let _lock = self.inner.lock(StageOptions::default().lock_wait)?;
         self.inner.recover()?;
-        self.inner.sweep_spare(ScanMode::Full)
+        let mut settled = self.inner.sweep_replaced()?;
+        settled.append(self.inner.sweep_spare(ScanMode::Full)?);
+        Ok(settled)
     }
 
     /// Starts watching the trees with inotify, so that [`Scan::Watched`](super::Scan::Watched) and
@@ -259,7 +260,7 @@ impl WorkingCopy {
     }
 
     /// Updates the spare tree to the state of the live tree, so that the next update has only its own changes
-    /// to write. Meant for idle times; after the first checkout `settle` does it.
+    /// to write. Meant for idle times; after an exchange, `settle` leaves the trees equal anyway.
     pub fn prepare(&self) -> Result<()> {
         let lock = self.inner.lock(StageOptions::default().lock_wait)?;
         self.inner.prepare(lock, Durability::BeforeExchange)
@@ -301,7 +302,7 @@ impl Staged {
     /// works only there, because the tree refers to its objects by a relative path.
     pub fn path(&self) -> &Path {
         match &self.get().kind {
-            UpdateKind::Exchange(staged_tree) => &staged_tree.path,
+            UpdateKind::Exchange(staged_tree) => &staged_tree.tree.path,
             UpdateKind::Noop | UpdateKind::MetadataOnly => &self.get().inner.root,
         }
     }
@@ -370,7 +371,7 @@ impl Drop for Staged {
 /// before, the next `open` does it.
 pub struct Exchanged {
     prepared: Prepared,
-    /// Keeps plain git out of the displaced tree until that is settled.
+    /// Keeps plain git out of both trees until the displaced one is reinstated.
     locks: Option<GitLocks>,
     saved: Vec<SavedEdit>,
 }
@@ -395,40 +396,29 @@ impl Exchanged {
         &self.saved
     }
 
-    /// False if all files were equal, so that the directory was not exchanged.
-    pub fn directory_replaced(&self) -> bool {
-        matches!(self.prepared.kind, UpdateKind::Exchange(_))
-    }
-
-    /// Scans the displaced tree for late edits, carries them over, and makes the displaced tree the next
-    /// spare tree.
+    /// Carries late edits over, brings the displaced tree up to date, and makes it the live tree again. Until
+    /// this returns, a process that enters the working copy may end up in the spare tree.
     pub fn settle(self) -> Result<Settled> {
         let Exchanged { prepared, locks, .. } = self;
-        let Prepared { inner, lock, options, survey, plans, kind, .. } = prepared;
+        let Prepared { inner, lock: _lock, options, survey, plans, kind, .. } = prepared;
         let UpdateKind::Exchange(staged_tree) = kind else { return Ok(Settled::default()) };
-        let displaced = Displaced {
-            tree: survey.tree,
-            id: survey.id,
-            seen: survey.manifests,
-            git_seen: staged_tree.git_seen,
-            git_staged: staged_tree.git_staged,
-            mains: plans.iter().map(|p| p.old_main).collect(),
-            discarded: plans.into_iter().map(|p| p.discarded).collect(),
-            discarded_is_saved: true,
-            sync: options.durability != Durability::Never,
-        };
-        let settled = inner.settle(displaced, staged_tree.id, staged_tree.manifests)?;
+        let original = survey.tree.clone();
+        let mut settled = inner.settle_exchange(survey, plans, *staged_tree, options.durability)?;
+        let reinstated = inner.reinstate(&options);
         drop(locks);
+        match reinstated {
+            Ok(later) => settled.append(later),
+            Err(err) => {
+                tracing::info!(%err, "cannot reinstate the displaced tree; trying once more");
+                inner.recover()?;
+                settled.directory_replaced = !original.is_same(&inner.live()?)?;
+            }
+        }
         for store in &inner.stores {
             // The update is complete without it.
             if let Err(err) = store.repack(&Default::default(), &[]) {
                 tracing::warn!(%err, "cannot merge packs now; the next update tries again");
             }
-        }
-        if inner.spare_is_far_behind()
-            && let Err(err) = inner.prepare(lock, options.durability)
-        {
-            tracing::warn!(%err, "cannot prepare the spare tree now; the next update does");
         }
         Ok(settled)
     }

@@ -9,6 +9,7 @@ use super::fs_at;
 use super::gitdir;
 use super::inner::{self, Inner, SAVED, Settings, VERSION, locate, path_of, state_name, store_path};
 use super::stage::exchange_error;
+use super::tree::Tree;
 use super::types::{CreateOptions, Mount};
 use crate::Store;
 
@@ -182,8 +183,9 @@ fn build(
     // The tree is built beside the root and renamed once it is complete, so that a crash leaves no partial
     // one.
     made.lay_out(&made.state_fd, inner::SPARE.as_bytes(), &made.spare_path())?;
-    let tree_id = made.spare_path().join(".git/eccfg/tree");
-    std::fs::write(&tree_id, fs_at::unique_id()).at("write", &tree_id)?;
+    let tree = Tree::open(&made.spare_path(), made.mounts())?;
+    gitdir::write_file(&tree.mounts[0].git, b"eccfg/tree", fs_at::unique_id().as_bytes(), &made.settings.ownership)
+        .at("write", &tree.path.join(".git/eccfg/tree"))?;
     fault::point("create.laid-out");
     let bytes = serde_json::to_vec_pretty(&made.settings).map_err(std::io::Error::other).at("encode", state_dir)?;
     let file = state_dir.join("copy.json");

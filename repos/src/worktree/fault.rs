@@ -5,7 +5,8 @@
 //! names, so that a test can prove that recovery finds the old or the new tree and completes the rest. This
 //! is no cargo feature, because a test that must be enabled is not run.
 
-/// All fault points, in the order in which an update passes them.
+/// All fault points, in the order in which an update first passes them. It passes most of them again when it
+/// reinstates the displaced tree.
 pub const POINTS: &[&str] = &[
     "stage.locked",
     "stage.harvested",

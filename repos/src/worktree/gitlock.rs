@@ -46,6 +46,15 @@ impl GitLocks {
         Ok(locks)
     }
 
+    /// Locks both trees of an update, which are live in turn.
+    pub(crate) fn take_both(live: &Tree, spare: &Tree, wait: Duration) -> Result<GitLocks> {
+        // A process that died at the very end of an update has left its locks in the spare tree.
+        GitLocks::clear_stale(spare)?;
+        let mut locks = GitLocks::take(live, wait)?;
+        locks.dirs.append(&mut GitLocks::take(spare, wait)?.dirs);
+        Ok(locks)
+    }
+
     /// Waits until no git process holds a lock. Called before the work of an update begins, which would be in
     /// vain otherwise.
     pub(crate) fn require_free(tree: &Tree, wait: Duration) -> Result<()> {

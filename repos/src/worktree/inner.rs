@@ -78,6 +78,10 @@ pub(crate) struct CachedTree {
 }
 
 pub(crate) const SPARE: &str = "spare";
+/// The directory of the files that the last update has replaced, and the id of their manifests.
+pub(crate) const REPLACED: &str = "replaced";
+/// How often a reader without the lock begins anew. An update interrupts it at most twice.
+const READ_ATTEMPTS: usize = 10;
 /// Survives the removal of the tree: a new working copy at the same path takes it over.
 pub(crate) const SAVED: &str = "saved";
 
@@ -178,6 +182,19 @@ impl Inner {
         Tree::open(&self.root, self.mounts())
     }
 
+    /// Runs a reader that holds no lock. It is repeated if an update came in between, because that changes the
+    /// tree which the reader has opened.
+    pub(crate) fn read_unlocked<T>(&self, mut read: impl FnMut() -> Result<T>) -> Result<T> {
+        for _ in 1..READ_ATTEMPTS {
+            let id = self.live()?.id()?;
+            let result = read();
+            if self.live()?.id()? == id {
+                return result;
+            }
+        }
+        read()
+    }
+
     pub(crate) fn spare_path(&self) -> PathBuf {
         self.state_dir.join(SPARE)
     }
@@ -227,6 +244,11 @@ impl Inner {
 
     pub(crate) fn load_manifest(&self, id: &str, mount: usize) -> Result<Option<Manifest>> {
         Ok(self.manifest_bytes(id, mount)?.and_then(|bytes| Manifest::from_bytes(&bytes)))
+    }
+
+    /// The cache files of a tree; `None` unless all are valid.
+    pub(crate) fn load_manifests(&self, id: &str) -> Result<Option<Vec<Manifest>>> {
+        (0..self.mounts().len()).map(|mount| self.load_manifest(id, mount)).collect()
     }
 
     /// The cache files of a tree, even from before the last restart of the machine; `None` unless all are
@@ -281,7 +303,7 @@ impl Inner {
     pub(crate) fn prune_manifests(&self, keep: &[&str]) -> Result<()> {
         for (name, _) in fs_at::list(&self.state_fd).at("list", &self.state_dir)? {
             let stale = name.starts_with(b"manifest-")
-                && !keep.iter().any(|id| name.starts_with(format!("manifest-{id}-").as_bytes()));
+                && !keep.iter().chain([&REPLACED]).any(|id| name.starts_with(format!("manifest-{id}-").as_bytes()));
             if stale || name.starts_with(b".eccfg-tmp-") {
                 fs_at::remove_all_at(&self.state_fd, &name).at("remove", &self.state_dir)?;
             }

@@ -29,7 +29,8 @@ const BLOCK: usize = 4096;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase", rename_all = "kebab-case")]
 pub(crate) enum Journal {
-    /// The spare tree is being patched and matches neither its manifest nor the plan.
+    /// The spare tree is being patched and matches neither its manifest nor the plan. If it is the displaced
+    /// tree, the update itself is complete.
     Staging(Spare),
     /// The spare tree is complete. If the live tree has the id `staged`, the exchange happened and must be
     /// settled.
@@ -61,6 +62,9 @@ pub(crate) struct Spare {
     /// Per mount, the paths (hexadecimal) that the patch writes: differences there are no late edits.
     #[serde(default)]
     pub touched: Vec<Vec<String>>,
+    /// It is the tree that this update has displaced, and must be reinstated.
+    #[serde(default, rename = "displaced")]
+    pub is_displaced: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +95,14 @@ impl Inner {
         let file = std::fs::File::from(fd);
         file.write_all_at(&bytes, 0).at("write", &path)?;
         Ok(file.into())
+    }
+
+    /// Records that the displaced tree is settled, and is reinstated next. `sync` is as for
+    /// [`clear_journal`](Self::clear_journal).
+    pub(crate) fn journal_displaced(&self, id: &str, sync: bool) -> Result<()> {
+        let spare = Spare { id: Some(id.into()), touched: Vec::new(), is_displaced: true };
+        let journal = self.write_journal(&Journal::Staging(spare))?;
+        if sync { rustix::fs::fdatasync(journal).at("sync", &self.state_dir.join("journal")) } else { Ok(()) }
     }
 
     /// `None` if no update is in progress. A malformed journal counts as an interrupted patch, which is the

@@ -3,7 +3,8 @@
 //! A working copy is an ordinary git working tree, so that plain `git` works in it, with one addition: an
 //! update prepares a second tree beside it and swaps the two directories with a single
 //! `renameat2(RENAME_EXCHANGE)`. A program that opens a file by its path sees the old configuration or the
-//! new one, never a mixture, and a `kill -9` at any point leaves one of the two.
+//! new one, never a mixture, and a `kill -9` at any point leaves one of the two. Then the displaced tree is
+//! brought up to date and swapped back (see `reinstate`), so that a shell stays in the working copy.
 //!
 //! # Layout
 //! ```text
@@ -16,13 +17,15 @@
 //!   spare/                  the spare tree, which the next update patches and swaps in
 //!   manifest-<tree>         the files of each tree at its last scan: a cache until the machine restarts
 //!   journal                 the update in progress, for recovery after a crash
-//!   trash/                  files that the update in progress has replaced
+//!   trash/                  files of the spare tree that the update in progress has replaced
+//!   replaced/<repo>/        files of the live tree that the last update has replaced, for writers that have them open
 //!   saved/<n>/              local edits that could not be carried into the live tree
 //! ```
 //!
 //! # Invariants
 //! * The upstream base of every repository (repository, revision, commit, server) is in `.git/eccfg/`, so it
 //!   changes atomically with the files, HEAD, index and references.
+//! * A directory that an update does not remove keeps its inode, and so does a file that it does not change.
 //! * The two trees share no inode of a tracked file: patching the spare never writes into the live tree.
 //!   Untracked files (logs, sockets, fifos, editors' temporary files) are hard-linked into both trees, so
 //!   that a process that has one open goes on writing to the file in the live tree.
@@ -42,16 +45,15 @@
 //! dirty already: the kernel does not update the file's time for it, so it is found when the mapping is
 //! closed, which inotify does report.
 //!
-//! A process that opened a *tracked* file for writing before the exchange, or whose current directory is in
-//! the tree, keeps a handle into the displaced tree. What it writes before [`Exchanged::settle`] scans is
-//! carried over or saved. What it writes later is found by [`WorkingCopy::maintain`], which a resident agent
-//! calls when idle, or by the next [`WorkingCopy::stage`] of a watched working copy. Without a watch it is
-//! found by [`WorkingCopy::carry_late_edits`], and by `stage` if the directory times of the spare tree have
-//! changed. Until then the write is in the spare tree, not in the live one. A write in place is found at the
-//! latest when that file is patched (then it is saved) or becomes a local edit with the next exchange. No
-//! file of the spare tree is overwritten or removed without comparing it with the last scan. What remains is
-//! a race of microseconds: a write through an old handle between that comparison and the replacement of the
-//! same file.
+//! A handle can outlast an update in two ways. A process may have opened a tracked file that the update has
+//! replaced, which is in `replaced/` then. Or it may have opened a tracked file, or entered a directory, during
+//! the moment in which the staged tree was live, which is the spare tree then. What it writes there is found by
+//! [`WorkingCopy::maintain`], which a resident agent calls when idle, by [`WorkingCopy::carry_late_edits`], and
+//! by the next [`WorkingCopy::stage`]. Until then the write is not in the live tree. Without a watch, `stage`
+//! scans the spare tree only if its directory times have changed. A write in place is then found when that file
+//! is patched (then it is saved), or becomes a local edit with the next exchange. No file of the spare tree is
+//! overwritten or removed without comparing it with the last scan. What remains is a race of microseconds: a
+//! write through an old handle between that comparison and the replacement of the same file.
 //!
 //! `sync` documents the guarantees after power loss, `docs/internals/decisions/nodes.md` the reasons for all of this.
 //!
@@ -81,7 +83,9 @@ mod objects;
 mod patch;
 mod plan;
 mod recover;
+mod reinstate;
 mod remount;
+mod replaced;
 mod saved;
 mod scan;
 mod settle;

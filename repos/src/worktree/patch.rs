@@ -5,6 +5,9 @@
 //!   be modified.
 //! * Nothing is replaced without comparing it with the manifest: a process with an old handle may have
 //!   written to it.
+//!
+//! The displaced tree is patched by the same steps, but shells and daemons still work in it. There a file is
+//! replaced atomically, and the former one is kept and compared later (see `replaced`).
 
 use std::io;
 use std::sync::Arc;
@@ -18,6 +21,7 @@ use super::fs_at::{self, DirCursor, FileKind, StatData};
 use super::gitdir::chown;
 use super::manifest::{DirMeta, DiskFile, Entry, Manifest, PathKey};
 use super::plan::{MAX_FILE_BYTES, MountPlan, PlannedFile, Source, WantedFile, untouched};
+use super::replaced::{self, Location};
 use super::sync::PendingSync;
 use super::trash::Trash;
 use super::tree::TreeMount;
@@ -130,6 +134,12 @@ impl Steps {
 }
 
 impl Steps {
+    /// True if a file stays whose stat data does not prove that it is unchanged.
+    fn keeps_racy_file(&self, spare: &Manifest) -> bool {
+        let kept = self.actions.iter().filter(|(action, _)| *action == Action::Keep);
+        kept.filter_map(|(_, at)| spare.entries[(*at)?].on_disk).any(|file| spare.is_racy(&file.stat))
+    }
+
     /// The directories in which names are added or removed.
     fn touched_dirs<'a>(&'a self, plan: &'a MountPlan, spare: &'a Manifest) -> std::collections::HashSet<&'a [u8]> {
         let mut dirs: std::collections::HashSet<&[u8]> =
@@ -151,6 +161,8 @@ pub(crate) struct Patcher<'a> {
     pub late: &'a mut Late<'a>,
     /// Receives the replaced files.
     pub trash: &'a Trash,
+    /// Receives them instead, if the tree is the displaced one.
+    pub replaced: Option<&'a TreeMount>,
     /// Receives the created files.
     pub to_sync: &'a mut PendingSync,
 }
@@ -175,7 +187,7 @@ impl Patcher<'_> {
         }
         let on_disk_at = |at: &Option<usize>| at.and_then(|at| old.entries[at].on_disk);
         for ((action, at), file) in steps.actions.iter().zip(&plan.files) {
-            if *action == Action::Put && at.is_some() {
+            if *action == Action::Put && at.is_some() && self.replaced.is_none() {
                 self.remove(&mut cursor, &file.path, on_disk_at(at).as_ref())?;
             }
         }
@@ -189,16 +201,32 @@ impl Patcher<'_> {
             let on_disk = match (&file.want, action) {
                 (None, _) => None,
                 (Some(_), Action::Keep | Action::Remove(_)) => on_disk_at(at),
-                (Some(want), Action::Meta) => {
+                (Some(want), Action::Meta) if self.replaced.is_none() => {
                     Some(self.meta(&mut cursor, &file.path, want, on_disk_at(at).as_ref())?)
                 }
-                (Some(want), Action::Put) => self.put_file(&mut cursor, &mut live_cursor, &file.path, want, live)?,
+                (Some(want), Action::Meta | Action::Put) => match self.replaced {
+                    Some(replaced) => {
+                        self.replace_file(&mut cursor, &mut live_cursor, replaced, &file.path, want, live)?
+                    }
+                    None => self.put_file(&mut cursor, &mut live_cursor, &file.path, want, live)?,
+                },
             };
             if file.base.is_some() || on_disk.is_some() {
                 entries.push(Entry { path: PathKey::clone(&file.path), base: file.base, on_disk });
             }
         }
-        now.dirs = Arc::new(self.dir_modes(&mut cursor, &old, steps, plan)?);
+        let mut dirs = self.dir_modes(&mut cursor, &old, steps, plan)?;
+        now.taken_ns = fs_at::now_ns();
+        if self.replaced.is_some() {
+            // Others may have written to this tree since its scan, and the next scan must not overlook that.
+            for (_, meta) in dirs.iter_mut().filter(|(_, meta)| old.is_young(meta.mtime_ns)) {
+                meta.ino = 0;
+            }
+            if steps.keeps_racy_file(&old) {
+                now.taken_ns = old.taken_ns;
+            }
+        }
+        now.dirs = Arc::new(dirs);
         now.entries = if plan.is_partial {
             // This is the only reference to the list, so it is changed in place.
             let all = Arc::make_mut(&mut old.entries);
@@ -211,7 +239,6 @@ impl Patcher<'_> {
         } else {
             Arc::new(entries)
         };
-        now.taken_ns = fs_at::now_ns();
         Ok(now)
     }
 
@@ -232,6 +259,9 @@ impl Patcher<'_> {
         if stat.kind() == FileKind::Dir {
             return rescue_dir(dir, name, path, self.late)
                 .and_then(|()| fs_at::remove_all_at(dir, name).at("remove", &at));
+        }
+        if let Some(replaced) = self.replaced {
+            return replaced::keep(replaced, path, (dir, name)).at("remove", &at);
         }
         // An untracked file shares its inode with the live tree, or did until it was removed there. Either
         // way it is no late edit.
@@ -340,6 +370,47 @@ impl Patcher<'_> {
                 cursor.reset();
             }
         }
+        let location = cursor.parent(path).at("open", &at)?;
+        self.create(location, live_cursor, path, want, live)
+    }
+
+    /// Like [`put_file`](Self::put_file), but a reader in this tree finds the former file or the whole new one.
+    fn replace_file(
+        &mut self,
+        cursor: &mut DirCursor,
+        live_cursor: &mut DirCursor,
+        replaced: &TreeMount,
+        path: &[u8],
+        want: &WantedFile,
+        live: &Manifest,
+    ) -> Result<Option<DiskFile>> {
+        let at = self.at(path);
+        let trash = self.trash;
+        let temp = fs_at::temp_name();
+        let new = (trash.dir().at("replace", &at)?, temp.as_slice());
+        let Some(mut file) = self.create(new, live_cursor, path, want, live)? else {
+            self.remove(cursor, path, None)?;
+            return Ok(None);
+        };
+        let (dir, name) = cursor.parent(path).at("open", &at)?;
+        replaced::replace(replaced, path, (dir, name), new).at("replace", &at)?;
+        // Renaming has changed the ctime. Any other difference is an edit, which the next scan must find.
+        if let Some(stat) = fs_at::try_lstat_at(dir, name).at("examine", &at)? {
+            file.stat.ctime_ns = stat.ctime_ns;
+        }
+        Ok(Some(file))
+    }
+
+    /// Creates the file that is wanted at `path`. `None` if its source was removed from the live tree.
+    fn create(
+        &mut self,
+        location: Location<'_>,
+        live_cursor: &mut DirCursor,
+        path: &[u8],
+        want: &WantedFile,
+        live: &Manifest,
+    ) -> Result<Option<DiskFile>> {
+        let at = self.at(path);
         // An unchanged file keeps its mtime although the inode is new, because programs check the mtime for
         // changes.
         let there = live
@@ -347,10 +418,10 @@ impl Patcher<'_> {
             .and_then(|e| e.on_disk)
             .filter(|on_disk| on_disk.leaf().is_some() && on_disk.leaf() == want.leaf);
         let time_ns = there.map(|on_disk| on_disk.stat.mtime_ns);
-        let (dir, name) = cursor.parent(path).at("open", &at)?;
+        let (dir, name) = location;
         match &want.source {
             Source::HardLink => hard_link(live_cursor, dir, name, path, live).at("link", &at),
-            Source::Bytes(data) => self.write(cursor, path, want, data, time_ns),
+            Source::Bytes(data) => self.write(location, path, want, data, time_ns),
             Source::LiveCopy => {
                 // If it was removed after planning, the scan after the exchange carries that over.
                 let found =
@@ -359,26 +430,25 @@ impl Patcher<'_> {
                     Err(err) if fs_at::is_absent(&err) => return Ok(None),
                     other => other.at("read", &at)?,
                 };
-                self.write(cursor, path, want, &data, time_ns)
+                self.write(location, path, want, &data, time_ns)
             }
             Source::Store => {
                 let leaf = want.leaf.ok_or(Errno::INVAL).at("write", &at)?;
                 let data = self.reader.blob(leaf.oid, MAX_FILE_BYTES)?;
-                self.write(cursor, path, want, &data, time_ns)
+                self.write(location, path, want, &data, time_ns)
             }
         }
     }
 
     fn write(
         &mut self,
-        cursor: &mut DirCursor,
+        (dir, name): Location<'_>,
         path: &[u8],
         want: &WantedFile,
         data: &[u8],
         time_ns: Option<i64>,
     ) -> Result<Option<DiskFile>> {
         let at = self.at(path);
-        let (dir, name) = cursor.parent(path).at("open", &at)?;
         let leaf = want.leaf.ok_or(Errno::INVAL).at("write", &at)?;
         if leaf.mode == crate::Mode::Symlink {
             fs::symlinkat(data, dir, name).at("create", &at)?;

@@ -36,30 +36,32 @@ impl Inner {
         }
         *self.cache() = super::inner::Cache::default();
         match journal {
-            Journal::Staging(spare) => self.roll_back(&spare),
+            Journal::Staging(spare) => self.recover_spare(&spare),
             Journal::Ready { staged, live: old, seen, discarded, seen_ns, spare } => {
-                if live.id()?.as_deref() == Some(staged.as_str()) {
-                    self.settle_after_crash(&staged, &old.unwrap_or_default(), &seen, &discarded, seen_ns)
-                } else {
-                    self.roll_back(&spare)
+                if live.id()?.as_deref() != Some(staged.as_str()) {
+                    return self.recover_spare(&spare);
                 }
+                self.settle_after_crash(&staged, &old.unwrap_or_default(), &seen, &discarded, seen_ns, &spare)?;
+                // After the first exchange, settling has left a journal that asks for the second one.
+                if spare.is_displaced { self.sweep_replaced().map(|_| ()) } else { self.recover() }
             }
             Journal::Metadata { files } => self.redo(&files),
         }
     }
 
+    /// Deals with a spare tree that was being patched, and was not exchanged.
+    fn recover_spare(&self, spare: &Spare) -> Result<()> {
+        if spare.is_displaced { self.resume_reinstating(spare) } else { self.roll_back(spare) }
+    }
+
     /// Rolls back an update whose exchange did not happen: the half-patched spare tree is removed. Late edits
     /// in it are saved first.
-    fn roll_back(&self, spare: &Spare) -> Result<()> {
+    pub(crate) fn roll_back(&self, spare: &Spare) -> Result<()> {
         if let (Some(id), Ok(tree)) = (&spare.id, Tree::open(&self.spare_path(), self.mounts())) {
             let touched: Vec<HashSet<Vec<u8>>> =
                 spare.touched.iter().map(|list| list.iter().filter_map(|p| hex::decode(p).ok()).collect()).collect();
             let is_ours = |i: usize, path: &[u8]| touched.get(i).is_some_and(|set| set.contains(path));
-            let manifests: Vec<_> = (0..self.mounts().len())
-                .filter_map(|i| self.load_manifest(id, i).transpose())
-                .collect::<Result<_>>()?;
-            if manifests.len() == self.mounts().len() {
-                let mut manifests = manifests;
+            if let Some(mut manifests) = self.load_manifests(id)? {
                 self.sweep_tree(&tree, &mut manifests, None, &is_ours)?;
             } else {
                 self.rescue(&tree, id, &is_ours)?;
@@ -74,7 +76,7 @@ impl Inner {
 
     /// Saves late edits from a spare tree that cannot be trusted, because the machine was restarted: files
     /// that were not synced may be missing or truncated. So nothing is carried into the live tree, and files
-    /// that are empty or known to the store are skipped.
+    /// that are empty, unchanged or known to the store are skipped.
     pub(crate) fn rescue(&self, tree: &Tree, id: &str, is_ours: &dyn Fn(usize, &[u8]) -> bool) -> Result<()> {
         let Some(manifests) = self.old_manifests(id)? else { return Ok(()) };
         let live = self.live()?;
@@ -91,9 +93,11 @@ impl Inner {
                     Err(err) if fs_at::is_absent(&err) || err.kind() == std::io::ErrorKind::InvalidInput => continue,
                     other => other.at("read", full.as_path())?,
                 };
+                let oid = blob_oid(&data);
                 if shared.is_some_and(|there| there.ino == stat.ino)
                     || data.iter().all(|byte| *byte == 0)
-                    || reader.contains(blob_oid(&data))
+                    || manifests[i].get(path).and_then(|entry| entry.on_disk?.oid) == Some(oid)
+                    || reader.contains(oid)
                 {
                     continue;
                 }
@@ -112,6 +116,7 @@ impl Inner {
         seen: &[Vec<Seen>],
         discarded: &[Vec<String>],
         seen_ns: i64,
+        staged_from: &Spare,
     ) -> Result<()> {
         let tree = Tree::open(&self.spare_path(), self.mounts())?;
         let states = self.states(&tree)?;
@@ -158,6 +163,7 @@ impl Inner {
             mains,
             discarded,
             discarded_is_saved: false,
+            is_original: !staged_from.is_displaced,
             sync: true,
         };
         self.settle(displaced, live_id.into(), live).map(|_| ())

@@ -1,5 +1,4 @@
-//! Settles an update after the exchange: carries late edits over, and makes the displaced tree the next spare
-//! tree.
+//! Settles an exchange: carries late edits over from the tree that it has displaced.
 //!
 //! Late edits are those that were made between the scan of the live tree and the exchange. They are found by
 //! comparing the displaced tree with the manifest of that scan. A late edit is put into the live tree if that
@@ -20,11 +19,12 @@ use super::gitdir::{self, GitFiles};
 use super::inner::{CachedTree, Inner};
 use super::manifest::{DiskFile, Entry, Leaf, Manifest, PathKey};
 use super::objects::{blob_oid, harvest};
-use super::plan::{MAX_FILE_BYTES, new_dir};
-use super::survey::ScanMode;
+use super::plan::{MAX_FILE_BYTES, MountPlan, new_dir};
+use super::stage::StagedTree;
+use super::survey::{ScanMode, Survey};
 use super::threeway::{self, Contents, Outcome};
 use super::tree::{Tree, TreeMount};
-use super::types::{OnOverlap, SavedEdit, Settled};
+use super::types::{Durability, OnOverlap, SavedEdit, Settled};
 use super::watch::TouchedPaths;
 use crate::{Oid, Reader, RepoPath};
 
@@ -43,13 +43,38 @@ pub(crate) struct Displaced {
     /// Local files that the update discards.
     pub discarded: Vec<Vec<PathKey>>,
     pub discarded_is_saved: bool,
+    /// It was live before the update, and is reinstated next. Otherwise it is the next spare tree.
+    pub is_original: bool,
     /// Sync the exchange, so that after power loss neither the displaced tree nor later changes to it can
     /// reappear.
     pub sync: bool,
 }
 
 impl Inner {
-    /// Carries late edits over and makes the displaced tree the next spare tree. `live` are the manifests of
+    /// Settles an exchange that this process has just made.
+    pub(crate) fn settle_exchange(
+        &self,
+        survey: Survey,
+        plans: Vec<MountPlan>,
+        staged_tree: StagedTree,
+        durability: Durability,
+    ) -> Result<Settled> {
+        let displaced = Displaced {
+            tree: survey.tree,
+            id: survey.id,
+            seen: survey.manifests,
+            git_seen: staged_tree.git_seen,
+            git_staged: staged_tree.git_staged,
+            mains: plans.iter().map(|p| p.old_main).collect(),
+            discarded: plans.into_iter().map(|p| p.discarded).collect(),
+            discarded_is_saved: true,
+            is_original: !staged_tree.is_displaced,
+            sync: durability != Durability::Never,
+        };
+        self.settle(displaced, staged_tree.id, staged_tree.manifests)
+    }
+
+    /// Carries late edits over and caches the displaced tree as the spare tree. `live` are the manifests of
     /// the live tree.
     pub(crate) fn settle(&self, displaced: Displaced, live_id: String, mut live: Vec<Manifest>) -> Result<Settled> {
         let tree = self.live()?;
@@ -91,8 +116,12 @@ impl Inner {
         if displaced.sync {
             self.sync_names()?;
         }
-        // Until the journal is cleared, recovery settles again, which is idempotent.
-        self.clear_journal(displaced.sync)?;
+        // Until the journal moves on, recovery settles again, which is idempotent.
+        if displaced.is_original {
+            self.journal_displaced(&spare.id, displaced.sync)?;
+        } else {
+            self.clear_journal(displaced.sync)?;
+        }
         fault::point("settle.journal-cleared");
         self.prune_manifests(&[&live.id, &spare.id])?;
         fault::point("settle.pruned");
@@ -155,15 +184,11 @@ impl Inner {
         let Some(id) = tree.id()? else { return Ok(Settled::default()) };
         let cached = self.cache().spare.clone().filter(|c| c.id == id);
         let is_cached = cached.is_some();
-        let mut manifests = match cached {
-            Some(cached) => cached.manifests,
-            None => (0..self.mounts().len())
-                .filter_map(|i| self.load_manifest(&id, i).transpose())
-                .collect::<Result<_>>()?,
+        let manifests = match cached {
+            Some(cached) => Some(cached.manifests),
+            None => self.load_manifests(&id)?,
         };
-        if manifests.len() != self.mounts().len() {
-            return Ok(Settled::default());
-        }
+        let Some(mut manifests) = manifests else { return Ok(Settled::default()) };
         let touched = self.touched(&tree, &id, mode, is_cached);
         let settled = self.sweep_tree(&tree, &mut manifests, touched.as_deref(), &|_, _| false)?;
         let spare = CachedTree { id: id.clone(), manifests };

@@ -1,21 +1,34 @@
 //! The spare tree: creating it, and bringing it up to date in idle times.
 
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
+use super::compare::ComparedSpare;
 use super::error::{At, Result};
 use super::fs_at;
 use super::gitdir;
 use super::inner::{self, Inner, SPARE};
 use super::lock::Lock;
 use super::manifest::Manifest;
+use super::stage::SpareTree;
 use super::survey::ScanMode;
 use super::tree::Tree;
 use super::types::{Durability, OnOverlap, StageOptions};
 
 impl Inner {
+    /// The tree in which an update is staged.
+    pub(crate) fn spare_tree(&self, compared: Option<ComparedSpare>) -> Result<SpareTree> {
+        let (tree, manifests, comparison) = match compared {
+            Some(ComparedSpare { tree, spare, comparison }) => (tree, spare, Some(comparison)),
+            None => {
+                let (tree, manifests) = self.spare()?;
+                (tree, manifests, None)
+            }
+        };
+        Ok(SpareTree { id: tree.id()?, tree, manifests, comparison, is_displaced: false })
+    }
+
     /// The spare tree with its manifests; a new one if it is missing or its manifests are not valid.
-    pub(crate) fn spare(&self) -> Result<(Tree, Vec<Manifest>)> {
+    fn spare(&self) -> Result<(Tree, Vec<Manifest>)> {
         let path = self.spare_path();
         if let Ok(tree) = Tree::open(&path, self.mounts())
             && let Some(id) = tree.id()?
@@ -75,29 +88,16 @@ impl Inner {
         Ok(())
     }
 
-    /// True if the next update would have to write most of the tree, as after the first checkout.
-    pub(crate) fn spare_is_far_behind(&self) -> bool {
-        /// With fewer files it does not matter.
-        const FEW: usize = 64;
-        let count = |tree: &Option<inner::CachedTree>| {
-            let manifests = tree.iter().flat_map(|h| &h.manifests);
-            manifests.map(|m| m.entries.iter().filter(|e| e.on_disk.is_some()).count()).sum::<usize>()
-        };
-        let cache = self.cache();
-        let (live, spare) = (count(&cache.live), count(&cache.spare));
-        live > FEW && spare * 2 < live
-    }
-
     /// Updates the spare tree to the live tree, and syncs it, so that the next update syncs only its own
     /// changes.
-    pub(crate) fn prepare(self: &Arc<Self>, _lock: Lock, durability: Durability) -> Result<()> {
+    pub(crate) fn prepare(&self, _lock: Lock, durability: Durability) -> Result<()> {
         self.recover()?;
         self.sweep_spare(ScanMode::Full)?;
         let mut survey = self.survey(ScanMode::Full)?;
         let bases = survey.states.iter().map(|s| s.base.clone()).collect();
         let options = StageOptions { durability, on_overlap: OnOverlap::Mine, ..StageOptions::default() };
         let plans = self.plan(&mut survey, bases, &options, None)?;
-        let staged_tree = self.build(&survey, &plans, &options, None)?;
+        let staged_tree = self.build(&survey, &plans, &options, self.spare_tree(None)?)?;
         self.cache_spare(&staged_tree.id, &staged_tree.manifests)?;
         let live = inner::CachedTree { id: survey.id, manifests: survey.manifests };
         self.write_manifests(&live)?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! lock → scan the live tree → plan → journal "staging" → patch the spare tree → .git → journal "ready"
-//!      → sync → lock git's indexes → RENAME_EXCHANGE → (the caller goes on) → settle → sync
+//!      → sync → lock git's indexes → RENAME_EXCHANGE → (the caller goes on) → settle → sync → reinstate
 //! ```
 //! The live tree is only read before the exchange. If no file differs, the spare tree is left alone and the
 //! metadata is moved in place by a redo log (see `metadata`).
@@ -10,7 +10,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use super::compare::ComparedSpare;
+use super::compare::{ComparedSpare, Comparison};
 use super::error::{At, Result, WorktreeError};
 use super::fault;
 use super::fs_at::{self, StatData};
@@ -24,8 +24,10 @@ use super::manifest::{Leaf, Manifest, PathKey};
 use super::objects::write_blob;
 use super::patch::{Patcher, Steps, steps};
 use super::plan::{MountPlan, Planner};
+use super::replaced;
 use super::survey::Survey;
 use super::sync::PendingSync;
+use super::tree::Tree;
 use super::treeindex::{index_bytes, patch_index};
 use super::types::{Base, ConflictState, Durability, OnOverlap, SavedEdit, StageOptions, Targets};
 use crate::{Content, Draft, NewCommit, Oid, RepoPath, Signature, TreeChange};
@@ -49,8 +51,22 @@ pub(crate) enum UpdateKind {
     Exchange(Box<StagedTree>),
 }
 
+/// The tree that is patched.
+pub(crate) struct SpareTree {
+    pub tree: Tree,
+    /// The id of `manifests`.
+    pub id: Option<String>,
+    pub manifests: Vec<Manifest>,
+    /// Its comparison with the live tree, if that is valid.
+    pub comparison: Option<Vec<Comparison>>,
+    /// It was live before this update, so processes still work in it.
+    pub is_displaced: bool,
+}
+
 pub(crate) struct StagedTree {
-    pub path: std::path::PathBuf,
+    pub tree: Tree,
+    /// It was live before this update, and the exchange reinstates it.
+    pub is_displaced: bool,
     pub id: String,
     pub manifests: Vec<Manifest>,
     /// The user's files in the live `.git` directories, when they were mirrored.
@@ -66,6 +82,7 @@ impl Inner {
         // An interrupted update may have left git's indexes locked and the spare tree half patched.
         self.recover()?;
         GitLocks::require_free(&self.live()?, options.git_lock_wait)?;
+        self.sweep_replaced()?;
         self.check_spare()?;
         let mut survey = self.survey(options.scan.into())?;
         fault::point("stage.scanned");
@@ -82,14 +99,13 @@ impl Inner {
         let conflicts = self.public_conflicts(&plans);
         let moves = plans.iter().any(|p| p.commit() != p.old_commit || p.old_main != p.branch.main || p.merges_branch);
         let restages = plans.iter().zip(&survey.states).any(|(p, s)| p.base != s.base);
-        // If no file changes, the live directory stays, and with it the inode that processes and shells are
-        // in.
         let kind = if changed.is_empty() && !moves && !restages {
             UpdateKind::Noop
         } else if changed.is_empty() && plans.iter().all(|p| p.discarded.is_empty()) {
             UpdateKind::MetadataOnly
         } else {
-            UpdateKind::Exchange(Box::new(self.build(&survey, &plans, options, compared_spare)?))
+            let spare = self.spare_tree(compared_spare)?;
+            UpdateKind::Exchange(Box::new(self.build(&survey, &plans, options, spare)?))
         };
         if matches!(kind, UpdateKind::MetadataOnly) {
             // `build` would have created the merge commits; without it they are created here.
@@ -193,21 +209,14 @@ impl Inner {
 
     /// Patches the spare tree according to the plans.
     pub(crate) fn build(
-        self: &Arc<Self>,
+        &self,
         survey: &Survey,
         plans: &[MountPlan],
         options: &StageOptions,
-        compared_spare: Option<ComparedSpare>,
+        spare: SpareTree,
     ) -> Result<StagedTree> {
-        let (tree, spare, comparison) = match compared_spare {
-            Some(ComparedSpare { tree, spare, comparison }) => (tree, spare, Some(comparison)),
-            None => {
-                let (tree, spare) = self.spare()?;
-                (tree, spare, None)
-            }
-        };
+        let SpareTree { tree, id: old_id, manifests: spare, comparison, is_displaced } = spare;
         let comparison_of = |mount: usize| comparison.as_ref().map(|comparison| &comparison[mount]);
-        let old_id = tree.id()?;
         let all_steps: Vec<Steps> =
             (0..plans.len()).map(|i| steps(&spare[i], &survey.manifests[i], &plans[i])).collect();
         let touched = all_steps
@@ -215,10 +224,18 @@ impl Inner {
             .enumerate()
             .map(|(i, s)| s.touched(&plans[i], &spare[i]).into_iter().map(hex::encode).collect())
             .collect();
-        let spare_before = Spare { id: old_id, touched };
+        let spare_before = Spare { id: old_id, touched, is_displaced };
         self.write_journal(&Journal::Staging(spare_before.clone()))?;
         fault::point("stage.journal-staging");
         self.cache().spare = None;
+        let replaced_files = |i: usize| {
+            replaced::manifest_of(all_steps[i].touched(&plans[i], &spare[i]), &spare[i], &survey.manifests[i])
+        };
+        let replaced = if is_displaced {
+            Some(self.reset_replaced((0..plans.len()).map(replaced_files).collect())?)
+        } else {
+            None
+        };
         let mut to_sync = PendingSync::default();
         let (id_file, ownership) = (tree.path.join(".git/eccfg/tree"), &self.settings.ownership);
         let put_id = |id: &str, to_sync: &mut PendingSync| {
@@ -245,6 +262,7 @@ impl Inner {
                 reader: &survey.readers[i],
                 late: &mut late,
                 trash: &trash,
+                replaced: replaced.as_ref().map(|replaced| &replaced.mounts[i]),
                 to_sync: &mut to_sync,
             };
             // If the index is still the one that was written with that tree, patching a few entries is
@@ -274,7 +292,19 @@ impl Inner {
             self.sync_all(to_sync)?;
         }
         fault::point("stage.synced");
-        Ok(StagedTree { path: tree.path, id, manifests, git_seen, git_staged })
+        Ok(StagedTree { tree, is_displaced, id, manifests, git_seen, git_staged })
+    }
+
+    /// Makes the staged tree the live one. `settle` makes the exchange durable.
+    pub(crate) fn exchange_trees(&self, staged_tree: &StagedTree) -> Result<()> {
+        fault::point("exchange.before");
+        fs_at::exchange(&self.parent_fd, &self.name, &self.state_fd, SPARE.as_bytes())
+            .map_err(|err| exchange_error(&self.root, err))?;
+        fault::point("exchange.after");
+        let mut cache = self.cache();
+        cache.live = Some(inner::CachedTree { id: staged_tree.id.clone(), manifests: staged_tree.manifests.clone() });
+        cache.spare = None;
+        Ok(())
     }
 
     /// Writes index, references and state of a mount whose files are patched.
@@ -444,23 +474,15 @@ pub(crate) fn require_unchanged(prepared: &Prepared) -> Result<()> {
 }
 
 impl Prepared {
-    /// Locks git's indexes and exchanges the trees. `settle` makes the exchange durable.
-    pub(crate) fn exchange(&mut self) -> Result<GitLocks> {
-        let inner = Arc::clone(&self.inner);
+    /// Locks git's indexes and exchanges the trees.
+    pub(crate) fn exchange(&self) -> Result<GitLocks> {
         let UpdateKind::Exchange(staged_tree) = &self.kind else {
             unreachable!("only called for an update that exchanges")
         };
-        let locks = GitLocks::take(&self.survey.tree, self.options.git_lock_wait)?;
+        let locks = GitLocks::take_both(&self.survey.tree, &staged_tree.tree, self.options.git_lock_wait)?;
         fault::point("exchange.locked");
         require_unchanged(self)?;
-        fault::point("exchange.before");
-        fs_at::exchange(&inner.parent_fd, &inner.name, &inner.state_fd, SPARE.as_bytes())
-            .map_err(|err| exchange_error(&inner.root, err))?;
-        fault::point("exchange.after");
-        let mut cache = inner.cache();
-        cache.live = Some(inner::CachedTree { id: staged_tree.id.clone(), manifests: staged_tree.manifests.clone() });
-        cache.spare = None;
-        drop(cache);
+        self.inner.exchange_trees(staged_tree)?;
         Ok(locks)
     }
 

@@ -95,7 +95,8 @@ impl Inner {
                 watch.arm(&spare);
             }
         }
-        let settled = self.sweep_spare(mode)?;
+        let mut settled = self.sweep_replaced()?;
+        settled.append(self.sweep_spare(mode)?);
         self.survey(mode)?;
         self.compare_trees();
         Ok(settled)

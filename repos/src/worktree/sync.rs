@@ -10,7 +10,7 @@
 //! * After power loss the path has the old tree or the new one, complete. So the new tree and the journal
 //!   that says "ready" are synced before the exchange. The exchange itself and the cleared journal are synced
 //!   before the displaced tree is modified ([`Inner::settle`]). In between, either tree may reappear, and
-//!   both are complete.
+//!   both are complete. The same holds for the second exchange, which reinstates the displaced tree.
 //! * The spare tree is not synced while it is patched. Its manifests are valid only until the machine
 //!   restarts ([`boot_id`]); after that the spare tree is rebuilt.
 

@@ -4,7 +4,7 @@
 //! journal notifies the disk at once), and the update would have to wait. So an update only renames the files
 //! that it replaces to `trash/`, and removes them when it is done. After a crash, recovery removes them.
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{self, AtFlags};
 
@@ -19,6 +19,11 @@ pub(crate) struct Trash {
 const TRASH: &str = "trash";
 
 impl Trash {
+    /// The directory, for temporary files that recovery must remove.
+    pub(crate) fn dir(&self) -> std::io::Result<BorrowedFd<'_>> {
+        self.dir.as_ref().map(AsFd::as_fd).ok_or_else(|| std::io::Error::other("the trash cannot be created"))
+    }
+
     /// Moves a file to the trash. The caller must have compared it with the manifest. If renaming fails, it
     /// is removed at once.
     pub(crate) fn take(&self, dir: impl AsFd, name: &[u8]) -> std::io::Result<()> {

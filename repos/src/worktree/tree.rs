@@ -78,6 +78,13 @@ impl Tree {
         Some(mounts)
     }
 
+    /// True if both have the same directory as their root.
+    pub(crate) fn is_same(&self, other: &Tree) -> Result<bool> {
+        let own = rustix::fs::fstat(&self.mounts[0].dir).at("examine", &self.path)?;
+        let others = rustix::fs::fstat(&other.mounts[0].dir).at("examine", &other.path)?;
+        Ok((own.st_dev, own.st_ino) == (others.st_dev, others.st_ino))
+    }
+
     /// The id of the tree, which is stored in the outer repository.
     pub(crate) fn id(&self) -> Result<Option<String>> {
         gitdir::read_tree_id(&self.mounts[0].git).at("read", &self.path.join(".git/eccfg/tree"))

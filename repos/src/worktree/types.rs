@@ -243,9 +243,21 @@ pub struct Settled {
     pub carried: Vec<RepoPath>,
     /// Those that were saved, because they could not be carried over.
     pub saved: Vec<SavedEdit>,
+    /// The former directories could not be reinstated, so a shell that was inside is no longer in the working
+    /// copy.
+    pub directory_replaced: bool,
 }
 
 impl Settled {
+    pub(crate) fn append(&mut self, later: Settled) {
+        self.carried.extend(later.carried);
+        self.carried.sort();
+        self.carried.dedup();
+        self.saved.extend(later.saved);
+        self.saved.sort_by_key(|edit| edit.id);
+        self.saved.dedup();
+    }
+
     pub fn is_empty(&self) -> bool {
         self.carried.is_empty() && self.saved.is_empty()
     }

@@ -84,6 +84,8 @@ fn prepared(spare: bool) -> Fixture {
     fixture.update().unwrap();
     if spare {
         fixture.wc.prepare().unwrap();
+    } else {
+        std::fs::remove_dir_all(fixture.wc.state_dir().join("spare")).unwrap();
     }
     fixture.write("default/a.conf", "ONE\ntwo\nthree\nfour\nfive\n");
     fixture.write("untracked/file", "mine\n");
@@ -130,13 +132,14 @@ fn leftovers(fixture: &Fixture) -> Vec<String> {
     names.extend(trash.map(|e| format!("trash/{}", e.unwrap().file_name().to_string_lossy())));
     names.retain(|n| {
         !n.starts_with("manifest-")
-            && !["copy.json", "lock", "journal", "objects", "saved", "spare", "trash"].contains(&n.as_str())
+            && !["copy.json", "lock", "journal", "objects", "replaced", "saved", "spare", "trash"].contains(&n.as_str())
     });
     names
 }
 
 fn run(point: &str, spare: bool, late: bool, old: &str, new: &str) {
     let fixture = prepared(spare);
+    let shell = Shell::enter(&fixture.file("default"));
     kill_at(&fixture, point, late);
     let root = fixture.root().display().to_string();
     let seen = snapshot(&fixture).replace(&root, "ROOT");
@@ -155,6 +158,7 @@ fn run(point: &str, spare: bool, late: bool, old: &str, new: &str) {
     // The next run recovers, and its update has the same result as without the kill.
     let wc = WorkingCopy::open(fixture.root()).unwrap();
     assert!(wc.is_settled().unwrap(), "{point}");
+    assert!(shell.is_in(&fixture.file("default")), "{point}");
     assert_eq!(leftovers(&fixture), Vec::<String>::new(), "{point}");
     assert!(!fixture.file(".git/index.lock").exists() && !fixture.file("global/.git/index.lock").exists(), "{point}");
     if late && !point.starts_with("stage.locked") {
@@ -190,7 +194,53 @@ fn kill_during_update_is_recovered() {
     }
 }
 
-/// The same for an update that changes contents only, after a comparison of both trees: it handles only paths
+/// The later passes of the fault points, while the displaced tree is reinstated.
+const REINSTATING: [&str; 14] = [
+    "stage.harvested#3",
+    "stage.journal-staging#2",
+    "stage.patched-first#3",
+    "stage.patched#3",
+    "stage.index-written#3",
+    "stage.base-written#3",
+    "stage.patched#4",
+    "stage.journal-ready#2",
+    "exchange.before#2",
+    "exchange.after#2",
+    "settle.carried#3",
+    "settle.manifest-live#2",
+    "settle.manifest-spare#2",
+    "settle.journal-cleared#2",
+];
+
+#[test]
+fn kill_during_reinstating_is_recovered() {
+    let (_, new) = expected(true, false);
+    for point in REINSTATING {
+        // The update is complete by then.
+        run(point, true, false, &new, &new);
+    }
+}
+
+/// Work goes on before the next run: in a shell that may be in the displaced tree, and by path.
+#[test]
+fn edits_after_a_kill_survive_recovery() {
+    for point in ["settle.journal-cleared", "stage.patched#3", "exchange.before#2", "exchange.after#2"] {
+        let mut fixture = Fixture::filled();
+        fixture.commit("default", &[put("default/a.conf", "one\ntwo\nthree\nfour\nFIVE\n"), put("n1/x", "2\n")]);
+        let shell = Shell::enter(&fixture.file("default"));
+        kill_at(&fixture, point, false);
+        let text = std::fs::read_to_string(shell.file("a.conf")).unwrap();
+        std::fs::write(shell.file("a.conf"), text.replace("one", "ONE")).unwrap();
+        fixture.write("n1/x", "x\n");
+        let wc = WorkingCopy::open(fixture.root()).unwrap();
+        assert!(shell.is_in(&fixture.file("default")), "{point}");
+        assert_eq!(fixture.read("default/a.conf"), "ONE\ntwo\nthree\nfour\nFIVE\n", "{point}");
+        assert_eq!(fixture.read("n1/x"), "x\n", "{point}");
+        assert_eq!(wc.saved().unwrap(), [], "{point}");
+    }
+}
+
+/// An update that changes contents only, after a comparison of both trees: it handles only paths
 /// that differ.
 #[test]
 fn kill_during_partial_update_is_recovered() {
@@ -298,7 +348,8 @@ fn torn_spare_tree_is_rebuilt_after_power_loss() {
 #[test]
 fn exchange_is_settled_after_losing_caches() {
     let (_, new) = expected(true, false);
-    for point in fault::POINTS.iter().filter(|p| p.starts_with("exchange.") || p.starts_with("settle.")) {
+    let first = fault::POINTS.iter().filter(|p| p.starts_with("exchange.") || p.starts_with("settle."));
+    for point in first.chain(&["stage.patched#3", "exchange.before#2", "exchange.after#2"]) {
         let fixture = prepared(true);
         kill_at(&fixture, point, false);
         for entry in std::fs::read_dir(fixture.wc.state_dir()).unwrap() {

@@ -1,5 +1,6 @@
 //! Working copies, checked with the git command line.
 
+mod directories;
 #[cfg(debug_assertions)] // a release has no fault points
 mod kill;
 mod local_git;
@@ -100,7 +101,7 @@ fn update_to_present_commit_is_noop() {
     let ino = fixture.root().metadata().unwrap().ino();
     let staged = fixture.wc.stage(&fixture.targets(), &without_sync()).unwrap();
     assert!(staged.is_noop());
-    assert!(!staged.exchange().unwrap().directory_replaced());
+    let _unsettled = staged.exchange().unwrap();
     assert_eq!(fixture.root().metadata().unwrap().ino(), ino);
 }
 
@@ -525,25 +526,34 @@ fn late_edits_are_carried_or_saved() {
 fn writes_through_old_handles_are_found() {
     use std::io::Write;
     let mut fixture = Fixture::filled();
-    let mut handle = std::fs::OpenOptions::new().append(true).open(fixture.file("n1/x")).unwrap();
-    let mut changed = std::fs::OpenOptions::new().append(true).open(fixture.file("default/b.conf")).unwrap();
-    fixture.commit("default", &[put("default/b.conf", "other\0binary\n")]);
+    let open = |path: &str| std::fs::OpenOptions::new().append(true).open(fixture.file(path)).unwrap();
+    let [mut kept, mut merged, mut changed] = ["n1/x", "default/a.conf", "default/b.conf"].map(open);
+    fixture.commit(
+        "default",
+        &[put("default/a.conf", "ONE\ntwo\nthree\nfour\nfive\n"), put("default/b.conf", "other\0binary\n")],
+    );
     fixture.update().unwrap();
-    writeln!(handle, "appended late").unwrap();
+    writeln!(kept, "appended late").unwrap();
+    writeln!(merged, "six").unwrap();
     writeln!(changed, "appended to what was replaced").unwrap();
-    assert_eq!(fixture.read("n1/x"), "x\n");
+    assert_eq!(fixture.read("n1/x"), "x\nappended late\n", "an unchanged file is still the live one");
+    assert_eq!(fixture.read("default/a.conf"), "ONE\ntwo\nthree\nfour\nfive\n");
     let settled = fixture.wc.carry_late_edits().unwrap();
-    assert_eq!(settled.carried, [path("n1/x")]);
-    assert_eq!(fixture.read("n1/x"), "x\nappended late\n");
+    assert_eq!(settled.carried, [path("default/a.conf")]);
+    assert_eq!(fixture.read("default/a.conf"), "ONE\ntwo\nthree\nfour\nfive\nsix\n");
     assert_eq!(settled.saved.len(), 1);
     assert_eq!(
         std::fs::read_to_string(settled.saved[0].file.as_ref().unwrap()).unwrap(),
         "b\nappended to what was replaced\n"
     );
     assert!(fixture.wc.carry_late_edits().unwrap().is_empty());
+    // The next update finds such a write too, before it removes the replaced files.
+    writeln!(changed, "once more").unwrap();
     fixture.commit("default", &[put("n1/z", "z\n")]);
     fixture.update().unwrap();
+    assert_eq!(fixture.wc.saved().unwrap().len(), 2);
     assert_eq!(fixture.read("n1/x"), "x\nappended late\n");
+    assert_eq!(fixture.read("default/a.conf"), "ONE\ntwo\nthree\nfour\nfive\nsix\n");
 }
 
 /// Removing the tree does not remove the edits that an earlier update has saved.

@@ -1,7 +1,9 @@
 //! A working copy with repositories to fetch from, and the git command line to check it.
 
 use std::ffi::OsStr;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -131,6 +133,41 @@ impl Fixture {
         }
         assert!(self.wc.status().unwrap().is_clean(), "{:?}", self.wc.status().unwrap());
     }
+}
+
+/// A process whose current directory is in a working copy.
+pub struct Shell(std::fs::File);
+
+impl Shell {
+    pub fn enter(dir: &Path) -> Shell {
+        Shell(std::fs::File::open(dir).unwrap())
+    }
+
+    /// What a relative path means to it.
+    pub fn file(&self, path: &str) -> PathBuf {
+        format!("/proc/self/fd/{}/{path}", self.0.as_raw_fd()).into()
+    }
+
+    pub fn is_in(&self, dir: &Path) -> bool {
+        self.0.metadata().unwrap().ino() == dir.metadata().unwrap().ino()
+    }
+}
+
+/// Runs `work`, and calls `action` when it passes its fault point number `pass`, counted from 0. Returns a name
+/// for that moment, or `None` if `work` passes fewer points.
+#[cfg(debug_assertions)]
+pub fn interfere(pass: usize, mut action: impl FnMut() + 'static, work: impl FnOnce()) -> Option<String> {
+    let (sender, passed) = std::sync::mpsc::channel();
+    let mut count = 0;
+    let hook = move |point: &'static str| {
+        if count == pass {
+            action();
+            sender.send(format!("{point}, pass {pass}")).unwrap();
+        }
+        count += 1;
+    };
+    repos::worktree::fault::with_hook(hook, work);
+    passed.try_recv().ok()
 }
 
 pub fn commit_on(store: &Store, tip: Option<Target>, edits: &[Edit<'_>]) -> Target {

@@ -204,7 +204,10 @@ fn unreported_edits_are_carried_after_exchange() {
     let settled = update(&mut fixture, 1);
     assert_eq!(settled.carried, [path("f")]);
     assert_eq!(fixture.read("f"), "through another name\n");
-    // The link now leads to the displaced tree; late writes through it are found by the next full scan.
+    // Late writes through a link to the spare tree are found by the next full scan.
+    std::fs::remove_file(&outside).unwrap();
+    std::fs::hard_link(fixture.wc.state_dir().join("spare/f"), &outside).unwrap();
+    assert!(fixture.wc.maintain(Scan::Full).unwrap().is_empty());
     std::fs::write(&outside, "late, through another name\n").unwrap();
     assert!(fixture.wc.maintain(Scan::Watched).unwrap().is_empty());
     assert_eq!(fixture.wc.maintain(Scan::Full).unwrap().carried, [path("f")]);
@@ -262,7 +265,10 @@ fn writes_through_mappings_are_carried() {
     let settled = update(&mut fixture, 1);
     assert_eq!(settled.carried, [path("d/a")], "the rescan of the displaced tree");
     assert_eq!(fixture.read("d/a"), "M\n");
-    // Now the displaced tree's file is mapped. inotify reports the end of the mapping.
+    drop(mapping);
+    // Now the spare tree's file is mapped. inotify reports the end of the mapping.
+    let mapping = Mapping::new(&fixture.wc.state_dir().join("spare/d/a"));
+    assert!(fixture.wc.maintain(Scan::Watched).unwrap().is_empty());
     mapping.write(*b"N\n");
     drop(mapping);
     assert_eq!(fixture.wc.maintain(Scan::Watched).unwrap().carried, [path("d/a")]);
@@ -276,50 +282,53 @@ fn writes_through_mappings_are_carried() {
     assert_eq!(fixture.read("e/c"), "O\n");
 }
 
+/// Updates, and opens `f` while the staged tree is live. The handle leads to the spare tree afterwards.
+fn open_during_update(fixture: &mut Fixture, round: u64) -> std::fs::File {
+    fixture.commit("default", &[put("bulk", &format!("{round}\n"))]);
+    let exchanged = fixture.wc.stage(&fixture.targets(), &watched()).unwrap().exchange().unwrap();
+    let handle = std::fs::File::options().append(true).open(fixture.file("f")).unwrap();
+    assert!(exchanged.settle().unwrap().is_empty());
+    handle
+}
+
 #[test]
 fn late_writes_through_old_handles_are_reported() {
     let mut fixture = fixture();
-    let mut handle = std::fs::File::options().append(true).open(fixture.file("f")).unwrap();
-    assert!(update(&mut fixture, 1).is_empty());
+    let mut handle = open_during_update(&mut fixture, 1);
     handle.write_all(b"late\n").unwrap();
     assert_eq!(fixture.wc.maintain(Scan::Watched).unwrap().carried, [path("f")]);
     assert_eq!(fixture.read("f"), "f\nlate\n");
     // Without `maintain`, the next update finds the write.
-    let mut handle = std::fs::File::options().append(true).open(fixture.file("f")).unwrap();
-    assert!(update(&mut fixture, 2).is_empty());
+    let mut handle = open_during_update(&mut fixture, 2);
     handle.write_all(b"later\n").unwrap();
     update(&mut fixture, 3);
     assert_eq!(fixture.read("f"), "f\nlate\nlater\n");
     assert!(fixture.wc.saved().unwrap().is_empty());
 }
 
-/// Edits that happen exactly when an update passes a fault point; for each point.
+/// Edits that happen exactly when an update passes a fault point; for each pass of each point.
 #[cfg(debug_assertions)]
 #[test]
 fn edits_at_every_fault_point_survive() {
-    use repos::worktree::fault;
-    for point in fault::POINTS.iter().filter(|p| !p.starts_with("flip.") && **p != "stage.harvested") {
+    for pass in 0.. {
         let mut fixture = fixture();
         // A program with the file open appends to it.
         let mut handle = std::fs::File::options().append(true).open(fixture.file("d/sub/b")).unwrap();
         fixture.commit("default", &[put("bulk", "new\n"), put("e/added", "upstream\n")]);
         let root = fixture.root().to_owned();
-        let mut passed = false;
-        let edit = move |name: &'static str| {
-            if name == *point && !std::mem::replace(&mut passed, true) {
-                std::fs::write(root.join("d/a"), "edited\n").unwrap();
-                std::fs::write(root.join("e/.tmp"), "renamed over\n").unwrap();
-                std::fs::rename(root.join("e/.tmp"), root.join("e/c")).unwrap();
-                std::fs::create_dir_all(root.join("fresh/deep")).unwrap();
-                std::fs::write(root.join("fresh/deep/file"), "created\n").unwrap();
-                std::fs::remove_file(root.join("f")).unwrap();
-                handle.write_all(b"appended\n").unwrap();
-            }
+        let edit = move || {
+            std::fs::write(root.join("d/a"), "edited\n").unwrap();
+            std::fs::write(root.join("e/.tmp"), "renamed over\n").unwrap();
+            std::fs::rename(root.join("e/.tmp"), root.join("e/c")).unwrap();
+            std::fs::create_dir_all(root.join("fresh/deep")).unwrap();
+            std::fs::write(root.join("fresh/deep/file"), "created\n").unwrap();
+            std::fs::remove_file(root.join("f")).unwrap();
+            handle.write_all(b"appended\n").unwrap();
         };
-        let targets = fixture.targets();
-        fault::with_hook(edit, || {
-            fixture.wc.stage(&targets, &watched()).unwrap().exchange().unwrap().settle().unwrap();
-        });
+        let Some(point) = interfere(pass, edit, || drop(fixture.update_with(&watched()).unwrap())) else {
+            assert!(pass > 40, "only {pass} fault points were passed");
+            return;
+        };
         fixture.wc.maintain(Scan::Watched).unwrap();
         assert_eq!(fixture.read("d/a"), "edited\n", "{point}");
         assert_eq!(fixture.read("e/c"), "renamed over\n", "{point}");

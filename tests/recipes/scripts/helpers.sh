@@ -5,8 +5,7 @@ trap 'echo "$BASH_SOURCE:$LINENO failed: $BASH_COMMAND (from line ${BASH_LINENO[
 
 commit() { (cd ~/conf; eccfg commit --add-all --delete-all -m Change --wait --timeout 5m) > ~/printed 2>&1; }
 save() { rm -rf ~/good; cp -a ~/conf/default ~/good; }
-# A commit exchanges the working copy.
-accept() { commit; cd "$PWD"; save; }
+accept() { commit; save; }
 # refuse TEXT: the node does not accept the edits, and says why. They are undone afterwards.
 refuse() {
   not commit

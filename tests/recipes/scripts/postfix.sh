@@ -55,7 +55,7 @@ echo 'c@n1 root' >> virtual; accept
 has btree:/etc/postfix/virtual c@n1 root
 
 # A secret belongs into a table, and leaves the machine with the service.
-(cd; echo not-a-real-password | eccfg secret set word --service postfix --node n1; cd conf; eccfg pull); cd "$PWD"
+(cd; echo not-a-real-password | eccfg secret set word --service postfix --node n1; cd conf; eccfg pull)
 mv main.cf main.cf.j2; echo '# {{ secret("word") }}' >> main.cf.j2; refuse 'put secrets into a table'
 echo 'relay user:{{ secret("word") }}' > logins.j2
 echo 'smtp_sasl_password_maps = hash:/etc/postfix/logins' >> main.cf; accept

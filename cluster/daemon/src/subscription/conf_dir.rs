@@ -1,13 +1,14 @@
 //! A directory as the source of a subscription: a working copy, or a plain directory with the same layout.
 //!
 //! The directory may be exchanged as a whole while it is read. Therefore it is opened once and read through
-//! that descriptor, and the result is valid only if the path still refers to the same directory afterwards:
-//! so a configuration never has files of two trees.
+//! that descriptor, and the result is valid only if the directory has stayed at the path meanwhile: so a
+//! configuration never has files of two trees. The inode does not prove that, because an update of a working
+//! copy brings the same directory back with new files. Its ctime does, because every rename changes it.
 //!
 //! In addition to the notifications of inotify, the directory is polled: some file systems send none, and the
 //! number of watches per user is limited.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -95,8 +96,9 @@ impl Reader {
                 Ok(opened) => opened,
                 Err(error) => return Update::Unavailable { why: format!("{}: {error}", self.dir.display()) },
             };
+            let before = opened.metadata();
             let result = self.read_tree(&DirFiles::new(format!("/proc/self/fd/{}", opened.as_raw_fd())));
-            if same_directory(&opened, &self.dir) {
+            if before.is_ok_and(|before| has_stayed(&before, &self.dir)) {
                 return result.unwrap_or_else(|error| Update::Invalid {
                     version: Version::default(),
                     why: cluster_api::error::Chain(&error).to_string(),
@@ -137,9 +139,30 @@ fn read_wanted(tree: &dyn Files, settings: &Settings) -> Result<MemoryFiles, Con
     Ok(files)
 }
 
-fn same_directory(opened: &File, path: &Path) -> bool {
-    match (opened.metadata(), fs::metadata(path)) {
-        (Ok(then), Ok(now)) => (then.dev(), then.ino()) == (now.dev(), now.ino()),
-        _ => false,
+/// True if `path` refers to the directory that `before` describes, and that directory was not moved since.
+fn has_stayed(before: &Metadata, path: &Path) -> bool {
+    let identity = |meta: &Metadata| (meta.dev(), meta.ino(), meta.ctime(), meta.ctime_nsec());
+    fs::metadata(path).is_ok_and(|now| identity(&now) == identity(before))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_that_came_back_has_not_stayed() {
+        let top = tempfile::tempdir().unwrap();
+        let (live, away) = (top.path().join("conf"), top.path().join("spare"));
+        fs::create_dir(&live).unwrap();
+        let before = fs::metadata(&live).unwrap();
+        assert!(has_stayed(&before, &live));
+        // The clock of a file system ticks only every few milliseconds.
+        let deadline = std::time::Instant::now() + Duration::from_secs(10);
+        while has_stayed(&before, &live) {
+            assert!(std::time::Instant::now() < deadline, "the renames are not noticed");
+            fs::rename(&live, &away).unwrap();
+            fs::rename(&away, &live).unwrap();
+        }
+        assert_eq!(fs::metadata(&live).unwrap().ino(), before.ino());
     }
 }

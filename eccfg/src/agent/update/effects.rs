@@ -59,7 +59,7 @@ pub(super) struct Work {
     pub(super) affected: Vec<Service>,
     pub(super) planned: Planned,
     pub(super) staged: Option<Staged>,
-    /// The scan of the displaced tree, which the services need not wait for. It holds the working copy's lock.
+    /// Reinstates the displaced tree while files are installed. It holds the working copy's lock.
     pub(super) settling: Option<Settling>,
     /// The services whose `reload` was due.
     activated: Vec<String>,
@@ -334,9 +334,12 @@ impl Effects {
         if self.commands.reload && changed.values().flatten().any(|path| enabled::is_unit_file(path)) {
             managed::load_units().await;
         }
+        // A service that has a directory of the working copy open must find the new files there. If settling
+        // fails, the new tree is live all the same, and the services load it.
+        let settled = self.await_settling().await;
         let Work { transition, affected, .. } = &self.work;
         let failure = self.commands.activate(affected, transition, emptied, &self.managed, &mut steps).await;
-        self.await_settling().await?;
+        settled?;
         let Ok(failure) = failure else { return Ok(Event::Interrupted) };
         match self.work.transition.course {
             Course::Rollback | Course::Return => fault::point("agent.back-activated"),
