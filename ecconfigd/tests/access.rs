@@ -10,12 +10,13 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
+use crate::steps::{self, SHAPES};
 use crate::support::TestServer;
 
 const PASSWORD: &str = "correct horse";
 const UNIT: &str = "default/systemd/x.service";
 
-/// The files, each in the revision that the test reads.
+/// The files. Each revision that the test reads changes all of them.
 const FILES: [&str; 4] = ["default/web/a.txt", "default/docs/a.txt", "default/db/a.txt", UNIT];
 
 /// An account, and for each of [`FILES`]: `-` hidden, `r` readable, `w` writable too.
@@ -91,7 +92,10 @@ async fn rights_hold_on_every_way_in() {
         let made = server.post(&format!("/api/v1/users/{}", row.name), &account).await;
         assert_eq!(made.status(), 201, "{}: {}", row.name, made.text().await.unwrap());
     }
-    let revision = server.commit("default", &FILES.map(|file| (file, "[Unit]\n"))).await;
+    let mut revisions = vec![server.commit("default", &FILES.map(|file| (file, "[Unit]\n"))).await];
+    for shape in SHAPES {
+        revisions.push(steps::push(&server, shape, &FILES).await);
+    }
     let (_home, clone) = clone_as_admin(&server);
     for (branch, file) in BRANCHES {
         let must = |args: &[&str]| {
@@ -109,7 +113,9 @@ async fn rights_hold_on_every_way_in() {
     assert_eq!(server.post("/api/v1/nodes/n1/report", &report).await.status(), 204);
     for row in &rows {
         let caller = Caller { server: &server, row };
-        check_reading(&caller, revision).await;
+        for revision in &revisions {
+            check_reading(&caller, *revision).await;
+        }
         check_refs(&caller).await;
         check_commands(&caller).await;
         check_writing(&caller).await;
@@ -243,6 +249,7 @@ async fn check_reading(caller: &Caller<'_>, revision: u64) {
     for (way, path, list) in [
         ("tree", format!("/api/v1/repos/default/tree?recursive=true&revision={revision}"), ""),
         ("diff", format!("/api/v1/repos/default/diff?from={before}&to={revision}"), "/changes"),
+        ("step", format!("/api/v1/repos/default/diff?to={revision}"), "/changes"),
         ("watch", format!("/api/v1/repos/default/watch?after={before}"), "/paths"),
         ("commit", format!("/api/v1/repos/default/commits/{revision}"), "/diff/changes"),
         ("search", format!("/configuration/default?find=a&revision={revision}"), ""),
@@ -272,6 +279,7 @@ async fn check_reading(caller: &Caller<'_>, revision: u64) {
         let log = caller.get(&format!("/api/v1/repos/default/log?path={file}&revision={revision}")).await;
         let commits = if log.status().is_success() { log.json::<Value>().await.unwrap() } else { json!([]) };
         assert_eq!(commits.as_array().unwrap().is_empty(), !may, "{name} reads the log of {file}");
+        assert_eq!(commits[0]["revision"].as_u64(), may.then_some(revision), "{name} reads the log of {file}");
     }
     let refs = caller.get("/api/v1/repos").await.json::<Value>().await.unwrap();
     let is_listed = refs.as_array().unwrap().iter().any(|repo| repo["name"] == "default");
@@ -348,7 +356,7 @@ fn url(server: &TestServer, user: &str, password: &str) -> String {
     format!("https://{user}:{password}@{}/default.git", server.address).replace(' ', "%20")
 }
 
-fn clone_as_admin(server: &TestServer) -> (tempfile::TempDir, std::path::PathBuf) {
+pub fn clone_as_admin(server: &TestServer) -> (tempfile::TempDir, std::path::PathBuf) {
     let home = tempfile::tempdir().unwrap();
     let (ok, text) = git(home.path(), server, &["clone", "-q", &url(server, "admin", &server.password), "clone"]);
     assert!(ok, "{text}");

@@ -52,6 +52,7 @@ fn parameter() -> impl Strategy<Value = String> {
         "skip",
         "recursive",
         "first_parent",
+        "only_revisions",
         "service",
         "x",
         "",

@@ -2,6 +2,9 @@
 //!
 //! The search begins with all lines at the newest commit. Lines that a parent has, too, are passed on to it; the
 //! others are the commit's own. A parent with the same file gets all of them without a comparison.
+//!
+//! If the reader knows the revisions, a line is from the revision that added it to `main`, or from a commit that came
+//! with that revision.
 
 use std::collections::{BinaryHeap, HashMap};
 
@@ -34,11 +37,20 @@ impl Reader {
         let text = self.blob(blob, limit_bytes)?;
         let count = InternedInput::new(&b""[..], &text[..]).after.len() as u32;
         let mut blamed = vec![BlamedLine { commit: Oid::NULL, line: 0 }; count as usize];
-        let mut search = Search { suspects: HashMap::new(), queue: BinaryHeap::new() };
+        let mut search = Search { suspects: HashMap::new(), queue: BinaryHeap::new(), added: HashMap::new() };
         search.add(self, commit, blob, (0..count).map(|line| (line, line)).collect())?;
         while let Some((_, commit)) = search.queue.pop() {
             // It may have been queued by several children.
-            let Some(suspect) = search.suspects.remove(&commit) else { continue };
+            let Some(mut suspect) = search.suspects.remove(&commit) else { continue };
+            // A merge has restored such a line from an older revision, so the line is the merge's own.
+            if !search.added.is_empty() && self.revision_number(commit)?.is_some() {
+                for (line, _) in &suspect.lines {
+                    if let Some(origin) = search.added.get(line) {
+                        blamed[*line as usize] = *origin;
+                    }
+                }
+                suspect.lines.retain(|(line, _)| !search.added.contains_key(line));
+            }
             for (line, here) in search.pass_on(self, commit, path, suspect, limit_bytes)? {
                 blamed[line as usize] = BlamedLine { commit, line: here + 1 };
             }
@@ -56,6 +68,8 @@ struct Search {
     suspects: HashMap<Oid, Suspect>,
     /// By time: a commit comes after its children, as far as the times are right.
     queue: BinaryHeap<(i64, Oid)>,
+    /// The lines that a revision of several commits has added, by their number in the newest file.
+    added: HashMap<u32, BlamedLine>,
 }
 
 impl Search {
@@ -76,16 +90,36 @@ impl Search {
         reader: &Reader,
         commit: Oid,
         path: &RepoPath,
-        suspect: Suspect,
+        mut suspect: Suspect,
         limit_bytes: u64,
     ) -> Result<Vec<(u32, u32)>> {
         let parents = reader.links(commit, &mut Vec::new())?.parents;
+        let predecessor = reader.predecessor_among(commit, &parents)?;
+        if parents.as_slice() != predecessor.as_slice() && reader.revision_number(commit)?.is_some() {
+            // Only the lines that the revision before lacks can be from the commits of this one.
+            let blob = suspect.blob;
+            let lines = self.pass_to(reader, predecessor.as_slice(), path, suspect, limit_bytes)?;
+            self.added.extend(lines.iter().map(|(line, here)| (*line, BlamedLine { commit, line: here + 1 })));
+            suspect = Suspect { blob, lines };
+        }
         if let Some(first) = parents.first().filter(|_| !reader.may_change(commit, path)) {
             self.add(reader, *first, suspect.blob, suspect.lines)?;
             return Ok(Vec::new());
         }
+        self.pass_to(reader, &parents, path, suspect, limit_bytes)
+    }
+
+    /// Passes lines on to those of `commits` that have them. Returns the others.
+    fn pass_to(
+        &mut self,
+        reader: &Reader,
+        commits: &[Oid],
+        path: &RepoPath,
+        suspect: Suspect,
+        limit_bytes: u64,
+    ) -> Result<Vec<(u32, u32)>> {
         let mut former = Vec::new();
-        for parent in parents {
+        for parent in commits.iter().copied() {
             match reader.blob_at(parent, path)? {
                 Some(blob) if blob == suspect.blob => {
                     self.add(reader, parent, blob, suspect.lines)?;

@@ -48,6 +48,9 @@ pub enum Error {
         id: Oid,
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// A call of [`Revisions`](crate::Revisions) failed.
+    #[error("the revision of commit {id} cannot be looked up")]
+    Revisions { id: Oid, source: Box<dyn std::error::Error + Send + Sync> },
 }
 
 impl Error {

@@ -14,13 +14,16 @@ use crate::{Error, Oid, RepoPath, Result};
 /// Options of [`Reader::log`].
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// Only commits that changed this file or directory, compared with every one of their parents.
+    /// Only commits that changed this file or directory, compared with their [predecessor](Reader::predecessor). A
+    /// merge that is no revision must differ from every one of its parents.
     pub path: Option<RepoPath>,
     pub limit: usize,
     /// The number of matching commits to skip first.
     pub skip: usize,
-    /// Follow first parents only, and compare with them only.
+    /// Follow first parents only. A merge that is no revision is compared with its first parent only.
     pub first_parent: bool,
+    /// Follow predecessors only, which lead from each revision to the one before.
+    pub only_revisions: bool,
     /// Exclude these commits and all their ancestors.
     pub hide: Vec<Oid>,
     /// Stop after visiting so many commits: looking for a path that never changed must not cost the whole
@@ -30,7 +33,15 @@ pub struct LogOptions {
 
 impl Default for LogOptions {
     fn default() -> Self {
-        LogOptions { path: None, limit: 100, skip: 0, first_parent: false, hide: Vec::new(), max_visited: 1_000_000 }
+        LogOptions {
+            path: None,
+            limit: 100,
+            skip: 0,
+            first_parent: false,
+            only_revisions: false,
+            hide: Vec::new(),
+            max_visited: 1_000_000,
+        }
     }
 }
 
@@ -39,6 +50,7 @@ impl Reader {
     /// right.
     pub fn log(&self, from: Oid, options: &LogOptions) -> Result<Vec<CommitInfo>> {
         let mut walk = Walk::new(self, &[from], &options.hide, options.first_parent)?;
+        walk.only_predecessors = options.only_revisions;
         let mut path_cache = PathCache { reader: self, seen: HashMap::new() };
         let mut skip = options.skip;
         let mut out = Vec::new();
@@ -178,6 +190,7 @@ pub(crate) struct Walk<'a> {
     /// Queued, and not hidden as far as is known.
     open: HashSet<Oid>,
     first_parent: bool,
+    only_predecessors: bool,
     buffer: Vec<u8>,
 }
 
@@ -192,6 +205,7 @@ impl<'a> Walk<'a> {
             hidden: HashSet::new(),
             open: HashSet::new(),
             first_parent,
+            only_predecessors: false,
             buffer: Vec::new(),
         };
         for id in hide {
@@ -233,7 +247,11 @@ impl<'a> Walk<'a> {
             let Some((_, _, id)) = self.queue.pop() else { break };
             let links = self.links[&id].clone();
             let hide = self.hidden.contains(&id);
-            let parents = if self.first_parent && !hide {
+            let predecessor;
+            let parents = if self.only_predecessors && !hide {
+                predecessor = self.reader.predecessor_among(id, &links.parents)?;
+                predecessor.as_slice()
+            } else if self.first_parent && !hide {
                 &links.parents[..links.parents.len().min(1)]
             } else {
                 &links.parents[..]
@@ -267,17 +285,22 @@ impl PathCache<'_> {
     }
 
     fn changed(&mut self, id: Oid, links: &CommitLinks, path: &RepoPath, first_parent: bool) -> Result<bool> {
-        // A shallow boundary is compared with nothing.
-        if !links.parents.is_empty() && !self.reader.may_change(id, path) {
+        let predecessor = self.reader.predecessor_among(id, &links.parents)?;
+        let compared = if links.parents.len() < 2 || self.reader.revision_number(id)?.is_some() {
+            predecessor.as_slice()
+        } else if first_parent {
+            &links.parents[..1]
+        } else {
+            &links.parents[..]
+        };
+        // A first commit, the first revision and a shallow boundary are compared with nothing.
+        let Some(first) = compared.first() else { return Ok(self.at(links.tree, path)?.is_some()) };
+        if links.parents.first() == Some(first) && !self.reader.may_change(id, path) {
             return Ok(false);
         }
         let here = self.at(links.tree, path)?;
-        if links.parents.is_empty() {
-            return Ok(here.is_some());
-        }
-        let considered = if first_parent { 1 } else { links.parents.len() };
-        for parent in &links.parents[..considered] {
-            let tree = self.reader.tree_of(*parent)?;
+        for other in compared {
+            let tree = self.reader.tree_of(*other)?;
             if self.at(tree, path)? == here {
                 return Ok(false);
             }

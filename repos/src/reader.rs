@@ -24,6 +24,7 @@ use crate::memtable::{self, Memtable};
 use crate::object::{self, CommitLinks};
 use crate::pack;
 use crate::path::join_bytes;
+use crate::steps::Revisions;
 use crate::tree;
 use crate::{Error, Oid, RepoPath, Result};
 
@@ -114,6 +115,8 @@ pub struct Reader {
     commit_index: Arc<CommitIndex>,
     /// Commits that are treated as having no parents: the boundary of a shallow history.
     shallow: HashSet<Oid>,
+    /// Only servers know the revisions.
+    pub(crate) revisions: Option<Box<dyn Revisions>>,
 }
 
 /// Deltas share a few bases, mostly trees. Caching these unpacked is what makes history walks fast.
@@ -253,6 +256,7 @@ impl Reader {
             damaged_reads,
             commit_index,
             shallow: HashSet::new(),
+            revisions: None,
         }
     }
 
@@ -271,6 +275,12 @@ impl Reader {
     /// them.
     pub fn with_shallow(mut self, commits: impl IntoIterator<Item = Oid>) -> Reader {
         self.shallow.extend(commits);
+        self
+    }
+
+    /// Compares the commit of each revision with the revision before it. See [`predecessor`](Self::predecessor).
+    pub fn with_revisions(mut self, revisions: Box<dyn Revisions>) -> Reader {
+        self.revisions = Some(revisions);
         self
     }
 

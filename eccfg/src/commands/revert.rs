@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use cluster_api::{LogEntry, RevisionSpec};
+use cluster_api::{CommitDetail, LogEntry, RevisionSpec};
 use cluster_daemon::control::ControlError;
 use cluster_plan::gate::GLOBAL;
 use repos::RepoPath;
@@ -94,18 +94,16 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
     let wc = wc.as_ref();
     let (repo, subjects) = rollback::subjects(&args.files, args.repo.as_deref(), wc, cx)?;
     let client = cx.connect(wc, Access::User).await?;
-    let detail = client.commit(&repo, revision).await?.commit;
+    let CommitDetail { commit: detail, diff } = client.commit(&repo, revision).await?;
     let name = name_of(revision);
-    let (undone, before) = match (revision, detail.parents.first()) {
-        // It may have come with several commits.
-        (RevisionSpec::Number(number), _) if *number > 1 => {
-            (RevisionSpec::Number(*number), RevisionSpec::Number(number - 1))
-        }
-        (RevisionSpec::Commit(_), Some(parent)) => {
-            (RevisionSpec::Commit(detail.commit.clone()), RevisionSpec::Commit(parent.clone()))
-        }
-        _ => return Err(CommandError::failed(format!("{name} is the first of {repo}: there is nothing before it"))),
+    let Some((undone, before)) = step_of(revision, &detail, diff.from.as_deref()) else {
+        return Err(CommandError::failed(format!("{name} is the first of {repo}: there is nothing before it")));
     };
+    let is_alone = detail.parents == diff.from.as_slice();
+    if let (RevisionSpec::Commit(_), Some(number), false) = (&undone, detail.revision, is_alone) {
+        let how = format!("`eccfg revert --commit {number}` undoes them all");
+        cx.ui.note(format!("{name} is only the last of the commits of r{number}; {how}"));
+    }
     let paths = rollback::paths_of(&subjects);
     let part = stored::restore(&client, &repo, (&undone, &before), &paths, None, wc).await?;
     let request = stored::request_of(&repo, part);
@@ -132,6 +130,22 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
         },
         other => other,
     })
+}
+
+/// What is undone, and the state before it. The id of an ordinary commit stands for that commit alone. A merge has no
+/// changes of its own, so its id stands for what it has brought to `main`.
+fn step_of(
+    wanted: &RevisionSpec,
+    commit: &LogEntry,
+    predecessor: Option<&str>,
+) -> Option<(RevisionSpec, RevisionSpec)> {
+    let is_merge = commit.parents.len() > 1;
+    let revision = commit.revision.filter(|number| is_merge || *wanted == RevisionSpec::Number(*number));
+    if let Some(number) = revision {
+        return (number > 1).then(|| (RevisionSpec::Number(number), RevisionSpec::Number(number - 1)));
+    }
+    let before = if is_merge { predecessor? } else { commit.parents.first()?.as_str() };
+    Some((RevisionSpec::Commit(commit.commit.clone()), RevisionSpec::Commit(before.to_owned())))
 }
 
 /// The revision of another repository that was made by the same commit, if it is a recent one that may be read.

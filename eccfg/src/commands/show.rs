@@ -31,6 +31,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     log::print_entry(&detail.commit, cx)?;
     cx.ui.line("")?;
     diff::print_patch(detail.diff.patch.as_bytes(), cx)?;
+    if detail.commit.revision.is_some() && detail.commit.parents != detail.diff.from.as_slice() {
+        cx.ui.note("this revision has brought several commits, and the patch has the changes of all of them");
+    }
     if detail.diff.truncated {
         cx.ui.warning("the patch is too large and the server cut it");
     }

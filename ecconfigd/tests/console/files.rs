@@ -4,6 +4,7 @@ use cluster_api::{ServiceDeclaration, StepReport};
 use serde_json::{Value, json};
 
 use super::{Browser, Page};
+use crate::steps::{self, SHAPES, THEIRS};
 use crate::support::{PASSWORD, TestServer};
 
 const EDIT: &str = "/configuration/default/edit";
@@ -119,6 +120,39 @@ async fn going_back_commits_only_what_was_previewed() {
     browser.submit(EDIT, BACK, &[("to", "1"), ("head", "5"), ("step", "commit")]).await.has(303, &[]);
     assert_eq!(file(&server, path).await, None);
     browser.get(&format!("{BACK}?to=1")).await.has(409, &["nothing to roll back"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_show_and_revert_a_whole_push() {
+    let server = TestServer::start().await;
+    let mut browser = Browser::logged_in(&server).await;
+    declare_web(&server, "n1").await;
+    let files = ["default/web/one", "default/web/two"];
+    for shape in SHAPES {
+        let revision = steps::push(&server, shape, &files).await;
+        let address = format!("/configuration/default/commit/r{revision}");
+        let page = browser.get(&address).await;
+        page.has(200, &[files[0], files[1], "has brought several commits"]);
+        assert!(!page.text.contains(THEIRS), "{shape:?}: {}", page.text);
+        let effect = server.json("/api/v1/repos/default/effect").await.to_string();
+        assert!(effect.contains("web/one") && effect.contains("web/two"), "{shape:?}: {effect}");
+
+        let (mine, theirs) = (format!("commit/r{revision}\""), format!("commit/r{}\"", revision - 1));
+        browser.get("/").await.has(200, &[&mine, &theirs]);
+        browser.get(&format!("/configuration/default/file/{}", files[0])).await.has(200, &[&mine]);
+        browser.get(&format!("/configuration/default/file/{THEIRS}")).await.has(200, &[&theirs]);
+        let rollouts = [revision, revision - 1].map(|number| format!("/rollouts/default/{number}\""));
+        browser.get("/rollouts/default").await.has(200, &rollouts.each_ref().map(String::as_str));
+
+        let commit = page.text.split_once("rollback?revert=").unwrap().1.split('"').next().unwrap();
+        let head = revision.to_string();
+        browser
+            .submit(EDIT, BACK, &[("revert", commit), ("head", head.as_str()), ("step", "commit")])
+            .await
+            .has(303, &[]);
+        assert_eq!((file(&server, files[0]).await, file(&server, files[1]).await), (None, None), "{shape:?}");
+        assert!(file(&server, THEIRS).await.unwrap().contains(&format!("{shape:?}")));
+    }
 }
 
 #[tokio::test]

@@ -11,5 +11,6 @@ mod merge;
 mod prune;
 mod receive;
 mod repack;
+mod steps;
 mod store;
 mod support;

@@ -186,7 +186,7 @@ pub struct DiffSide {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Diff {
-    /// The older commit in hex; absent for the diff of a first commit.
+    /// The older commit in hex; absent for the diff of a first commit or the first revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
     /// The newer commit in hex.
@@ -200,7 +200,7 @@ pub struct Diff {
     pub truncated: bool,
 }
 
-/// A commit with its changes relative to its first parent.
+/// A commit with its changes. Those of a revision are the difference from the revision before it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct CommitDetail {

@@ -113,7 +113,7 @@ impl Page for Commit {
             @if !body.is_empty() { pre.message tabindex="0" { (body) } }
             p.actions {
                 a.button href={ "/configuration/" (self.repo.as_str()) @if !self.is_newest { "?revision=" (commit_name(commit)) } } { "Browse files" }
-                @if self.may_commit && may_revert && !commit.parents.is_empty() {
+                @if self.may_commit && may_revert && self.detail.diff.from.is_some() {
                     a.button href=(rollback::revert_address(&self.repo, &commit.commit)) { "Revert this commit…" }
                 }
                 @if let Some(revision) = commit.revision.filter(|_| self.may_commit && !self.is_newest) {
@@ -129,6 +129,9 @@ impl Page for Commit {
                 @if !self.durations_ms.is_empty() { (show_durations(&self.durations_ms)) }
             }
             h2 { "Changes" }
+            @if commit.revision.is_some() && commit.parents != self.detail.diff.from.as_slice() {
+                p.quiet { "This revision has brought several commits. These are the changes of all of them." }
+            }
             (tabbed(&self.repo, &self.detail.diff, self.effect.as_ref(), "?"))
         }
     }

@@ -101,7 +101,7 @@ pub(crate) async fn page(
 ) -> Result<Response, ApiError> {
     let content = Content::read(&visit, &repo, &path, &at).await?;
     let may_commit = at.revision.is_empty() && visit.may(Action::WritePath(&repo, path.as_bytes()));
-    let log = format!("log{}", at.with(&format!("limit=1&path={}", escape(&path))));
+    let log = format!("log{}", at.with(&format!("limit=1&only_revisions=true&path={}", escape(&path))));
     let last_commit = visit.get::<Vec<LogEntry>>(&api_address(&repo, &log)).await?.pop();
     Ok(visit.show(&File { content, last_commit, repo, at, from, may_commit }))
 }

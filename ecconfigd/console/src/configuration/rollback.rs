@@ -1,5 +1,5 @@
-//! Going back by a new commit. A rollback restores the files of an earlier revision. A revert undoes one commit, and
-//! keeps the later ones. Nothing is removed from the history.
+//! Going back by a new commit. A rollback restores the files of an earlier revision. A revert undoes one revision
+//! with all its commits, or one commit that is no revision, and keeps the later ones. Nothing is removed from the history.
 //!
 //! Invariant: what is committed is what the user has seen. The form names the head of its preview, and gets a new
 //! preview if the head has moved.
@@ -109,13 +109,13 @@ impl Goal {
     async fn revert(visit: &Visit, repo: &RepoName, name: &str) -> Result<Self, ApiError> {
         let detail: CommitDetail = visit.get(&api_address(repo, &format!("commits/{}", escape(name)))).await?;
         let commit = detail.commit;
-        let Some(parent) = commit.parents.first().cloned() else {
+        let Some(before) = detail.diff.from else {
             return Err(ApiError::new(Code::NotPossible, "the first commit of a repository cannot be reverted"));
         };
         let message = format!("Revert {} \"{}\"", commit_name(&commit), subject(&commit.message));
         Ok(Self {
             from: RevisionSpec::Commit(commit.commit),
-            to: RevisionSpec::Commit(parent),
+            to: RevisionSpec::Commit(before),
             message,
             is_revert: true,
         })
@@ -199,7 +199,7 @@ impl Page for Rollback {
                 p.note role="alert" { "Nothing was committed, because r" (self.head) " arrived after your preview. Check the new preview." }
             }
             p #extent {
-                @if self.goal.is_revert { "A revert undoes this commit and keeps all later commits. " }
+                @if self.goal.is_revert { "A revert undoes these changes and keeps all later commits. " }
                 @else { "A rollback undoes all later changes, up to r" (self.head) ". " }
                 b { "It " (self.extent()) "." }
                 @if authorize(&visit.caller, Action::Read(repo)).is_err() { " Files that your account may not read stay as they are." }

@@ -50,7 +50,7 @@ pub(super) async fn newest_commits(visit: &Visit, repos: &[RepoInfo], nodes: &[N
 }
 
 async fn log(visit: &Visit, repo: &str) -> Vec<LogEntry> {
-    let path = format!("/api/v1/repos/{}/log?limit={COMMITS}&first_parent=true", escape(repo));
+    let path = format!("/api/v1/repos/{}/log?limit={COMMITS}&only_revisions=true", escape(repo));
     visit.get(&path).await.unwrap_or_default()
 }
 

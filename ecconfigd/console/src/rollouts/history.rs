@@ -47,7 +47,7 @@ pub(crate) async fn page(
 ) -> Result<Response, ApiError> {
     let at = upto.map(|revision| format!("&revision={revision}")).unwrap_or_default();
     let log: Vec<LogEntry> =
-        visit.get(&format!("/api/v1/repos/{repo}/log?limit={COMMITS}&first_parent=true{at}")).await?;
+        visit.get(&format!("/api/v1/repos/{repo}/log?limit={COMMITS}&only_revisions=true{at}")).await?;
     let newest = log.iter().filter_map(|commit| commit.revision).max().unwrap_or(0);
     let address =
         format!("/api/v1/repos/{repo}/rollouts?after={}&upto={newest}", newest.saturating_sub(COMMITS as u64));
@@ -56,8 +56,8 @@ pub(crate) async fn page(
     let nodes = nodes?;
     let mut rollouts = Vec::new();
     for summary in summaries? {
-        // After a push of many commits, the log has fewer revisions. The next page goes on from here.
-        let Some(commit) = log.iter().find(|commit| commit.revision == Some(summary.revision)) else { break };
+        // The log of a limited account skips the revisions that it may not read.
+        let Some(commit) = log.iter().find(|commit| commit.revision == Some(summary.revision)) else { continue };
         let arrival = arrival_words(repo.as_str(), summary.revision, &nodes);
         rollouts.push(Entry { summary, commit: commit.clone(), arrival });
     }

@@ -178,7 +178,7 @@ impl BatchBuilder {
             Some(quarantine) => quarantine.reader(),
             None => repo.store.reader(),
         };
-        let reader = reader.map_err(Error::internal)?;
+        let reader = reader.map_err(Error::internal)?.with_revisions(self.state.revisions_for_reader(&request.repo));
         let mut validated = ValidatedPush {
             outcome: PushOutcome { refs: Vec::new(), lines: Vec::new(), head: None },
             refs: Vec::new(),

@@ -15,7 +15,7 @@ use crate::state::RepoView;
 /// Whether a client may read a file.
 type Reads<'a> = &'a dyn Fn(&RepoPath) -> bool;
 
-/// The references of a repository that a client sees.
+/// The references of a repository that a client sees. The reader must know the revisions.
 pub fn visible_refs(refs: &RefMap, main: &RefName, reader: &Reader, reads: Reads<'_>) -> Result<RefMap> {
     let head = refs.get(main).copied().unwrap_or(Oid::NULL);
     // Read once: a repository may have thousands of tags.
@@ -31,7 +31,7 @@ pub fn visible_refs(refs: &RefMap, main: &RefName, reader: &Reader, reads: Reads
     Ok(visible)
 }
 
-/// A merged branch has no changes of its own any more, so its last commit decides, as for a tag.
+/// A merged branch has no changes of its own any more, so the step to its last commit decides, as for a tag.
 fn is_visible(
     reader: &Reader,
     main: Oid,
@@ -52,9 +52,8 @@ fn is_visible(
 }
 
 fn last_changes(reader: &Reader, commit: Oid) -> repos::Result<Vec<RepoPath>> {
-    let commit = reader.commit(commit)?;
-    let before = commit.parents.first().map(|parent| reader.tree_of(*parent)).transpose()?;
-    Ok(reader.changes(before, commit.tree)?.into_iter().map(|change| change.path).collect())
+    let before = reader.predecessor(commit)?.map(|before| reader.tree_of(before)).transpose()?;
+    Ok(reader.changes(before, reader.tree_of(commit)?)?.into_iter().map(|change| change.path).collect())
 }
 
 impl BatchBuilder {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_api::RevisionSpec;
 use cluster_api::sync::blocking;
-use repos::{Oid, RefMap, Store};
+use repos::{Oid, RefMap, Revisions, Store};
 
 use super::{Core, Resolved, stopping};
 use crate::entry::{Head, RepoName, RepoRecord, RevisionRecord};
@@ -73,6 +73,11 @@ impl Repos<'_> {
     /// The revision whose head was this commit, if `main` ever pointed to it.
     pub fn revision_of(self, repo: &RepoName, commit: Oid) -> Result<Option<u64>> {
         Ok(self.core.inner.proposer.state.revision_of(repo, commit)?)
+    }
+
+    /// For [`repos::Reader::with_revisions`].
+    pub fn revisions_for_reader(self, repo: &RepoName) -> Box<dyn Revisions> {
+        self.core.inner.proposer.state.revisions_for_reader(repo)
     }
 
     /// Whether a revision has this author, `Name <mail>`. Reads the history from its end, and blocks.

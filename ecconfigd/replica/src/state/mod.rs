@@ -24,6 +24,7 @@ pub(crate) mod quarantine;
 mod rebuilds;
 mod records;
 mod restored;
+mod revisions;
 mod rights;
 mod shadow;
 mod snapshot;

@@ -88,6 +88,21 @@ impl State {
         Ok(found)
     }
 
+    /// The commit from which a revision moved `main`. A restore may have given a commit a second number, behind a gap.
+    pub(super) fn commit_before(&self, repo: &RepoName, number: u64) -> Result<Option<Oid>, StateError> {
+        let table = self.db.load().begin_read()?.open_table(TABLE)?;
+        let (start, end) = (keys::revision(repo, 0), keys::revision(repo, number));
+        let mut own = None;
+        for item in table.range(start.as_slice()..=end.as_slice())?.rev() {
+            let (key, value) = item?;
+            let record: RevisionRecord = decode(key.value(), value.value())?;
+            if *own.get_or_insert(record.commit) != record.commit {
+                return Ok(Some(record.commit));
+            }
+        }
+        Ok(None)
+    }
+
     /// The revisions of the commit to several repositories that a revision belongs to. Empty for a commit to
     /// one, and without rollouts.
     pub(crate) fn parts(&self, repo: &RepoName, revision: u64) -> Result<BTreeMap<RepoName, Head>, StateError> {

@@ -50,7 +50,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct LogQuery {
-    /// Only commits that changed this file or directory.
+    /// Only commits that changed this file or directory. A revision is compared with the revision before it.
     path: Option<String>,
     /// Number of commits: 50 by default, at most 1000.
     #[serde(default, deserialize_with = "number")]
@@ -60,9 +60,12 @@ struct LogQuery {
     #[serde(default, deserialize_with = "number")]
     #[param(value_type = Option<u64>)]
     skip: Option<usize>,
-    /// Follow only the first parent of merges.
+    /// Follow only the first parent of merges. That skips the revisions which a merge has pulled.
     #[serde(default)]
     first_parent: bool,
+    /// List every revision, and leave out the commits that were pushed together with a later one.
+    #[serde(default)]
+    only_revisions: bool,
 }
 
 /// Lists the commits that led to a revision, the newest first.
@@ -85,6 +88,7 @@ async fn log(
         limit: query.limit.unwrap_or(LOG_DEFAULT).min(LOG_MAX),
         skip: query.skip.unwrap_or(0),
         first_parent: query.first_parent,
+        only_revisions: query.only_revisions,
         ..LogOptions::default()
     };
     let resolved = app.resolve(&caller, &repo, &at).await?;
@@ -178,7 +182,7 @@ fn rfc3339(time_s: i64) -> String {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct DiffQuery {
-    /// The older revision; default: the newer one's first parent.
+    /// The older revision; default: the one before the newer one.
     #[param(value_type = Option<String>)]
     from: Option<RevisionSpec>,
     /// The newer revision; default: the head.
@@ -222,7 +226,7 @@ async fn diff(
     let work = move |reader: &Reader| {
         let from = match from {
             Some(from) => Some(from),
-            None => reader.commit(to.commit)?.parents.first().copied(),
+            None => reader.predecessor(to.commit)?,
         };
         let options = PatchOptions { renames: query.renames, binary: as_text, ..PATCH_OPTIONS };
         let (changes, patch) = compare(reader, &visible, (from, to.commit), path, &options)?;
@@ -279,7 +283,7 @@ fn changed(change: &Change) -> DiffEntry {
     DiffEntry { path: change.path.to_string(), status, old: side(change.old), new: side(change.new) }
 }
 
-/// Returns one commit with its patch.
+/// Returns one commit with its patch. For a revision, that is the difference from the revision before it.
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/commits/{revision}", tag = "history", operation_id = "getCommit", params(
     ("repo" = String, Path, description = "The repository"),
     ("revision" = String, Path, description = "`47`, `r47` or a commit id of at least seven hex digits"),
@@ -305,7 +309,7 @@ async fn commit(
         if !visible.has_change(reader, &commit, None)? {
             return Err(ApiError::not_found(format!("no such commit: {} in {name}", commit.id.short())));
         }
-        let between = (commit.parents.first().copied(), commit.id);
+        let between = (reader.predecessor(commit.id)?, commit.id);
         let (changes, patch) = compare(reader, &visible, between, None, &PATCH_OPTIONS)?;
         let diff = diff_of(between, &changes, patch);
         let mut committers = Committers::new(&shared, &name, reader)?;

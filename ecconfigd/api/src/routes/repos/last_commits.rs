@@ -1,4 +1,4 @@
-//! The last commit of each entry of a directory, found in one walk along the first parents.
+//! The last commit of each entry of a directory, found in one walk from revision to revision.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ struct LastCommitsQuery {
     depth: Option<usize>,
 }
 
-/// Returns the last commit of each entry of a directory. Only files that the caller may read count.
+/// Returns the last revision that changed each entry of a directory. Only files that the caller may read count.
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/last-commits", tag = "history", operation_id = "getLastCommits", params(
     ("repo" = String, Path, description = "The repository"), ReadQuery, LastCommitsQuery,
 ), responses(
@@ -99,8 +99,8 @@ fn walk(
     let mut open: HashMap<Vec<u8>, String> =
         entries.iter().map(|entry| (entry.path.name().to_vec(), entry.path.to_string())).collect();
     for _ in 0..depth {
-        let parent = commit.parents.first().map(|id| reader.commit(*id)).transpose()?;
-        let before = parent.as_ref().map(|parent| subtree(reader, parent.tree, directory)).transpose()?.flatten();
+        let predecessor = reader.predecessor(commit.id)?.map(|id| reader.commit(id)).transpose()?;
+        let before = predecessor.as_ref().map(|older| subtree(reader, older.tree, directory)).transpose()?.flatten();
         let mut paths = Vec::new();
         for change in reader.changes(before, tree)? {
             let path = directory.map_or_else(|| change.path.clone(), |directory| directory.join(&change.path));
@@ -111,8 +111,8 @@ fn walk(
         if !paths.is_empty() {
             found.push((commit.id, paths));
         }
-        let (Some(parent), Some(before), false) = (parent, before, open.is_empty()) else { break };
-        commit = parent;
+        let (Some(predecessor), Some(before), false) = (predecessor, before, open.is_empty()) else { break };
+        commit = predecessor;
         tree = before;
     }
     Ok(found)

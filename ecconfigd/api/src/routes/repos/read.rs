@@ -90,14 +90,15 @@ impl App {
         Ok(resolved)
     }
 
-    /// Runs git reads on a blocking thread.
+    /// Runs git reads on a blocking thread. The reader knows the repository's revisions.
     pub(crate) async fn with_reader<T: Send + 'static>(
         &self,
         repo: &RepoName,
         work: impl FnOnce(&Reader) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let store = self.core.repos().store(repo)?;
-        self.blocking(move || work(&store.reader()?)).await
+        let revisions = self.core.repos().revisions_for_reader(repo);
+        self.blocking(move || work(&store.reader()?.with_revisions(revisions))).await
     }
 
     /// The revision number of a commit, if `main` was ever moved to it.

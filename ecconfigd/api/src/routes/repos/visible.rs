@@ -103,7 +103,7 @@ impl Visible {
         Ok(found.into_iter().skip(options.skip).take(options.limit).collect())
     }
 
-    /// Whether a commit changed a visible file, of this directory if one is given, compared with its first parent.
+    /// Whether a commit changed a visible file, of this directory if one is given, compared with its predecessor.
     pub(crate) fn has_change(
         &self,
         reader: &Reader,
@@ -113,19 +113,15 @@ impl Visible {
         if self.is_all {
             return Ok(true);
         }
-        let before = commit.parents.first().map(|parent| reader.tree_of(*parent)).transpose()?;
+        let before = reader.predecessor(commit.id)?.map(|before| reader.tree_of(before)).transpose()?;
         let is_in = |path: &RepoPath| directory.is_none_or(|directory| path.starts_with(directory));
         let changes = reader.changes(before, commit.tree)?;
         Ok(changes.iter().any(|change| is_in(&change.path) && self.has(&change.path)))
     }
 
-    async fn changed_paths(&self, app: &App, revision: u64, commit: Oid) -> Result<Vec<String>, ApiError> {
-        let before = match revision {
-            0 | 1 => None,
-            _ => Some(app.core.repos().revision(&self.repo, revision - 1).await?.commit),
-        };
+    async fn changed_paths(&self, app: &App, commit: Oid) -> Result<Vec<String>, ApiError> {
         let work = move |reader: &Reader| {
-            let before = before.map(|commit| reader.tree_of(commit)).transpose()?;
+            let before = reader.predecessor(commit)?.map(|before| reader.tree_of(before)).transpose()?;
             let changes = reader.changes(before, reader.tree_of(commit)?)?;
             Ok(changes.iter().map(|change| change.path.to_string()).collect())
         };
@@ -158,7 +154,7 @@ impl VisibleEvents {
         let mut shown = record.event();
         if record.paths_truncated {
             // The list lacks some, which may be the visible ones.
-            shown.paths = match self.visible.changed_paths(app, record.revision, record.commit).await {
+            shown.paths = match self.visible.changed_paths(app, record.commit).await {
                 Ok(paths) => paths,
                 // No event may be lost: this one says that any file may have changed, and nothing else.
                 Err(_) => {

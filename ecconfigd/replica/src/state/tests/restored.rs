@@ -182,4 +182,5 @@ fn first_release_gets_higher_revisions_instead_of_epochs() {
         |state: &State, number| state.revision(&default, number).unwrap().map(|found: RevisionRecord| found.commit);
     assert_eq!((commit(&state, was.revision), commit(&state, head.revision)), (Some(was.commit), Some(was.commit)));
     assert_eq!(commit(&state, 1), commit(&old, 1));
+    assert_eq!(state.commit_before(&default, head.revision).unwrap(), commit(&old, was.revision - 1));
 }

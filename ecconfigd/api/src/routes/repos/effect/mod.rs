@@ -66,7 +66,7 @@ pub struct EffectGroup {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct EffectQuery {
-    /// The older revision; default: the newer one's first parent.
+    /// The older revision; default: the one before the newer one.
     #[param(value_type = Option<String>)]
     from: Option<RevisionSpec>,
     /// The newer revision; default: the head.
@@ -95,9 +95,8 @@ async fn of_revisions(
     };
     let (shared, name) = (app.clone(), repo.clone());
     let work = move |reader: &Reader| {
-        let to = reader.commit(to)?;
-        let before = from.or(to.parents.first().copied()).map(|from| reader.tree_of(from)).transpose()?;
-        compare(&shared, &caller, &name, reader, [before.unwrap_or(Oid::EMPTY_TREE), to.tree])
+        let before = from.or(reader.predecessor(to)?).map(|from| reader.tree_of(from)).transpose()?;
+        compare(&shared, &caller, &name, reader, [before.unwrap_or(Oid::EMPTY_TREE), reader.tree_of(to)?])
     };
     app.with_reader(&repo, work).await.map(JsonBody)
 }

@@ -1,0 +1,36 @@
+//! Daily work with plain git and a shell. Each test is a function of `stories.sh`.
+
+use std::process::Command;
+
+fn play(story: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let address = lab::reserve_port([127, 0, 0, 1]);
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
+    let script =
+        format!("for file in first_steps/helpers managed/site steps/stories; do . \"$0/$file.sh\"; done; {story}");
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", &script, tests]).current_dir(dir.path());
+    bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
+    lab::ok(bash.env("E", lab::binary()).env("LISTEN", address.to_string()));
+}
+
+#[test]
+fn commands_show_and_revert_the_step() {
+    play("commands_show_and_revert_the_step");
+}
+
+#[test]
+fn shell_stays_in_its_working_copy() {
+    play("shell_stays_in_its_working_copy");
+}
+
+#[test]
+fn readers_on_a_node_get_every_update() {
+    play("readers_on_a_node_get_every_update \"$E\"");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn released_daemon_gets_every_update() {
+    play(&format!("readers_on_a_node_get_every_update '{}'", lab::released::THIRD.program().display()));
+}

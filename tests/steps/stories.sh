@@ -1,0 +1,98 @@
+# The tests of mod.rs. managed/site.sh has the commands.
+
+# add NAME: commits default/app/NAME with plain git.
+add() { echo "$1" > "default/app/$1"; git add .; git commit -qm "Add $1"; }
+pull() { git pull -q --no-rebase --no-edit; }
+shown() { echo "<$(eccfg show "$1" --repo default | sed -n 's|^diff .*/||p' | xargs)>"; }
+files() { pull; echo "<$(ls default/app | xargs)>"; }
+
+commands_show_and_revert_the_step() {
+  server
+  put default/app/a a
+  export GIT_SSL_CAINFO=$ECCFG_CA GIT_CONFIG_NOSYSTEM=1
+  git config --global user.name Ann
+  git config --global user.email ann@example.org
+  git clone -q "https://token:$(eccfg token create git)@$LISTEN/default.git" clone
+
+  # The colleague is faster, so the push has a merge.
+  put default/app/theirs theirs
+  cd clone
+  add mine; pull; git push -q
+  merge=$(git rev-parse HEAD)
+  shown 4 | has '<mine>'
+  shown "$merge" | has '<mine>'
+  eccfg log default/app/mine | has 'r4 '
+  eccfg log default/app/theirs | fails grep '^r4 '
+  eccfg revert --commit "$merge" --repo default
+  files | has '<a theirs>'
+
+  # The number stands for both commits of a push, and an id for one of them.
+  add one; add two; git push -q
+  shown 6 | has '<one two>'
+  eccfg revert --commit "$(git rev-parse HEAD)" --repo default 2>&1 | has '`eccfg revert --commit 6` undoes them all'
+  files | has '<a one theirs>'
+  add three; add four; git push -q
+  eccfg revert --commit 8 --repo default
+  files | has '<a one theirs>'
+
+  # A merge that is pushed behind a later commit is no revision.
+  add early
+  (cd ..; put default/app/more more)
+  pull
+  merge=$(git rev-parse HEAD)
+  add late; git push -q
+  shown 11 | has '<early late>'
+  eccfg revert --commit "$merge" --repo default
+  files | has '<a late more one theirs>'
+}
+
+shell_stays_in_its_working_copy() {
+  server
+  put default/app/a one
+  eccfg bootstrap --clustername default --wc me
+  cd me/default/app
+  (cd "$D"; put default/app/a two)
+  eccfg pull 2>&1 | fails grep replaced
+  has two < a
+
+  # The commit brings the colleague's file along.
+  (cd "$D"; put default/app/b theirs)
+  echo three > a
+  eccfg commit -m Three
+  has theirs < b
+  [ . -ef "$D/me/default/app" ]
+
+  # The next command brings the directory back.
+  (cd "$D"; put default/app/a four)
+  if ! ECCFG_FAULT=exchange.after eccfg pull; then
+    eccfg status 2>&1 | fails grep replaced
+  fi
+  has four < a
+  [ . -ef "$D/me/default/app" ]
+}
+
+# readers_on_a_node_get_every_update PROGRAM: the logd of this program follows the agent's working copy, and so does a
+# service that has entered one of its directories.
+readers_on_a_node_get_every_update() {
+  server
+  put default/app/a 0
+  enroll a
+  cat > a/etc/agent.toml <<END
+[[service]]
+name = "app"
+paths = ["default/app/**"]
+reload = ["sh", "-c", "test ! -e $D/held || cat $D/held/a >> $D/a/steps"]
+settle = "0s"
+END
+  agent a
+  is a healthy
+  exec {held}< a/conf/default/app
+  ln -s "/proc/$$/fd/$held" held
+  ECCLUSTER_CONFIG=$D/a/etc ECCLUSTER_RUN=$D/a/run "$1" logd run --conf "$D/a/conf" --data "$D/a/logd" --listen 127.0.0.1:0 >> a/log 2>&1 &
+  for round in 1 2 3; do
+    put default/app/a $round --wait
+    reloaded a $round
+    put default/logd.toml "[log.app]\ninput = 'unix:$D/a/socket$round'"
+    eventually "test -S a/socket$round"
+  done
+}
