@@ -50,7 +50,7 @@ impl Repeats {
 
 /// The delivered alerts whose findings last and are not silenced.
 fn firing(app: &App, own: &[AlertRecord]) -> Result<Vec<AlertRecord>> {
-    let silences = app.core.diagnosis().silences(now_ms())?;
+    let silences = app.core.diagnosis().silences()?;
     let mut alerts = app.core.alerts().all()?;
     alerts.extend_from_slice(own);
     alerts
