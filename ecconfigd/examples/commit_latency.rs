@@ -20,12 +20,8 @@ fn request(repo: &RepoName, path: String, number: usize) -> anyhow::Result<Commi
     let content = format!("{number}\n{}", "x".repeat(1000));
     let put = TreeChange::Put { path: RepoPath::new(path)?, mode: None, content: Content::Bytes(content.into()) };
     let change = RepoChange { base: RevisionSpec::Number(1), changes: vec![put] };
-    Ok(CommitRequest {
-        author: Author { user: "a".into(), name: "A".into(), email: "a@example".into() },
-        message: format!("Change {number}"),
-        idempotency_key: None,
-        repos: BTreeMap::from([(repo.clone(), change)]),
-    })
+    let author = Author { user: "a".into(), name: "A".into(), email: "a@example".into() };
+    Ok(CommitRequest::new(author, format!("Change {number}"), BTreeMap::from([(repo.clone(), change)])))
 }
 
 fn first(repo: &RepoName, files: usize) -> anyhow::Result<Bootstrap> {

@@ -15,6 +15,7 @@ pub mod maintenance;
 pub mod names;
 pub mod panics;
 pub mod report;
+pub mod source;
 pub mod spec;
 pub mod sync;
 pub mod text;

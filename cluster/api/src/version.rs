@@ -105,6 +105,8 @@ pub enum Feature {
     Authority,
     /// Moving a node to another subcluster. The rights for a deleted subcluster end with it.
     NodeMoves,
+    /// Deployments from a source, emergencies, the ids of commits in the audit log, and the permission to read that log.
+    Sources,
 }
 
 impl Feature {
@@ -141,6 +143,7 @@ impl Feature {
             | Self::Lifetimes
             | Self::TestAlerts
             | Self::Maintenance
+            | Self::Sources
             | Self::TypedReports
             | Self::LostSecrets
             | Self::SecretForms

@@ -2,6 +2,7 @@
 
 mod arrivals;
 mod programs;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::diagnosis::ClusterFinding;
+use cluster_api::source::SourceStatus;
 use cluster_api::{ClusterInfo, MemberState, NodeHealth, NodeInfo, NodeRole, RepoInfo};
 use cluster_daemon::client::escape;
 use ecconfigd_api::problem::{ApiError, Code};
@@ -47,6 +49,8 @@ struct Overview {
     servers: Vec<MemberState>,
     nodes: Vec<NodeState>,
     commits: Vec<Arrival>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sources: Vec<SourceStatus>,
     addresses: Vec<Owned>,
     logs: Vec<Lag>,
 }
@@ -81,25 +85,39 @@ pub(super) async fn page(
         Err(error) if error.code() == Code::Unauthorized => return Ok(login::instead_of_overview(&console)),
         Err(error) => return Ok(error.into_response()),
     };
-    let (cluster, servers, nodes, repos, last, findings) = tokio::join!(
+    let (cluster, servers, nodes, repos, last, findings, sources) = tokio::join!(
         visit.get::<ClusterInfo>("/api/v1/cluster"),
         member_states(&visit),
         visit.get::<Vec<NodeInfo>>("/api/v1/nodes"),
         visit.get::<Vec<RepoInfo>>("/api/v1/repos"),
         heard(&visit),
         findings::read(&visit),
+        visit.get::<Vec<SourceStatus>>("/api/v1/sources"),
     );
     let (cluster, mut servers, nodes) = (cluster?, servers?, nodes?);
     servers.sort_by(|one, other| one.node.cmp(&other.node));
     // A server that is out of service has no repositories to show, and says why among its states.
     let repos = repos.unwrap_or_default();
+    let sources = sources.unwrap_or_default();
     let commits = newest_commits(&visit, &repos, &nodes).await;
     let LatestSummary { heard, coverage: daemons, age } = last;
     let findings = findings?;
     let concerns = findings::concerns(findings.iter().filter(|finding| finding.silenced.is_none()));
     let (addresses, logs) = (heard.addresses.clone(), heard.logs.clone());
     let nodes = nodes.into_iter().map(NodeState::from).collect();
-    Ok(visit.show(&Overview { concerns, findings, daemons, age, cluster, servers, nodes, commits, addresses, logs }))
+    Ok(visit.show(&Overview {
+        concerns,
+        findings,
+        daemons,
+        age,
+        cluster,
+        servers,
+        nodes,
+        commits,
+        sources,
+        addresses,
+        logs,
+    }))
 }
 
 /// The servers, which all visitors may see. One whose machine is off takes most of a second to say nothing.
@@ -144,6 +162,9 @@ impl Page for Overview {
                     section.card aria-labelledby="servers" { h2 #servers { "Servers" } (self.server_list()) }
                     @if !self.addresses.is_empty() { section.card { (self.address_list()) } }
                     @if !self.logs.is_empty() { section.card { (self.log_list()) } }
+                }
+                @if !self.sources.is_empty() {
+                    section aria-labelledby="sources" { h2 #sources { "Sources" } (sources::list(&self.sources)) }
                 }
                 section aria-labelledby="commits" {
                     h2 #commits { a href="/configuration" { "Last commits" } }

@@ -59,6 +59,7 @@ mod review;
 mod rollout_task;
 mod rollouts;
 mod secrets;
+mod sources;
 mod subclusters;
 #[cfg(test)]
 pub(crate) mod test_group;
@@ -108,6 +109,7 @@ pub use self::repositories::Repos;
 pub use self::review::{Remark, Review};
 pub use self::rollouts::Rollouts;
 pub use self::secrets::Secrets;
+pub use self::sources::Sources;
 pub use self::subclusters::Subclusters;
 pub use self::trials::Trials;
 pub use self::watches::Watches;

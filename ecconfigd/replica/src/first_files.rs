@@ -6,6 +6,7 @@ use cluster_documents::location::KeyPath;
 use cluster_plan::templates::{ANSIBLE_RULES, NEWEST_RULES, RULES_FILE};
 use repos::Mode;
 
+use crate::cluster_toml::FIRST_REMARK;
 use crate::commit::TemplateFile;
 
 /// Files below `ecconfigd/replica/first-files/`.
@@ -63,7 +64,7 @@ impl FirstNode {
         let host = toml::Value::String(self.host.clone());
         let mut text = format!(
             "# The nodes of the cluster. Nodes may be named here before they join or enrol.\n\n\
-             [{key}]\naddress = {host}            # where the other nodes reach it\nsubcluster = \"{subcluster}\"\n",
+             [{key}]\naddress = {host}            {FIRST_REMARK}\nsubcluster = \"{subcluster}\"\n",
             // Quotes a name with dots.
             key = KeyPath::keys(["node", &self.name]),
             subcluster = self.subcluster,

@@ -73,7 +73,7 @@ impl Leader {
             self.apply(vec![announce(&self.view(), &author, &key, within_ms)], Vec::new())?;
         }
         let repos = [(repo.clone(), RepoChange { base: RevisionSpec::Number(base), changes })].into();
-        self.request(&CommitRequest { author, message: message.into(), idempotency_key: Some(key), repos })
+        self.request(&CommitRequest { idempotency_key: Some(key), ..CommitRequest::new(author, message.into(), repos) })
     }
 
     /// `eccfg confirm` without arguments. Returns the revisions that it has confirmed.

@@ -32,6 +32,7 @@ pub mod rollout;
 pub mod secret_key;
 #[cfg(test)]
 mod sim;
+mod source;
 pub mod state;
 pub mod timing;
 pub mod tree_files;

@@ -278,7 +278,7 @@ where
         let change = TreeChange::Put { path, mode: None, content: Content::Bytes(edit.text.into()) };
         let change = RepoChange { base: RevisionSpec::Number(base), changes: vec![change] };
         let repos = [(RepoName::global(), change)].into();
-        let request = CommitRequest { author: author(core), message: edit.message, idempotency_key: None, repos };
+        let request = CommitRequest::new(author(core), edit.message, repos);
         match core.commit(actor, request).await {
             Ok(_) => return Ok(()),
             // Tried again on the newest text, which also shows whether an attempt without an answer was

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_api::RevisionSpec;
-use repos::{Content, TreeChange};
+use repos::{Content, Oid, TreeChange};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Author, RepoName};
@@ -21,9 +21,60 @@ pub struct CommitRequest {
     pub idempotency_key: Option<String>,
     /// The changes by repository. Not empty.
     pub repos: BTreeMap<RepoName, RepoChange>,
+    /// It is forwarded beside this struct, whose bytes released servers read.
+    #[serde(skip)]
+    pub purpose: Purpose,
+}
+
+/// What a commit is to a repository with a source. The order of the variants is part of the peer protocol.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub enum Purpose {
+    #[default]
+    Direct,
+    /// A direct commit that a source does not keep out. The audit log has the reason.
+    Emergency { reason: String },
+    /// The changes on their base are the tree of the source. The message is made from the deployment.
+    Deployment(Box<Deployment>),
+}
+
+/// A commit of a repository's source, and the user's options for its deployment.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Deployment {
+    pub commit: Oid,
+    pub title: String,
+    pub author_name: String,
+    pub author_email: String,
+    /// The directory of the source that has the tree.
+    pub directory: String,
+    /// The newest ones, children before their parents.
+    pub ancestors: Vec<Oid>,
+    /// Those of the commit and its ancestors whose messages call them reverts.
+    pub reverts: Vec<Oid>,
+    /// The checkout lacks older commits.
+    pub is_shallow: bool,
+    /// The repository in which the commit must have been healthy.
+    pub after: Option<RepoName>,
+    pub retries: bool,
+    pub is_forced: bool,
+}
+
+impl Deployment {
+    /// `Name <mail>`.
+    pub(crate) fn author(&self) -> String {
+        format!("{} <{}>", self.author_name, self.author_email)
+    }
 }
 
 impl CommitRequest {
+    /// A direct commit without an idempotency key.
+    pub fn new(author: Author, message: String, repos: BTreeMap<RepoName, RepoChange>) -> Self {
+        Self { author, message, idempotency_key: None, repos, purpose: Purpose::Direct }
+    }
+
+    pub(crate) fn is_deployment(&self) -> bool {
+        matches!(self.purpose, Purpose::Deployment(_))
+    }
+
     /// The total size of the contents.
     pub(crate) fn content_bytes(&self) -> u64 {
         let changes = self.repos.values().flat_map(|change| &change.changes);

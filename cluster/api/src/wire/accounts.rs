@@ -35,6 +35,9 @@ pub struct UserInfo {
     pub grant: Grant,
     /// The groups whose rights the account has, too.
     pub groups: Vec<String>,
+    /// Whether it has the permission to read the audit log. Administrators do not need it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub audit: bool,
     /// The name in commits; empty for the login name.
     pub full_name: String,
     /// The mail address in commits; empty for one of the cluster.
@@ -117,7 +120,7 @@ pub struct AccountRights {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct EffectiveRight {
-    /// `read`, `write`, `control` or `administer`.
+    /// `read`, `write`, `control`, `audit` or `administer`.
     pub right: String,
     /// The files that it holds for, as `REPO:GLOB`. Empty: all.
     pub paths: Vec<String>,

@@ -39,6 +39,9 @@ use password::{PasswordError, Secret};
 pub use rights::{Action, authorize};
 pub use session::Session;
 
+/// What the audit log has instead of the name of a failed login, unless an account has that name.
+pub(crate) const NO_ACCOUNT: &str = "(no account)";
+
 /// How a caller authenticated, with what [`Accounts::revalidate`] needs to check whether that still holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Authentication {
@@ -284,7 +287,7 @@ impl Accounts {
     pub(crate) fn recordable(&self, claimed: &str) -> String {
         let is_token = claimed.strip_prefix("token ").is_some_and(token::is_id);
         let is_known = is_token || matches!(self.core.accounts().user(claimed), Ok(Some(_)));
-        if is_known { claimed.to_owned() } else { "(no account)".to_owned() }
+        if is_known { claimed.to_owned() } else { NO_ACCOUNT.to_owned() }
     }
 
     /// Number of argon2 runs since the start.

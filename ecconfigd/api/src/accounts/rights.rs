@@ -37,6 +37,7 @@ fn node_may(name: &NodeName, subcluster: &RepoName, role: NodeRole, action: Acti
         | Action::GrantSecrets(_)
         | Action::CreateRepo
         | Action::ManageRepo(_)
+        | Action::SetSource(_)
         | Action::PinLeader
         | Action::IssueNodeToken
         | Action::ManageJoinTokens
@@ -125,6 +126,7 @@ mod tests {
             (Action::Control(&default, b"a"), [true, false, false, false, false]),
             (Action::CreateRepo, [true, false, false, false, false]),
             (Action::ManageRepo(&default), [true, false, false, false, false]),
+            (Action::SetSource(&default), [true, false, false, false, false]),
             (Action::PinLeader, [true, false, false, false, false]),
             (Action::ReadCluster, [true, true, true, true, true]),
             (Action::ReadReports(&n1), [true, true, true, true, true]),
@@ -215,6 +217,24 @@ mod tests {
         let token = Rights::new(vec![of(Role::Admin)], Some(of(Role::Admin)));
         assert!(token.allow(Action::ManageNodes) && !token.allow(Action::ResetPassword));
         assert!(!token.allow(Action::MoveNode));
+    }
+
+    #[test]
+    fn auditor_needs_all_files_and_whole_login() {
+        let audits = |read: &[&str], limit: Option<GrantRecord>| {
+            let mut rights = Rights::new(vec![grant(Role::Reader, &[], read, false)], limit);
+            rights.is_auditor = true;
+            rights.allow(Action::ReadAudit)
+        };
+        assert!(audits(&[], None));
+        assert!(!audits(&["default:**"], None));
+        assert!(!audits(&[], Some(grant(Role::Reader, &[], &[], false))));
+    }
+
+    #[test]
+    fn limited_token_sets_no_source() {
+        let admin = grant(Role::Admin, &[], &[], false);
+        assert!(!Rights::new(vec![admin.clone()], Some(admin)).allow(Action::SetSource(&repo("default"))));
     }
 
     #[test]

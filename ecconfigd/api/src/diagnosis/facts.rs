@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cluster_api::source::SourceStatus;
 use cluster_api::sync::locked;
 use cluster_api::version::{Feature, Reached};
 use cluster_api::{NodeFailure, NodeReport, SecretInfo, Stop, Target};
@@ -73,6 +74,8 @@ pub(super) struct RepoFacts {
     pub name: RepoName,
     pub record: Arc<RepoRecord>,
     pub stops: Vec<Stop>,
+    /// `None` without a source.
+    pub source: std::result::Result<Option<SourceStatus>, String>,
     /// It is from an earlier release, and has not chosen the rules of its templates.
     pub lacks_template_rules: bool,
 }
@@ -102,6 +105,7 @@ impl Facts {
         let repo = |(name, record)| {
             Ok(RepoFacts {
                 stops: core.rollouts().stops(&name)?,
+                source: core.sources().standing(&name).map_err(|error| error.to_string()),
                 lacks_template_rules: lacks_template_rules(app, &name),
                 name,
                 record,

@@ -21,6 +21,7 @@ use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
+pub use cluster_api::{ChangeEffect, EffectGroup};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use utoipa_axum::router::OpenApiRouter;
@@ -28,7 +29,6 @@ use utoipa_axum::router::OpenApiRouter;
 use self::accounts::{audit, login_links, own};
 use self::nodes::{commands, effective, rendered, rollouts, trust, undo};
 pub use self::openapi::openapi_json;
-pub use self::repos::effect::{ChangeEffect, EffectGroup};
 pub use self::repos::last_commits::LastCommits;
 pub use self::repos::search::{FoundFile, FoundLine, SearchResult};
 pub use self::repos::watch::{changes, event_stream};
@@ -81,6 +81,8 @@ fn requests() -> OpenApiRouter<Arc<App>> {
         .merge(repos::last_commits::routes())
         .merge(repos::search::routes())
         .merge(commits::routes())
+        .merge(repos::deployments::routes())
+        .merge(repos::sources::routes())
         .merge(trials::routes())
         .merge(dry_run::routes())
         .merge(effective::routes())

@@ -102,6 +102,19 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
         ),
         (&["SecretBytes.value"], json!({ "minLength": 1, "format": "password" })),
         (&["SecretBytes.value_base64"], json!({ "pattern": BASE64, "contentEncoding": "base64", "minLength": 1 })),
+        (&["DeployRequest.commit", "DeployedCommit.commit"], pattern(COMMIT)),
+        (&["DeployRequest.after"], pattern(REPO)),
+        (
+            &[
+                "DeployRequest.title",
+                "DeployRequest.author_name",
+                "DeployRequest.author_email",
+                "DeployRequest.directory",
+            ],
+            json!({ "maxLength": super::repos::deployments::TEXT_MAX_CHARS }),
+        ),
+        (&["SourceRequest.account"], pattern(NODE)),
+        (&["SourceRequest.url"], json!({ "pattern": "^[!-~]+$", "maxLength": super::repos::sources::URL_MAX_BYTES })),
         (&["NodeReport.program"], pattern(PROGRAM)),
         (&["CommandRequest.timeout", "NodeTokenRequest.ttl", "TokenRequest.ttl"], pattern(DURATION)),
         (&["SilenceRequest.duration", "TrialRequest.timeout"], pattern(DURATION)),
@@ -122,6 +135,7 @@ fn parameter_texts() -> Vec<(&'static [&'static str], Value)> {
         (&["revision", "from", "to"], pattern(REVISION)),
         (&["secret"], pattern("^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$")),
         (&["confirm"], pattern(DURATION)),
+        (&["emergency"], json!({ "pattern": "[!-~]", "maxLength": super::repos::commits::REASON_MAX_CHARS })),
         (&["Idempotency-Key"], json!({ "pattern": "^[!-~]([ -~]*[!-~])?$", "minLength": 1, "maxLength": 256 })),
     ]
 }
@@ -161,6 +175,9 @@ fn describe() -> Value {
     let repos = &mut document["components"]["schemas"]["MultiCommitRequest"]["properties"]["repos"];
     add(repos, &json!({ "minProperties": 1, "maxProperties": super::repos::commits::REPOS_MAX }));
     repos["propertyNames"]["pattern"] = REPO.into();
+    for field in ["ancestors", "reverts"] {
+        document["components"]["schemas"]["DeployRequest"]["properties"][field]["items"]["pattern"] = COMMIT.into();
+    }
     document["components"]["responses"] = problems();
     // The router writes wildcard parameters as `{*path}`, OpenAPI as `{path}`.
     let paths = std::mem::take(&mut document["paths"]);

@@ -34,6 +34,7 @@ pub(super) async fn new(visit: Visit) -> Result<Response, ApiError> {
         name: String::new(),
         grant: Grant { role: AccountRole::Committer, paths: Vec::new(), read: Vec::new(), control: false },
         groups: Vec::new(),
+        audit: false,
         full_name: String::new(),
         email: String::new(),
         created: String::new(),

@@ -58,7 +58,7 @@ pub(crate) fn merge(draft: &mut Draft, base: Option<Oid>, newest: Oid, theirs: O
 }
 
 /// The document's text; `None` if it is not one, which the gate refuses.
-fn read(draft: &Draft, tree: Oid, path: &RepoPath) -> Result<Option<String>> {
+pub(super) fn read(draft: &Draft, tree: Oid, path: &RepoPath) -> Result<Option<String>> {
     let entry = draft.entry(tree, path).map_err(Error::internal)?;
     let Some(entry) = entry.filter(|entry| entry.mode.is_file()) else { return Ok(None) };
     match draft.blob(entry.id, MAX_DOCUMENT_BYTES) {
@@ -68,7 +68,7 @@ fn read(draft: &Draft, tree: Oid, path: &RepoPath) -> Result<Option<String>> {
     }
 }
 
-fn write(draft: &mut Draft, tree: Oid, path: &RepoPath, text: String) -> Result<Oid> {
+pub(super) fn write(draft: &mut Draft, tree: Oid, path: &RepoPath, text: String) -> Result<Oid> {
     let change = TreeChange::Put { path: path.clone(), mode: None, content: Content::Bytes(text.into()) };
     draft.apply(tree, &[change]).map_err(Error::internal)
 }

@@ -110,6 +110,26 @@ fn without_marked(text: &str, is_chosen: impl Fn(&str) -> bool) -> String {
     lines.iter().enumerate().filter(|(number, _)| !removed.contains(number)).map(|(_, line)| *line).collect()
 }
 
+/// The document without all entries that are as a server wrote them.
+pub(super) fn without_written_entries(text: &str) -> String {
+    without_marked(text, |_| true)
+}
+
+/// The entries of these nodes that are as a server wrote them, in the order of the document.
+pub(super) fn written_entries(text: &str, nodes: &BTreeSet<String>) -> Vec<String> {
+    let headers: BTreeSet<String> = nodes.iter().map(|node| header(node)).collect();
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let mut entries = Vec::new();
+    for (first, line) in lines.iter().enumerate() {
+        if marked_header(line).is_some_and(|header| headers.contains(header))
+            && let Some(entry) = lines_of_entry(&lines, first)
+        {
+            entries.push(lines[first..entry.end].concat());
+        }
+    }
+    entries
+}
+
 /// The header in this line, if a server wrote it.
 fn marked_header(line: &str) -> Option<&str> {
     line.trim_end().strip_suffix(MARK).map(str::trim)

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::access::Client;
 use super::gate_check::{self, Proposed};
 use super::proposer::create_store;
-use super::types::{CommitAnswer, CommitRequest, Committed, RepoChange};
+use super::types::{CommitAnswer, CommitRequest, Committed, Purpose, RepoChange};
 use super::verdict::Verdict;
 use crate::actor::Actor;
 use crate::commit::TemplateFile;
@@ -77,7 +77,7 @@ pub(crate) struct BatchBuilder {
     pub(super) changes: Vec<Op>,
     pub(super) attachments: Vec<Bytes>,
     /// What the gate noted about accepted commits, by the number of their change.
-    notes: BTreeMap<usize, Vec<Finding>>,
+    pub(super) notes: BTreeMap<usize, Vec<Finding>>,
     keys: BTreeSet<(String, String)>,
     /// Set once a push is accepted. Its objects are in a quarantine that drafts do not see, so nothing else
     /// can be merged on top of it in this batch. Also after a commit that decides what becomes of the next ones.
@@ -104,7 +104,7 @@ pub(crate) struct Batch {
 
 /// A commit to one repository that has been built but not accepted.
 pub(super) struct Candidate {
-    head: Head,
+    pub(super) head: Head,
     pub(super) tree: Oid,
     pub(super) changes: Vec<Change>,
     old: Oid,
@@ -175,6 +175,9 @@ impl BatchBuilder {
         if self.sealed {
             return Ok(Decision::Deferred);
         }
+        if let Purpose::Deployment(deployment) = &request.purpose {
+            return self.deploy(request, deployment, key, verdict);
+        }
         // Build the commits to all repositories before accepting any: the request is atomic. Conflicts are
         // collected, so that the client gets all of them at once.
         let mut candidates = BTreeMap::new();
@@ -189,13 +192,19 @@ impl BatchBuilder {
         if !conflicts.is_empty() {
             return Err(Error::Conflict { paths: conflicts });
         }
-        for (name, candidate) in &candidates {
+        let mut commits = BTreeMap::new();
+        for (name, candidate) in candidates.iter().filter(|(_, candidate)| !candidate.changes.is_empty()) {
+            self.check_writer(name, &request.author, &request.purpose, &candidate.changes)?;
             rollout::check_unconfirmed(&self.state, &self.view, &request.author, name, &candidate.changes)?;
+            commits.insert(name.clone(), candidate.head.commit);
         }
         let Some(notes) = self.ask_gate(&candidates, false, verdict)? else { return Ok(Decision::Stale) };
-        let decision = self.accept(request, key, candidates);
+        let decision = self.accept(&request.author, &request.message, key, candidates);
         if let Decision::Proposed(number) = decision {
             self.notes.insert(number, notes);
+        }
+        if let Purpose::Emergency { reason } = &request.purpose {
+            self.record_emergency(reason, commits);
         }
         Ok(decision)
     }
@@ -268,6 +277,19 @@ impl BatchBuilder {
             };
             merge.tree.ok_or_else(|| Error::Conflict { paths: conflict_paths(name, &merge.conflicts) })?
         };
+        self.candidate_of_tree(name, tree, signature.clone(), signature, &request.message)
+    }
+
+    /// Builds the commit that gives a repository this tree, if path rules and the client's rights allow it.
+    pub(super) fn candidate_of_tree(
+        &mut self,
+        name: &RepoName,
+        tree: Oid,
+        author: Signature,
+        committer: Signature,
+        message: &str,
+    ) -> Result<Candidate> {
+        let pending = self.pending_repo(name)?;
         let (head, old) = (pending.head, pending.head.commit);
         // Without a difference there is no revision.
         if tree == pending.tree {
@@ -280,8 +302,7 @@ impl BatchBuilder {
         self.check_access(name, &pending.draft, &changes)?;
         let pending = self.pending_repo(name)?;
         let parents = if old.is_null() { vec![] } else { vec![old] };
-        let author = signature.clone();
-        let new = NewCommit { tree, parents, author, committer: signature, message: request.message.clone() };
+        let new = NewCommit { tree, parents, author, committer, message: message.to_owned() };
         let commit = pending.draft.commit(&new).map_err(Error::internal)?;
         Ok(Candidate { head: Head { revision: head.revision + 1, commit }, tree, changes, old })
     }
@@ -289,7 +310,7 @@ impl BatchBuilder {
     /// Refuses blobs, named by their id, that no file of the base, a branch, tag or note has. The store may
     /// have them as objects that no reference reaches, which other replicas lack. Files that the client may not
     /// read do not count: it could copy them to where it may.
-    fn check_blobs(&self, name: &RepoName, base_tree: Oid, changes: &[TreeChange]) -> Result<()> {
+    pub(super) fn check_blobs(&self, name: &RepoName, base_tree: Oid, changes: &[TreeChange]) -> Result<()> {
         let named = changes.iter().filter_map(|change| match change {
             TreeChange::Put { path, content: Content::Blob(id), .. } => Some((*id, path)),
             _ => None,
@@ -335,7 +356,7 @@ impl BatchBuilder {
     }
 
     /// The commit and tree that the changes were made on.
-    fn base(&mut self, name: &RepoName, spec: &RevisionSpec) -> Result<(Oid, Oid)> {
+    pub(super) fn base(&mut self, name: &RepoName, spec: &RevisionSpec) -> Result<(Oid, Oid)> {
         let state = self.state.clone();
         let pending = self.pending_repo(name)?;
         let missing = || Error::NotFound { kind: "revision".into(), name: format!("{spec} of {name}") };
@@ -419,9 +440,10 @@ impl BatchBuilder {
             .collect()
     }
 
-    fn accept(
+    pub(super) fn accept(
         &mut self,
-        request: &CommitRequest,
+        author: &Author,
+        message: &str,
         key: Option<IdempotencyKey>,
         candidates: BTreeMap<RepoName, Candidate>,
     ) -> Decision<CommitAnswer> {
@@ -438,7 +460,7 @@ impl BatchBuilder {
             policies.extend(rollout::begin_policy(&self.view, &name, &candidate.changes));
             vettings.extend(self.vetting(&name, candidate.head.commit, &candidate.changes));
             let main = self.main_of(&name);
-            updates.push(update(name, main, &candidate, &request.author, &request.message));
+            updates.push(update(name, main, &candidate, author, message));
         }
         if updates.is_empty() {
             let same = unchanged.into_iter().map(|(name, head)| (name, (head, false))).collect();
@@ -464,7 +486,7 @@ impl BatchBuilder {
     }
 
     /// Names the client as the cause of the next operation, for the audit log.
-    fn by_client(&self) -> Option<Op> {
+    pub(super) fn by_client(&self) -> Option<Op> {
         let client = self.client.actor.client().filter(|_| self.view.supports_accounts());
         client.cloned().map(Op::By)
     }
@@ -515,7 +537,7 @@ impl BatchBuilder {
         };
         self.creates.extend(self.by_client());
         self.creates.push(Op::CreateRepo { repo: name.clone(), head_ref: RefName::main() });
-        Ok(self.accept(&request, key, candidates))
+        Ok(self.accept(&request.author, &request.message, key, candidates))
     }
 
     fn first_commit(&mut self, new: &NewRepo) -> Result<(CommitRequest, BTreeMap<RepoName, Candidate>)> {
@@ -525,12 +547,8 @@ impl BatchBuilder {
             content: Content::Bytes(file.content.clone()),
         };
         let change = RepoChange { base: RevisionSpec::Number(0), changes: new.files.iter().map(put).collect() };
-        let request = CommitRequest {
-            author: new.author.clone(),
-            message: format!("Create {}", new.repo),
-            idempotency_key: None,
-            repos: [(new.repo.clone(), change.clone())].into(),
-        };
+        let repos = [(new.repo.clone(), change.clone())].into();
+        let request = CommitRequest::new(new.author.clone(), format!("Create {}", new.repo), repos);
         let mut candidate = self.candidate(&new.repo, &change, &request)?;
         if candidate.head.commit.is_null() {
             // Without files there is still a commit, so that the repository starts at revision 1 and can be
@@ -544,7 +562,7 @@ impl BatchBuilder {
         Ok((request, [(new.repo.clone(), candidate)].into()))
     }
 
-    fn signature(&self, author: &Author) -> Signature {
+    pub(super) fn signature(&self, author: &Author) -> Signature {
         let time_s = i64::try_from(self.time_ms / 1000).unwrap_or(i64::MAX);
         Signature { name: author.name.clone(), email: author.email.clone(), time_s, offset_min: 0 }
     }
@@ -611,7 +629,7 @@ pub(super) fn reused_key() -> Error {
     Error::Invalid(KEY_REUSED.into())
 }
 
-fn apply_error(repo: &RepoName, error: ApplyError) -> Error {
+pub(super) fn apply_error(repo: &RepoName, error: ApplyError) -> Error {
     match error {
         ApplyError::Change { path, problem } => {
             let finding = gate_check::file_finding(repo, path.to_string(), problem.to_string());
@@ -651,6 +669,7 @@ fn creation_key(new: &NewRepo) -> Result<Option<IdempotencyKey>> {
         message: "create".into(),
         idempotency_key: new.key.clone(),
         repos: [(new.repo.clone(), RepoChange { base: RevisionSpec::Number(0), changes: Vec::new() })].into(),
+        purpose: Purpose::Direct,
     })
 }
 

@@ -51,6 +51,11 @@ pub(crate) fn dry_run(
     let patch = pending.draft.patch_of(&readable, &options).map_err(Error::internal)?;
     result.patch = String::from_utf8_lossy(&patch.text).into_owned();
     result.truncated = patch.truncated;
+    if !candidate.changes.is_empty()
+        && let Err(error) = builder.check_writer(name, &request.author, &request.purpose, &candidate.changes)
+    {
+        return refusal(name, error, result);
+    }
     let unlocked = rollout::check_unconfirmed(&builder.state, &builder.view, &request.author, name, &candidate.changes);
     match unlocked.and_then(|()| builder.ask_gate(&[(name.clone(), candidate)].into(), false, None)) {
         Ok(notes) => Ok((DryRun { notes: notes.unwrap_or_default(), ..result }, None)),

@@ -17,6 +17,7 @@ mod access;
 mod addresses;
 mod authority;
 mod build;
+mod deployment;
 mod dry_run;
 mod gate_check;
 mod proposer;
@@ -36,6 +37,8 @@ mod visible_refs;
 pub(crate) use tests::noise_text;
 
 pub(crate) use build::{BatchBuilder, Decision, NewRepo};
+pub use deployment::TriedDeployment;
+pub(crate) use deployment::try_deployment;
 pub(crate) use dry_run::dry_run;
 #[cfg(test)]
 pub(crate) use proposer::ChunkSource;
@@ -45,7 +48,8 @@ pub(crate) use push::{PushPack, needs_upload, open_pack};
 pub(crate) use queue::{CommitQueue, CommitterStats, Job, PushJob};
 pub use trial::Trial;
 pub use types::{
-    CommitAnswer, CommitRequest, Committed, PushCommand, PushOutcome, PushRequest, RepoChange, TemplateFile,
+    CommitAnswer, CommitRequest, Committed, Deployment, Purpose, PushCommand, PushOutcome, PushRequest, RepoChange,
+    TemplateFile,
 };
 pub(crate) use verdict::Verdict;
 pub use visible_refs::visible_refs;

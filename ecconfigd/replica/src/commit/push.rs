@@ -17,7 +17,7 @@ use repos::{CheckError, ObjectKind, Oid, Reader, RefName, TreeRules};
 
 use super::build::{BatchBuilder, Decision};
 use super::gate_check::{self, Proposed};
-use super::types::{PushCommand, PushOutcome, PushRequest};
+use super::types::{Purpose, PushCommand, PushOutcome, PushRequest};
 use super::verdict::Verdict;
 use crate::entry::{ChangeSet, IdempotencyKey, NewRevision, Op, PackSource, RefUpdate, RepoName, RepoUpdate, UploadId};
 use crate::error::{Error, Result};
@@ -351,6 +351,11 @@ impl BatchBuilder {
             return Ok(Err(refused));
         }
         let changes = reader.changes(old_tree, commit.tree).map_err(Error::internal)?;
+        if let Some(refused) =
+            access_refusal(self.check_writer(&request.repo, &request.author, &Purpose::Direct, &changes))?
+        {
+            return Ok(Err(refused));
+        }
         match rollout::check_unconfirmed(&self.state, &self.view, &request.author, &request.repo, &changes) {
             Err(Error::Refused { findings }) => {
                 let lines = findings.iter().map(ToString::to_string).collect();

@@ -393,7 +393,7 @@ pub(super) fn can_build_inline(view: &View, jobs: &VecDeque<Queued>) -> bool {
     let alone = jobs.front().filter(|_| jobs.len() == 1);
     let Some(Queued { job: Job::Commit(request, _), verdict, .. }) = alone else { return false };
     let is_validated = verdict.as_ref().is_some_and(|verdict| verdict.spares_queue());
-    if !is_validated && !view.declarations.is_empty() {
+    if request.is_deployment() || (!is_validated && !view.declarations.is_empty()) {
         return false;
     }
     let on_head = |(name, change): (&RepoName, &RepoChange)| {
@@ -413,9 +413,10 @@ pub(super) fn can_build_inline(view: &View, jobs: &VecDeque<Queued>) -> bool {
 /// Any file may be part of a template, but few are outside of the installed directories.
 fn lane(view: &View, job: &Job) -> Lane {
     let request = match job {
-        Job::Commit(request, _) => request,
-        // What it changes is not known yet.
+        // What these change is not known yet.
+        Job::Commit(request, _) if request.is_deployment() => return Lane::Long,
         Job::Push(..) => return Lane::Long,
+        Job::Commit(request, _) => request,
         // No node has a new repository.
         Job::Create(..) => return Lane::Direct,
     };

@@ -52,8 +52,7 @@ fn words(line: &str) -> Vec<String> {
 
 /// Parses `base=1 [repo:]path="text" -path path>other key=k`; a repository name ends with `:`.
 fn commit_request(args: &[String]) -> CommitRequest {
-    let mut request =
-        CommitRequest { author: author(), message: "story".into(), idempotency_key: None, repos: BTreeMap::new() };
+    let mut request = CommitRequest::new(author(), "story".into(), BTreeMap::new());
     let mut base = RevisionSpec::Number(1);
     for word in args {
         if let Some(text) = word.strip_prefix("base=") {

@@ -7,7 +7,7 @@ use repos::{Oid, Quarantine, RefName};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Author, Head, RepoName};
-pub use crate::request::{CommitRequest, RepoChange};
+pub use crate::request::{CommitRequest, Deployment, Purpose, RepoChange};
 
 /// The answer to a [`CommitRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -66,6 +66,16 @@ impl Accounts<'_> {
         self.replicated.propose_simple(actor, Op::PutAccount { user, account, create }, "user", &name).await
     }
 
+    /// Whether an account has the permission to read the audit log.
+    pub fn is_auditor(self, user: &str) -> Result<bool> {
+        Ok(self.replicated.state().is_auditor(user)?)
+    }
+
+    pub async fn set_auditor(self, actor: &Actor, user: &str, is_auditor: bool) -> Result<()> {
+        self.replicated.require(Feature::Sources)?;
+        self.replicated.propose_simple(actor, Op::SetAuditor { user: user.to_owned(), is_auditor }, "user", user).await
+    }
+
     /// Replaces the password of an account.
     pub async fn set_password(self, actor: &Actor, user: &str, password_hash: String) -> Result<()> {
         if self.replicated.supports(Feature::Accounts) {

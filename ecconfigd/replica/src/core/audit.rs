@@ -52,6 +52,11 @@ impl Audit<'_> {
         Ok(self.core.inner.proposer.state.audit_end()?)
     }
 
+    /// The number of the last entry from before cluster version 4. Such an entry may have any name of a failed login.
+    pub fn last_old_entry(self) -> Result<u64> {
+        Ok(self.core.inner.proposer.state.last_old_audit_entry()?)
+    }
+
     /// The lines of the entries `first..=last`. Gets parts that this node lacks from others.
     pub async fn lines(self, first: u64, last: u64) -> Result<Vec<String>> {
         let state = self.core.inner.proposer.state.clone();

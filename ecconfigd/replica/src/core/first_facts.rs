@@ -34,12 +34,9 @@ impl Core {
         let path = path.parse().map_err(|_| Error::Invalid(format!("{node} cannot have a directory")))?;
         let changes = vec![TreeChange::Put { path, mode: None, content: Content::Bytes(text.into()) }];
         let base = RevisionSpec::Number(self.repos().head(&record.subcluster)?.revision);
-        let request = CommitRequest {
-            author: Author::of_cluster(&self.cluster()),
-            message: format!("Add the facts of {node}"),
-            idempotency_key: None,
-            repos: [(record.subcluster.clone(), RepoChange { base, changes })].into(),
-        };
+        let repos = [(record.subcluster.clone(), RepoChange { base, changes })].into();
+        let request =
+            CommitRequest::new(Author::of_cluster(&self.cluster()), format!("Add the facts of {node}"), repos);
         let answer = self.commit(actor, request).await?;
         self.reports().store(ReportRecord { node: node.clone(), program: NAME.to_owned(), json }).await?;
         Ok(answer.repos.values().any(|committed| committed.changed))

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::{Core, peers};
 use crate::actor::Actor;
 use crate::commit::{
-    CommitAnswer, CommitRequest, Job, NewRepo, Propose, PushCommand, PushJob, PushOutcome, PushPack, PushRequest,
+    CommitAnswer, CommitRequest, Job, NewRepo, Propose, Purpose, PushCommand, PushJob, PushOutcome, PushPack,
+    PushRequest,
 };
 use crate::entry::{ActorRecord, Author, Op, Outcome, RepoName, ReportRecord, UploadId};
 use crate::error::{Error, Result};
@@ -61,6 +62,11 @@ pub(crate) enum Write {
     By {
         origin: ActorRecord,
         write: Box<Write>,
+    },
+    /// A commit that is not [`Purpose::Direct`].
+    CommitFor {
+        request: Box<CommitRequest>,
+        purpose: Purpose,
     },
 }
 
@@ -109,6 +115,13 @@ pub(crate) enum Leader {
 }
 
 impl Write {
+    pub(super) fn commit(mut request: CommitRequest) -> Self {
+        match std::mem::take(&mut request.purpose) {
+            Purpose::Direct => Write::Commit(Box::new(request)),
+            purpose => Write::CommitFor { request: Box::new(request), purpose },
+        }
+    }
+
     /// Whether executing it twice has the same effect as once.
     fn is_idempotent(&self) -> bool {
         #[cfg(test)]
@@ -117,7 +130,7 @@ impl Write {
         }
         match self {
             Write::By { write, .. } => write.is_idempotent(),
-            Write::Commit(request) => request.idempotency_key.is_some(),
+            Write::Commit(request) | Write::CommitFor { request, .. } => request.idempotency_key.is_some(),
             Write::CreateOnce { .. } => true,
             Write::Create(_) | Write::Push(_) => false,
             Write::Ops { ops, .. } => ops.iter().all(|op| {
@@ -195,7 +208,7 @@ impl Write {
         let of_new = |new: &NewRepo| new.files.iter().map(|file| file.content.len() + CHANGE_BYTES).sum::<usize>();
         match self {
             Write::By { write, .. } => write.approximate_bytes() + CHANGE_BYTES,
-            Write::Commit(request) => {
+            Write::Commit(request) | Write::CommitFor { request, .. } => {
                 let changes: usize = request.repos.values().map(|change| change.changes.len()).sum();
                 usize::try_from(request.content_bytes()).unwrap_or(usize::MAX).saturating_add(changes * CHANGE_BYTES)
             }
@@ -514,6 +527,10 @@ impl Core {
             Write::Commit(request) => {
                 self.enqueue(actor, |answer| Job::Commit(request, answer)).await.map(WriteResponse::Committed)
             }
+            Write::CommitFor { mut request, purpose } => {
+                request.purpose = purpose;
+                self.enqueue(actor, |answer| Job::Commit(request, answer)).await.map(WriteResponse::Committed)
+            }
             Write::Create(new) => {
                 self.enqueue(actor, |answer| Job::Create(new, answer)).await.map(WriteResponse::Committed)
             }
@@ -702,7 +719,7 @@ mod tests {
     #[tokio::test]
     async fn an_unchanged_answer_needs_a_quorum() {
         let author = Author { user: "u".into(), name: "N".into(), email: "e".into() };
-        let request = CommitRequest { author, message: "m".into(), idempotency_key: None, repos: BTreeMap::new() };
+        let request = CommitRequest::new(author, "m".into(), BTreeMap::new());
         let write = Write::Commit(Box::new(request));
         let submit = async |quorum| {
             let node = PresumedLeader { applied: 5.into(), quorum };
@@ -740,6 +757,7 @@ mod tests {
             message: "m".into(),
             idempotency_key: Some("k".into()),
             repos: BTreeMap::from([("default".parse().unwrap(), change)]),
+            purpose: Purpose::Direct,
         };
         let new =
             NewRepo { repo: "east".parse().unwrap(), author: commit.author.clone(), files: Vec::new(), key: None };

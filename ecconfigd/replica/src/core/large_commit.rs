@@ -67,7 +67,7 @@ impl Core {
     pub(super) async fn commit_contents(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
         // The idempotency key of a request also covers how its contents arrive, so older servers must do the same.
         if !needs_upload(request.content_bytes()) || !self.supports(Feature::DeltaPacks) {
-            return self.write(actor, Write::Commit(Box::new(request))).await?.committed();
+            return self.write(actor, Write::commit(request)).await?.committed();
         }
         let (core, actor) = (self.clone(), actor.clone());
         // In a task of its own: if the client disconnects, the references are still removed.
@@ -78,7 +78,7 @@ impl Core {
     async fn commit_large(&self, actor: &Actor, request: CommitRequest) -> Result<CommitAnswer> {
         let mut stored = Vec::new();
         let result = match self.store_all(&request, &mut stored).await {
-            Ok(small) => self.write(actor, Write::Commit(Box::new(small))).await.and_then(WriteResponse::committed),
+            Ok(small) => self.write(actor, Write::commit(small)).await.and_then(WriteResponse::committed),
             // That is about the contents. Nothing was committed.
             Err(Error::Unavailable(why)) => Err(Error::NotDone(why)),
             Err(error) => Err(error),

@@ -11,9 +11,10 @@ use repos::{Content, Entry, Mode, Reader, RefName, RepoPath, TreeChange};
 use super::forward::Write;
 use super::{Core, RequestKey, check_done};
 use crate::actor::Actor;
-use crate::commit::{CommitRequest, NewRepo, Propose as _, RepoChange, TemplateFile};
+use crate::commit::{CommitRequest, NewRepo, Propose as _, Purpose, RepoChange, TemplateFile};
 use crate::entry::{Author, ChangeSet, Head, IdempotencyKey, Op, Outcome, RefUpdate, RepoName, RepoRecord, RepoUpdate};
 use crate::error::{Error, Result};
+use crate::source::is_owned;
 
 /// Repositories as wholes.
 #[derive(Clone, Copy)]
@@ -98,7 +99,8 @@ impl Subclusters<'_> {
     }
 
     /// Commits the newest tree of one repository to another, as one revision that passes the gate. Creates
-    /// the target repository if it does not exist. Idempotent under a key.
+    /// the target repository if it does not exist. One that exists keeps the files that the cluster owns, such as
+    /// those of its secrets. Idempotent under a key.
     pub async fn copy_tip(
         self,
         actor: &Actor,
@@ -124,13 +126,19 @@ impl Subclusters<'_> {
             (self.core.repos().head(from)?, self.core.repos().get(to).ok().map(|record| record.head));
         let (source_store, target_store) = (self.core.repos().store(from)?, self.core.repos().store(to).ok());
         let limit_bytes = self.core.inner.options.limits.max_commit_bytes;
+        let destination = to.clone();
         let read = blocking(move || {
             let source_reader = source_store.reader().map_err(Error::internal)?;
-            let new = files_of(&source_reader, source)?;
-            let old = match (&target, &target_store) {
+            let mut new = files_of(&source_reader, source)?;
+            let mut old = match (&target, &target_store) {
                 (Some(head), Some(store)) => files_of(&store.reader().map_err(Error::internal)?, *head)?,
                 _ => BTreeMap::new(),
             };
+            if target.is_some() {
+                let is_copied = |path: &RepoPath| !is_owned(&destination, &path.to_string());
+                new.retain(|path, _| is_copied(path));
+                old.retain(|path, _| is_copied(path));
+            }
             difference(&source_reader, &old, &new, limit_bytes)
         });
         let (deleted, files) = read.await.map_err(Error::internal)??;
@@ -152,6 +160,7 @@ impl Subclusters<'_> {
                 message: format!("Copy r{} of {from}", source.revision),
                 idempotency_key: key,
                 repos: [(to.clone(), change)].into(),
+                purpose: Purpose::Direct,
             },
         );
         let committed = answer.await?.repos.get(to).copied();

@@ -71,12 +71,7 @@ pub(crate) fn put(path: &str, text: &str) -> TreeChange {
 
 pub(crate) fn request(base: u64, changes: Vec<TreeChange>) -> CommitRequest {
     let change = RepoChange { base: RevisionSpec::Number(base), changes };
-    CommitRequest {
-        author: author(),
-        message: "change".into(),
-        idempotency_key: None,
-        repos: BTreeMap::from([(name("default"), change)]),
-    }
+    CommitRequest::new(author(), "change".into(), BTreeMap::from([(name("default"), change)]))
 }
 
 pub(crate) async fn started(data: &Path) -> Core {

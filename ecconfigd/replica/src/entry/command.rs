@@ -299,6 +299,13 @@ pub enum Op {
         node: NodeName,
         to: RepoName,
     },
+    /// Changes the source of a repository, or records a deployment.
+    Source(super::SourceChange),
+    /// Gives an account the permission to read the audit log, or takes it away.
+    SetAuditor {
+        user: String,
+        is_auditor: bool,
+    },
 }
 
 impl Op {
@@ -312,6 +319,7 @@ impl Op {
             Op::Secret(_) => Feature::Secrets.version(),
             Op::SetMaintenance { .. } => Feature::Maintenance.version(),
             Op::MoveNode { .. } => Feature::NodeMoves.version(),
+            Op::Source(_) | Op::SetAuditor { .. } => Feature::Sources.version(),
             Op::Alerts(_) => Feature::Alerts.version(),
             Op::RecordCommand(_) => Feature::Commands.version(),
             Op::SetRollout { .. } | Op::SetReverts { .. } => Feature::Rollouts.version(),

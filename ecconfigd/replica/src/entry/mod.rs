@@ -22,6 +22,7 @@ mod rebuild;
 mod rollout;
 mod secrets;
 mod snapshot;
+mod source;
 mod trust;
 
 pub use accounts::{AccountRecord, ActorRecord, AuditEvent, AuditOutcome, GrantRecord, Limits};
@@ -54,6 +55,7 @@ pub use rollout::{
 };
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;
+pub use source::{DeploymentRecord, SourceChange, SourceRecord};
 pub(crate) use trust::MAX_CERTIFICATES;
 pub use trust::{AddressAuthor, AddressRecord, EnrolmentRecord, TrustChange};
 

@@ -92,7 +92,9 @@ pub(crate) fn stops(state: &State, view: &View, repo: &RepoName) -> Result<Vec<S
     }
     let (mut stops, mut reverted) = (Vec::new(), Vec::<Reverted>::new());
     let records = state.revisions(repo, newest.saturating_sub(SEARCHED), newest)?;
-    for record in records.iter().rev() {
+    // A deployment after a revert answers it, even one that changes no file.
+    let deployed = state.newest_deployment(repo)?.map_or(0, |deployment| deployment.head.revision);
+    for record in records.iter().rev().take_while(|record| record.revision > deployed) {
         let revision = record.revision;
         if is_by_cluster(view, record) {
             let Some(range) = reverted_by(record) else { continue };

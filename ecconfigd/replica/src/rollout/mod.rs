@@ -12,6 +12,7 @@
 //! * A rollout that stops reaches no further node. Its nodes get the revisions of before with the same entry.
 //! * A failed change is never tried again as it was. Either a revert of it or a correction is on `main`, or an
 //!   operator has decided. The other commits of its rollout begin again ([`verdict`]).
+//! * Deployments from a source are reverted together ([`deployments`]).
 //! * A ring passes only when, for each changed service, a node whose plan changes has accepted it ([`witnesses`]).
 //! * A revision that a later one undoes reaches no further node ([`undoing`]).
 //! * The policy is the one of the revisions that the nodes have.
@@ -22,6 +23,7 @@
 mod assessment;
 mod changes;
 mod confirm;
+mod deployments;
 mod doubts;
 mod history;
 mod observation;
@@ -45,6 +47,7 @@ pub(crate) use confirm::{
     Confirmed, announce, check_unconfirmed, confirm, confirm_within, forget, has_begun, is_announced, key_of_push,
     meant, waiting_in,
 };
+pub(crate) use deployments::{changes_after, is_taken_back};
 pub use history::was_unconfirmed;
 pub(crate) use history::{is_by_cluster, stops};
 pub(crate) use observation::observe;

@@ -62,7 +62,7 @@ pub(super) fn prepare(state: &State, view: &View, revert: &RevertRecord) -> Resu
             .join("\n\n")
             + "\n";
     let author = Author::of_cluster(&view.cluster);
-    Ok(Prepared::Commit(CommitRequest { author, message, idempotency_key: None, repos }))
+    Ok(Prepared::Commit(CommitRequest::new(author, message, repos)))
 }
 
 /// Whether a revision can be reverted without a conflict, and that changes something. Blocks.

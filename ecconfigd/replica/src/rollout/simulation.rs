@@ -148,7 +148,7 @@ impl World {
         };
         let repos = repos.iter().map(change).collect();
         let message = format!("change {}", self.index);
-        self.request(&CommitRequest { author: author(), message, idempotency_key: None, repos })?;
+        self.request(&CommitRequest::new(author(), message, repos))?;
         self.lead();
         Ok(())
     }
@@ -160,7 +160,7 @@ impl World {
         let base = RevisionSpec::Number(self.state.view().head(&name(repo)).unwrap().revision);
         let repos = [(name(repo), RepoChange { base, changes: vec![put("f", text)] })].into();
         let request =
-            CommitRequest { author: author(), message: "m".into(), idempotency_key: Some(text.into()), repos };
+            CommitRequest { idempotency_key: Some(text.into()), ..CommitRequest::new(author(), "m".into(), repos) };
         self.request(&request).unwrap();
         self.lead();
     }
@@ -512,7 +512,7 @@ fn equal_commits_are_reverted_apart() {
     for (repo, text) in [("default", "bad\n"), ("global", "good\n")] {
         let base = RevisionSpec::Number(world.state.view().head(&name(repo)).unwrap().revision);
         let repos = [(name(repo), RepoChange { base, changes: vec![put("f", text)] })].into();
-        let request = CommitRequest { author: author(), message: "same".into(), idempotency_key: None, repos };
+        let request = CommitRequest::new(author(), "same".into(), repos);
         world.request(&request).unwrap();
         world.lead();
     }

@@ -13,7 +13,7 @@ use super::history::open_changes;
 use super::revert::{self, Prepared};
 use super::stopping::{stop, stopped, widen};
 use super::trees::{self, Heads, policy_at};
-use super::{confirm, doubts, plan, undoing, witnesses};
+use super::{confirm, deployments, doubts, plan, undoing, witnesses};
 use crate::entry::{
     NodeName, Obstacle, Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord,
     WitnessRecord,
@@ -96,6 +96,9 @@ pub(crate) fn next(state: &State, view: &View, observed: &Observed) -> Result<Op
         }
     }
     if let Some(revert) = untried(view) {
+        if let Some(op) = deployments::revert_later_one(state, view, revert)? {
+            return Ok(Some(Work::Propose(vec![op])));
+        }
         return Ok(Some(match revert::prepare(state, view, revert)? {
             Prepared::Commit(request) => Work::Commit(request),
             Prepared::Done => Work::Propose(vec![without(view, |other| other == revert)]),

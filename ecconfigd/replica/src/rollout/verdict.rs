@@ -18,8 +18,8 @@ use repos::{Content, TreeChange};
 use super::assessment::FailedNode;
 use super::changes::{changed_services, commit_effects, is_partial};
 use super::history::open_changes;
-use super::revert;
 use super::trees::{self, Heads};
+use super::{deployments, revert};
 use crate::entry::{NodeRecord, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::request::RepoChange;
@@ -63,6 +63,11 @@ impl Case<'_> {
                     blamed.extend(commits);
                 }
             }
+        }
+        let deployments = deployments::brought_by(self.state, self.view, self.rollout)?;
+        let deployments: Vec<Parts> = deployments.into_iter().map(|revision| Parts::from([revision])).collect();
+        if deployments.iter().any(|deployment| blamed.contains(deployment)) {
+            blamed.extend(deployments);
         }
         // Revisions of one repository keep their order.
         blamed.sort();

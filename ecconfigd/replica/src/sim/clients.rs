@@ -339,7 +339,7 @@ impl Client {
             let changes = vec![TreeChange::Put { path, mode: None, content }];
             repos.insert(name, RepoChange { base: RevisionSpec::Number(head.revision), changes });
         }
-        Some(CommitRequest { author: author(), message: message.to_owned(), idempotency_key: key, repos })
+        Some(CommitRequest { idempotency_key: key, ..CommitRequest::new(author(), message.to_owned(), repos) })
     }
 
     /// Sends a commit through the node's Committer.

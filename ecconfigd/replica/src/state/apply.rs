@@ -23,6 +23,7 @@ mod node_keys;
 mod nodes;
 mod rollouts;
 mod secrets;
+mod sources;
 mod subclusters;
 mod token_parents;
 mod trust;
@@ -330,6 +331,8 @@ impl Applying<'_, '_> {
             Op::BeginEpoch { after, renumbers } => self.begin_epoch(*after, *renumbers),
             Op::RaiseVersion { version, members, global } => self.raise_version(*version, members, *global),
             Op::SetMaintenance { expected, progress, .. } => self.set_maintenance(*expected, progress.clone()),
+            Op::Source(change) => self.change_source(change),
+            Op::SetAuditor { user, is_auditor } => self.set_auditor(user, *is_auditor),
             Op::Diagnosis(change) => self.change_diagnosis(change),
             Op::Alerts(changes) => self.change_alerts(changes),
             Op::RecordCommand(command) => self.record_command(command),
@@ -375,6 +378,9 @@ impl Applying<'_, '_> {
         self.table.put_record(keys::FORMAT, &version)?;
         if version == cluster_api::version::Feature::PartialUpdates.version() {
             self.keep_services_together()?;
+        }
+        if version == cluster_api::version::Feature::Sources.version() {
+            self.mark_old_audit_entries()?;
         }
         Ok(Outcome::Done)
     }

@@ -16,6 +16,10 @@
 //!                                  nodes which it has not reached
 //! witness/<subcluster>             the nodes whose plans that rollout changes
 //! together/<subcluster>            it is from before cluster version 4, so its services are updated together
+//! source/<repo>                    the only writer and the URL of a repository with a source
+//! deployed/<repo>/<u64>            a deployment: the source's commit, and the revision with its tree
+//! ancestors/<repo>                 the newest ancestors of the commit that was deployed last
+//! auditor/<name>                   whether an account has the permission to read the audit log
 //! user/<name>  account/<name>  group/<name>                   accounts; their limits; groups
 //! token/<id>  tokenlimit/<id>  ntoken/<id>                    API tokens; their limits; one-time tokens
 //! ntokenterms/<id>                 the date and the scope of a one-time token
@@ -83,6 +87,9 @@ pub(super) const REFUSED: &[u8] = b"m/refused";
 
 /// The newest entry of the audit log, and the oldest one that is in the table.
 pub(super) const AUDIT: &[u8] = b"m/audit";
+
+/// The number of the audit log's last entry from before cluster version 4.
+pub(super) const AUDIT_OLD: &[u8] = b"m/audit-old";
 
 /// The scheduled backups.
 pub(super) const BACKUP: &[u8] = b"m/backup";
@@ -197,6 +204,27 @@ pub(super) fn witnesses(subcluster: &RepoName) -> Vec<u8> {
 
 pub(super) fn together(subcluster: &RepoName) -> Vec<u8> {
     join(&[b"together/", subcluster.as_str().as_bytes()])
+}
+
+pub(super) fn source(repo: &RepoName) -> Vec<u8> {
+    join(&[b"source/", repo.as_str().as_bytes()])
+}
+
+pub(super) fn source_ancestors(repo: &RepoName) -> Vec<u8> {
+    join(&[b"ancestors/", repo.as_str().as_bytes()])
+}
+
+pub(super) fn deployment(repo: &RepoName, number: u64) -> Vec<u8> {
+    join(&[&deployments(repo), &number.to_be_bytes()])
+}
+
+/// The prefix of [`deployment`].
+pub(super) fn deployments(repo: &RepoName) -> Vec<u8> {
+    join(&[b"deployed/", repo.as_str().as_bytes(), b"/"])
+}
+
+pub(super) fn auditor(user: &str) -> Vec<u8> {
+    join(&[b"auditor/", user.as_bytes()])
 }
 
 pub(super) fn user(name: &str) -> Vec<u8> {

@@ -28,6 +28,7 @@ mod revisions;
 mod rights;
 mod shadow;
 mod snapshot;
+mod sources;
 mod standing;
 #[cfg(test)]
 mod tests;

@@ -44,7 +44,7 @@ pub(super) fn scan_table<T>(
 }
 
 impl State {
-    fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StateError> {
+    pub(super) fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StateError> {
         let table = self.db.load().begin_read()?.open_table(TABLE)?;
         table.get(key)?.map(|value| decode(key, value.value())).transpose()
     }
@@ -135,6 +135,16 @@ impl State {
     /// What an account has beside its [`UserRecord`]; the default without a record.
     pub fn account(&self, user: &str) -> Result<AccountRecord, StateError> {
         Ok(self.get(&keys::account(user))?.unwrap_or_default())
+    }
+
+    /// Whether an account has the permission to read the audit log.
+    pub(crate) fn is_auditor(&self, user: &str) -> Result<bool, StateError> {
+        Ok(self.get(&keys::auditor(user))?.unwrap_or(false))
+    }
+
+    /// The number of the audit log's last entry from before cluster version 4.
+    pub(crate) fn last_old_audit_entry(&self) -> Result<u64, StateError> {
+        Ok(self.get(keys::AUDIT_OLD)?.unwrap_or(0))
     }
 
     /// The rights of a group of accounts.

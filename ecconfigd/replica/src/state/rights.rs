@@ -24,6 +24,8 @@ pub struct Rights {
     pub grants: Vec<Grant>,
     /// What a token is limited to.
     pub limit: Option<Grant>,
+    /// Whether the account has the permission to read the audit log.
+    pub is_auditor: bool,
     /// The records that it was compiled from, to notice changes.
     records: Vec<GrantRecord>,
 }
@@ -49,6 +51,7 @@ impl Rights {
         Self {
             grants: grants.iter().map(grant).collect(),
             limit: limit.as_ref().map(grant),
+            is_auditor: false,
             records: grants.into_iter().chain(limit).collect(),
         }
     }
@@ -136,6 +139,6 @@ impl State {
             grants.extend(self.account_group(group)?);
         }
         let limit = token.map(|id| self.token_limit(id)).transpose()?.flatten();
-        Ok(Rights::new(grants, limit))
+        Ok(Rights { is_auditor: self.is_auditor(&user.name)?, ..Rights::new(grants, limit) })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_api::source::SourceStatus;
 use cluster_documents::schema::outbound::AlertEvent;
 use ecconfigd_replica::applied::coarse;
 use ecconfigd_replica::entry::{ConfirmationRecord, Phase, RepoName, RevertRecord, Rollout};
@@ -12,6 +13,7 @@ use crate::findings::{Found, Verdicts, codes};
 
 pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     facts.repos.iter().for_each(|repo| repository(facts, repo, verdicts));
+    verdicts.found.extend(facts.repos.iter().filter_map(differs_from_source));
     verdicts.found.extend(facts.owed_reverts.iter().filter_map(blocked));
     verdicts.found.extend(facts.rollouts.iter().filter_map(paused));
     verdicts.found.extend(facts.confirmations.iter().filter_map(|waiting| awaited(waiting, facts.clock_ms)));
@@ -44,6 +46,18 @@ fn repository(facts: &Facts, RepoFacts { name, record, stops, .. }: &RepoFacts, 
         }
         verdicts.add(found);
     }
+}
+
+/// Its subject has no revision, so that it is one finding for as long as the trees differ.
+fn differs_from_source(RepoFacts { name, record, source, .. }: &RepoFacts) -> Option<Found> {
+    let message = match source {
+        Ok(status) => {
+            let causes = status.as_ref().map(SourceStatus::causes).filter(|causes| !causes.is_empty())?;
+            format!("{name} does not have the tree of its source: {}", causes.join("; "))
+        }
+        Err(why) => format!("{name} cannot be compared with its source: {why}"),
+    };
+    Some(Found::new(&codes::SOURCE_DIFFERS, message).about_revision(name.as_str(), record.head.revision).about(name))
 }
 
 fn blocked(revert: &RevertRecord) -> Option<Found> {

@@ -33,6 +33,10 @@ kinds! {
         "The cluster has stopped and reverted a change",
         "Correct the change, and commit it again. The finding ends when any later commit to {REPO} has reached all \
          nodes.");
+    SOURCE_DIFFERS = warn("source-differs", topic::ROLLOUT,
+        "A repository differs from the commit of its source that was deployed last",
+        "Make the source say what the nodes should run, and deploy it. `eccfg source show {REPO}` lists the reverted \
+         and the direct commits.");
     CONFIRMATION_AWAITED = warn("confirmation-awaited", topic::ROLLOUT,
         "A commit is reverted unless it is confirmed",
         "Run `eccfg confirm {REV} --repo {REPO}`, or `eccfg rollout abort {REV} --repo {REPO}`.")

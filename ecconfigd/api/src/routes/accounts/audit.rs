@@ -17,6 +17,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::auditors::HiddenLogins;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::audit::Sender;
@@ -94,10 +95,9 @@ struct ListQuery {
 /// Whether an entry is the denial of a `commit` or `push`. Denials have the action `request`, and name the request.
 fn is_refused(entry: &AuditEntry, action: &str) -> bool {
     let is_push = entry.on.starts_with("push ") || entry.on.ends_with("/git-receive-pack");
-    let is_commit = entry
-        .on
-        .strip_prefix("POST ")
-        .is_some_and(|path| path.ends_with("/commits") || path.starts_with("/configuration/"));
+    let is_commit = entry.on.strip_prefix("POST ").is_some_and(|path| {
+        path.ends_with("/commits") || path.ends_with("/deployments") || path.starts_with("/configuration/")
+    });
     entry.action == "request" && ((action == "push" && is_push) || (action == "commit" && (is_push || is_commit)))
 }
 
@@ -144,6 +144,8 @@ async fn list(
         found.extend(entries.filter(|entry| query.matches(entry)).take(limit - found.len()));
         last = first - 1;
     }
+    let hidden = HiddenLogins::of(&app, &caller)?;
+    found.iter_mut().for_each(|entry| hidden.conceal(entry));
     Ok(JsonBody(found))
 }
 
@@ -174,6 +176,7 @@ async fn export(
     if let (Some(missing), Some(gap)) = (missing_entries(&lost), lost.last()) {
         return Err(ApiError::not_found(missing).hint(format!("--after {} begins behind them", gap.last)));
     }
+    HiddenLogins::of(&app, &caller)?.check_export(query.after).await?;
     let begin = app.core.audit().position(query.after).await?;
     let begin = begin.ok_or_else(|| ApiError::not_found(format!("the audit log has no entry {}", query.after)))?;
     let first = Bytes::from(begin.beginning() + "\n");

@@ -43,8 +43,26 @@ async fn account_rights(
     let own = GrantRecord { role: find_user(&app, &name)?.role, limits: account.limits };
     let mut groups = app.core.accounts().groups()?;
     groups.retain(|(group, _)| account.groups.contains(group));
+    let role = own.role;
     // Thousands of patterns take time to compile.
-    app.blocking(move || explain(name, &own, &groups, limit.as_ref())).await.map(JsonBody)
+    let mut explained = app.blocking(move || explain(name, &own, &groups, limit.as_ref())).await?;
+    if app.core.accounts().is_auditor(&explained.name)? {
+        add_audit(&mut explained, role);
+    }
+    Ok(JsonBody(explained))
+}
+
+fn add_audit(account: &mut AccountRights, role: Role) {
+    if account.rights.iter().any(|right| right.right == "read" && right.paths.is_empty()) {
+        account.rights.push(EffectiveRight {
+            right: "audit".into(),
+            paths: Vec::new(),
+            role: role.into(),
+            group: None,
+        });
+    } else {
+        account.warnings.push(format!("{} can read the audit log only if it may read all files", account.name));
+    }
 }
 
 fn explain(

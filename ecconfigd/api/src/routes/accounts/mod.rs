@@ -1,6 +1,7 @@
 //! Accounts and groups, for administrators; and a lost password, for root of a voter.
 
 pub(super) mod audit;
+mod auditors;
 mod effective;
 pub(super) mod login_links;
 pub(super) mod own;
@@ -35,6 +36,7 @@ pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
         .routes(routes!(list_users))
         .routes(routes!(create_user, change_user, remove_user))
         .routes(routes!(reset_password))
+        .merge(auditors::routes())
         .merge(effective::routes())
         .routes(routes!(list_groups))
         .routes(routes!(put_group, remove_group))
@@ -49,7 +51,7 @@ async fn list_users(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonB
     authorize(&caller, Action::AllAccounts)?;
     let users = app.core.accounts().users()?.into_iter().map(|user| {
         let account = app.core.accounts().account(&user.name)?;
-        Ok(info(user, account))
+        info(&app, user, account)
     });
     users.collect::<Result<_, ApiError>>().map(JsonBody)
 }
@@ -89,7 +91,7 @@ async fn create_user(
     user.password_hash = app.accounts.hash_password(Secret::new(password)).await?;
     app.core.accounts().put_account(&caller.actor(), user.clone(), account.clone(), true).await?;
     tracing::info!(by = caller.name(), user = name, "an account was created");
-    Ok((StatusCode::CREATED, JsonBody(info(user, account))))
+    Ok((StatusCode::CREATED, JsonBody(info(&app, user, account)?)))
 }
 
 /// Changes an account, with immediate effect.
@@ -127,7 +129,7 @@ async fn change_user(
         end_tokens(&app, &caller, &name).await?;
     }
     tracing::info!(by = caller.name(), user = name, "an account was changed");
-    Ok(JsonBody(info(user, account)))
+    Ok(JsonBody(info(&app, user, account)?))
 }
 
 /// Removes an account with its tokens, with immediate effect.
@@ -363,15 +365,16 @@ pub(crate) fn grant(record: GrantRecord) -> Grant {
     Grant { role: role.into(), paths, read, control }
 }
 
-fn info(user: UserRecord, account: AccountRecord) -> UserInfo {
-    UserInfo {
+fn info(app: &App, user: UserRecord, account: AccountRecord) -> Result<UserInfo, ApiError> {
+    Ok(UserInfo {
+        audit: app.core.accounts().is_auditor(&user.name)?,
         name: user.name,
         grant: grant(GrantRecord { role: user.role, limits: account.limits }),
         groups: account.groups,
         full_name: user.full_name,
         email: user.email,
         created: rfc3339(user.created_time_ms),
-    }
+    })
 }
 
 #[cfg(test)]

@@ -8,13 +8,14 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cluster_api::text::printable_with;
 use cluster_api::units::HumanDuration;
 use cluster_api::{
     ChangeRequest, CommitRequest, CommitResponse, Finding, MultiCommitRequest, MultiCommitResponse, Problem,
     RepoChanges, RevisionSpec,
 };
 use ecconfigd_replica::commit;
-use ecconfigd_replica::commit::{CommitAnswer, Committed, RepoChange};
+use ecconfigd_replica::commit::{CommitAnswer, Committed, Purpose, RepoChange};
 use ecconfigd_replica::entry::RepoName;
 use http::{HeaderMap, StatusCode};
 use repos::{Content, Mode, RepoPath, TreeChange};
@@ -32,6 +33,7 @@ use crate::problem::{ApiError, Code};
 
 pub(crate) const MESSAGE_MAX_BYTES: usize = 64 << 10;
 pub(crate) const REPOS_MAX: usize = 64;
+pub(crate) const REASON_MAX_CHARS: usize = 500;
 
 impl Payload for CommitRequest {
     fn limit_bytes(limits: &Limits) -> usize {
@@ -56,6 +58,8 @@ struct Delivery {
     /// Revert the commit unless it is confirmed within this time, such as `10m`.
     #[param(value_type = Option<String>)]
     confirm: Option<HumanDuration>,
+    /// Commit although the repository has a source. The value is the reason, for the audit log.
+    emergency: Option<String>,
 }
 
 /// Commits to one repository. Concurrent changes since the base are merged unless they overlap.
@@ -127,8 +131,25 @@ async fn commit(
     repos: BTreeMap<RepoName, Changes>,
 ) -> Result<CommitAnswer, ApiError> {
     let key = idempotency_key(headers)?;
-    let request = commit::CommitRequest { idempotency_key: key, ..commit_request(app, caller, message, repos).await? };
-    Ok(match delivery.confirm {
+    let mut request = commit_request(app, caller, message, repos).await?;
+    request.idempotency_key = key;
+    if let Some(reason) = &delivery.emergency {
+        app.core.sources().require()?;
+        let reason = checked_reason(reason)?;
+        request.message = format!("{}\n\nEmergency: {reason}\n", request.message.trim_end());
+        request.purpose = Purpose::Emergency { reason };
+    }
+    deliver(app, caller, request, delivery.confirm).await
+}
+
+/// Commits. With `confirm`, the cluster reverts the commit unless it is confirmed within that time.
+pub(super) async fn deliver(
+    app: &App,
+    caller: &Caller,
+    request: commit::CommitRequest,
+    confirm: Option<HumanDuration>,
+) -> Result<CommitAnswer, ApiError> {
+    Ok(match confirm {
         Some(within) => app.core.rollouts().commit_until_confirmed(&caller.actor(), request, within.get()).await?,
         None => app.core.commit(&caller.actor(), request).await?,
     })
@@ -164,6 +185,7 @@ pub(crate) async fn commit_request(
         message: checked_message(message)?,
         idempotency_key: None,
         repos: work_on(bytes, move || repos.into_iter().map(repo_change).collect::<Result<_, _>>()).await??,
+        purpose: Purpose::Direct,
     })
 }
 
@@ -181,7 +203,7 @@ pub(crate) fn repo_change((repo, (base, changes)): (RepoName, Changes)) -> Resul
 }
 
 /// `notes` may be about several repositories.
-fn response(repo: &RepoName, committed: Committed, notes: &[Finding]) -> CommitResponse {
+pub(super) fn response(repo: &RepoName, committed: Committed, notes: &[Finding]) -> CommitResponse {
     CommitResponse {
         revision: committed.head.revision,
         commit: committed.head.commit.to_string(),
@@ -199,6 +221,16 @@ fn checked_message(message: String) -> Result<String, ApiError> {
         return invalid("the message is longer than 64 KiB or has a NUL in it");
     }
     Ok(message)
+}
+
+fn checked_reason(reason: &str) -> Result<String, ApiError> {
+    let reason = printable_with(reason, ' ').trim().to_owned();
+    if reason.is_empty() || reason.chars().count() > REASON_MAX_CHARS {
+        return Err(ApiError::bad_request(format!(
+            "the reason of an emergency has 1 to {REASON_MAX_CHARS} characters"
+        )));
+    }
+    Ok(reason)
 }
 
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {

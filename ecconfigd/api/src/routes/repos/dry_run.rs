@@ -53,7 +53,7 @@ async fn dry_run(
     let operation = format!("dry-run {repo}");
     let author = caller.author(app.cluster());
     let repos = [repo_change((repo, (request.base, request.changes)))?].into();
-    let request = commit::CommitRequest { author, message: request.message, idempotency_key: None, repos };
+    let request = commit::CommitRequest::new(author, request.message, repos);
     let _permit = app.permits.readers.acquire().await?;
     let (result, denial) = app.core.dry_run(&caller.actor(), request, query.node, query.renames).await?;
     if let Some(why) = denial {

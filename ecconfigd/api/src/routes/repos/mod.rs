@@ -2,6 +2,7 @@
 
 pub(super) mod commits;
 pub(super) mod committers;
+pub(super) mod deployments;
 pub(super) mod dry_run;
 pub(super) mod effect;
 pub(super) mod files;
@@ -11,6 +12,7 @@ pub(super) mod last_commits;
 mod push_options;
 pub(super) mod read;
 pub(super) mod search;
+pub(super) mod sources;
 pub(super) mod subclusters;
 pub(super) mod trials;
 pub(super) mod visible;

@@ -57,6 +57,15 @@ impl Applying<'_, '_> {
         self.put_user(&UserRecord { password_hash: password_hash.to_owned(), ..before })
     }
 
+    pub(super) fn set_auditor(&mut self, user: &str, is_auditor: bool) -> Result<Outcome, StateError> {
+        if self.table.get::<UserRecord>(&keys::user(user))?.is_none() {
+            return Ok(Outcome::NotFound);
+        }
+        self.table.put_record(&keys::auditor(user), &is_auditor)?;
+        self.accounts_changed()?;
+        Ok(Outcome::Done)
+    }
+
     pub(super) fn delete_user(&mut self, name: &str) -> Result<Outcome, StateError> {
         if self.view.supports_accounts() && self.is_last_admin(name)? {
             return Ok(last_admin(name));
@@ -68,6 +77,9 @@ impl Applying<'_, '_> {
         // Only what exists is removed: the hash covers attempts, too, and the first release makes none.
         if self.table.get::<AccountRecord>(&account)?.is_some() {
             self.table.remove(&account)?;
+        }
+        if self.table.get::<bool>(&keys::auditor(name))?.is_some() {
+            self.table.remove(&keys::auditor(name))?;
         }
         for (key, token) in self.table.scan::<TokenRecord>(keys::TOKENS)? {
             if token.user == name {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use cluster_api::audit::{Chain, hash_of};
+use cluster_api::version::Feature;
 use cluster_api::{AuditEntry, AuditResult};
 use redb::ReadableTable as _;
 use serde::{Deserialize, Serialize};
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Applying;
 use crate::entry::{
     ActorRecord, AuditOutcome, Author, AuthorityChange, ChangeSet, DiagnosisChange, JoinTokenChange, Limits, Op,
-    Outcome, Role, SecretChange, TrustChange, rfc3339,
+    Outcome, Role, SecretChange, SourceChange, TrustChange, rfc3339,
 };
 use crate::state::db::StateError;
 use crate::state::{PART_ENTRIES, keys};
@@ -83,7 +84,7 @@ impl Applying<'_, '_> {
                     Outcome::Changed(heads) => {
                         let moved = heads.iter().filter(|(_, (_, moved))| *moved);
                         let revisions = moved.map(|(repo, (head, _))| (repo.to_string(), head.revision)).collect();
-                        AuditEntry { revisions, ..entry }
+                        AuditEntry { revisions, detail: self.with_commit_ids(op, &entry.detail), ..entry }
                     }
                     // It was recorded the first time, or will be tried again.
                     Outcome::Replayed(_) | Outcome::Stale { .. } => return Ok(()),
@@ -99,6 +100,37 @@ impl Applying<'_, '_> {
         let line = state.newest.append(&entry);
         self.table.put(&keys::audit(state.newest.number), line.as_bytes())?;
         self.table.put_record(keys::AUDIT, &state)
+    }
+
+    /// Completes the detail of a commit by its id in each repository, and by the id of its source.
+    fn with_commit_ids(&self, op: &Op, detail: &str) -> String {
+        let Op::Change(change) = op else { return detail.to_owned() };
+        if self.view.version < Feature::Sources.version() {
+            return detail.to_owned();
+        }
+        let mut parts = Vec::new();
+        for update in change.updates.iter().filter(|update| update.revision.is_some()) {
+            let Some(head) = self.view.head(&update.repo) else { continue };
+            parts.push(format!("commit {}", head.commit));
+            for other in &self.proposal.ops {
+                if let Op::Source(SourceChange::Deployed { repo, record, .. }) = other
+                    && *repo == update.repo
+                    && record.head == head
+                {
+                    parts.push(format!("source {}", record.commit));
+                }
+            }
+        }
+        let ids = truncated(parts.join(", "));
+        if detail.is_empty() { ids } else { format!("{detail} ({ids})") }
+    }
+
+    /// Records where the entries end that a former release may have written.
+    pub(super) fn mark_old_audit_entries(&mut self) -> Result<(), StateError> {
+        match self.table.get::<AuditState>(keys::AUDIT)? {
+            Some(state) => self.table.put_record(keys::AUDIT_OLD, &state.newest.number),
+            None => Ok(()),
+        }
     }
 
     /// The actor and description of a revert: the only commit that the cluster makes on no client's behalf.
@@ -194,6 +226,11 @@ fn describe(op: &Op) -> Option<Description> {
         Op::SetMaintenance { event, .. } => {
             Some(Description { action: "node.maintain", on: String::new(), detail: event.clone()? })
         }
+        Op::Source(change) => describe_source(change),
+        Op::SetAuditor { user, is_auditor } => {
+            let detail = if *is_auditor { "may read the audit log" } else { "may not read the audit log" };
+            Some(Description { action: "user.set", on: user.clone(), detail: detail.to_owned() })
+        }
         Op::DeleteRepo { repo } => description("repo.delete", repo),
         Op::Freeze { repo, frozen: true } => description("repo.freeze", repo),
         Op::Freeze { repo, frozen: false } => description("repo.thaw", repo),
@@ -253,6 +290,25 @@ fn describe(op: &Op) -> Option<Description> {
         }
         _ => None,
     }
+}
+
+fn describe_source(change: &SourceChange) -> Option<Description> {
+    let (action, repo, detail) = match change {
+        SourceChange::Set { repo, account, url } => {
+            let url = url.as_ref().map(|url| format!(", url {url}")).unwrap_or_default();
+            ("source.set", repo, format!("account {account}{url}"))
+        }
+        SourceChange::Unset { repo } => ("source.unset", repo, String::new()),
+        SourceChange::Deployed { repo, record, is_commit: false, .. } => {
+            ("deploy", repo, format!("source {}, which changes no file", record.commit))
+        }
+        SourceChange::Emergency { repo, commit, reason } => {
+            ("commit.emergency", repo, format!("{reason} (commit {commit})"))
+        }
+        // The entry of the commit names its source.
+        SourceChange::Deployed { .. } | SourceChange::Healthy { .. } => return None,
+    };
+    Some(Description { action, on: repo.to_string(), detail: truncated(detail) })
 }
 
 /// What an account or group may do from now on.

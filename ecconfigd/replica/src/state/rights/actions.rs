@@ -34,6 +34,8 @@ pub enum Action<'a> {
     CreateRepo,
     /// Freeze, thaw or overwrite a repository with a copy.
     ManageRepo(&'a RepoName),
+    /// Set or unset the source of a repository.
+    SetSource(&'a RepoName),
     /// Pin the leadership to a node.
     PinLeader,
     /// List members and nodes.
@@ -80,8 +82,16 @@ pub fn refusal(caller: &str, action: Action<'_>) -> String {
 impl Rights {
     /// Whether an account may do something. [`authorize`] asks this for requests, and the Committer for changes.
     pub fn allow(&self, action: Action<'_>) -> bool {
+        if action == Action::ReadAudit && self.audits() {
+            return true;
+        }
         self.grants.iter().any(|grant| grant.allows(action))
             && self.limit.as_ref().is_none_or(|limit| limit.allows(action) && !needs_whole_login(action))
+    }
+
+    /// Entries of the audit log name any file. A token with limits does not have its account's permission.
+    fn audits(&self) -> bool {
+        self.is_auditor && self.limit.is_none() && self.grants.iter().any(|grant| grant.read.is_everything())
     }
 }
 
@@ -96,6 +106,7 @@ fn needs_whole_login(action: Action<'_>) -> bool {
             | Action::Backup
             | Action::RotateCa
             | Action::MoveNode
+            | Action::SetSource(_)
     )
 }
 
@@ -119,6 +130,7 @@ impl Grant {
             }
             Action::CreateRepo
             | Action::ManageRepo(_)
+            | Action::SetSource(_)
             | Action::PinLeader
             | Action::IssueNodeToken
             | Action::ManageJoinTokens
@@ -149,6 +161,7 @@ fn describe(action: Action<'_>) -> String {
         Action::FetchSecret(node) => format!("fetch secrets for {node}"),
         Action::CreateRepo => "create repositories".into(),
         Action::ManageRepo(repo) => format!("freeze, thaw, replace or delete {repo}"),
+        Action::SetSource(repo) => format!("set or unset the source of {repo}"),
         Action::PinLeader => "pin the leadership".into(),
         Action::ReadCluster => "list the cluster's nodes".into(),
         Action::Command(needed) => format!("send commands that need the role {needed:?}").to_lowercase(),

@@ -3,12 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use cluster_api::EffectGroup;
 use cluster_api::text::printable_with;
 use cluster_plan::preview::{Content, Item, Preview};
 use repos::{PatchOptions, Reader};
 use sha2::{Digest as _, Sha256};
-
-use super::EffectGroup;
 
 /// The size of all patches of a response. Further groups have none.
 const PATCHES_BYTES: usize = 8 << 20;

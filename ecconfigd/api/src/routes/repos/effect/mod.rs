@@ -11,15 +11,15 @@ use std::time::Instant;
 
 use axum::Json as JsonBody;
 use axum::extract::State;
-use cluster_api::{CommitRequest, Problem, RevisionSpec};
+use cluster_api::{ChangeEffect, CommitRequest, Problem, RevisionSpec};
 use cluster_documents::{Files, Mounted};
 use cluster_plan::preview::Preview;
 use cluster_plan::{Change, Comparison, NodeSpec};
 use ecconfigd_replica::entry::RepoName;
 use ecconfigd_replica::tree_files::{LazyFiles, TreeFiles};
 use repos::{Draft, MergeMode, Oid, Reader};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -33,33 +33,6 @@ use crate::problem::{ApiError, Code};
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(of_revisions, of_change))
-}
-
-/// What a change does to the nodes that follow its repository.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct ChangeEffect {
-    /// The nodes whose services or daemons are affected, the largest group first.
-    pub groups: Vec<EffectGroup>,
-    /// The nodes that were not compared: the caller may not read all their files, or the time ran out.
-    pub unknown: Vec<String>,
-}
-
-/// Nodes on which the same lines change.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct EffectGroup {
-    /// The nodes.
-    pub nodes: Vec<String>,
-    /// The affected services. A daemon is named by its document, such as `logd.toml`.
-    pub services: Vec<String>,
-    /// The difference of the rendered files and merged documents on the first node, in git's format.
-    pub patch: String,
-    /// True when the patch was left out because of the size of the response.
-    pub truncated: bool,
-    /// Why files cannot be rendered.
-    pub problems: Vec<String>,
-    /// What is not known about these nodes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub notes: Vec<String>,
 }
 
 /// Which revisions to compare.
@@ -136,7 +109,7 @@ async fn of_change(
 }
 
 /// Compares the plans of all nodes of a repository in two of its trees. Blocks.
-fn compare(
+pub(super) fn compare(
     app: &App,
     caller: &Caller,
     repo: &RepoName,

@@ -1,0 +1,30 @@
+//! Which commit of its source each repository runs, and what differs from it.
+
+use cluster_api::source::SourceStatus;
+use maud::{Markup, html};
+
+use crate::parts::{Tone, badge, repo_address};
+
+pub(super) fn list(sources: &[SourceStatus]) -> Markup {
+    html! { ul.plain { @for source in sources { li { (item(source)) } } } }
+}
+
+fn item(source: &SourceStatus) -> Markup {
+    let deviations = source.deviations();
+    let web_address = source.url.as_ref().filter(|url| url.starts_with("https://") || url.starts_with("http://"));
+    html! {
+        @if !source.differences.is_empty() {
+            (badge(Tone::Warn, "differs")) " "
+        } @else if !deviations.is_empty() {
+            (badge(Tone::Busy, "not on all nodes")) " "
+        } @else if source.current.is_some() {
+            (badge(Tone::Good, "nothing differs")) " "
+        }
+        (source.headline())
+        @if let Some(current) = &source.current {
+            " " a href=(repo_address(&source.repo, &format!("commit/{}", current.revision))) { "r" (current.revision) }
+        }
+        @if let Some(url) = web_address { " " a href=(url) rel="noreferrer" { "Open the source" } }
+        @for deviation in &deviations { p.quiet { (deviation) } }
+    }
+}

@@ -1,0 +1,238 @@
+//! The reasons against a deployment, beside rights and the gate.
+//!
+//! All objections are reported together, so that a user who overrides one has seen the others.
+
+use std::collections::BTreeSet;
+
+use cluster_api::Finding;
+use repos::{Draft, MergeMode, Oid};
+
+use super::lineage::Lineage;
+use super::owned::{differences, is_owned};
+use super::standing::{Standing, deployed_commit};
+use crate::entry::{DeploymentRecord, RepoName, RevisionRecord};
+use crate::error::{Error, Result};
+use crate::request::Deployment;
+use crate::state::{State, View};
+use crate::{cluster_toml, rollout};
+
+/// A commit is looked for among so many deployments of the repository that `--after` names.
+const SEARCHED_DEPLOYMENTS: usize = 1000;
+
+/// A deployment, and the repository that it meets.
+pub(crate) struct Case<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) view: &'a View,
+    pub(crate) repo: &'a RepoName,
+    pub(crate) standing: &'a Standing,
+    pub(crate) deployment: &'a Deployment,
+    /// The tree of the repository's head.
+    pub(crate) present: Oid,
+    /// The tree that the source has.
+    pub(crate) source: Oid,
+    /// The tree that the deployment would commit.
+    pub(crate) deployed: Oid,
+}
+
+#[derive(Default)]
+pub(crate) struct Judgement {
+    /// Any of them refuses the deployment.
+    pub(crate) objections: Vec<Finding>,
+    /// What the user should know. This includes the objections that were overridden.
+    pub(crate) notes: Vec<Finding>,
+}
+
+impl Judgement {
+    fn add(&mut self, objections: impl IntoIterator<Item = Finding>, is_overridden: bool) {
+        if is_overridden {
+            self.notes.extend(objections.into_iter().map(|objection| Finding { hint: None, ..objection }));
+        } else {
+            self.objections.extend(objections);
+        }
+    }
+}
+
+impl Case<'_> {
+    /// Fails for an ancestor of the deployed commit, which no option overrides.
+    pub(crate) fn judge(&self, draft: &mut Draft) -> Result<Judgement> {
+        let Deployment { is_forced, retries, .. } = *self.deployment;
+        let mut judgement = Judgement::default();
+        match self.standing.newest() {
+            None => judgement.add(self.first_deletions(draft)?, is_forced),
+            Some(newest) => {
+                self.judge_lineage(newest, &mut judgement)?;
+                judgement.add(self.other_directory(newest), is_forced);
+                judgement.add(self.dropped_commits(draft)?, is_forced);
+                judgement.add(self.repeated_failure(draft, newest)?, retries);
+            }
+        }
+        judgement.add(self.empty_tree(draft)?, is_forced);
+        judgement.objections.extend(self.untested()?);
+        judgement.notes.extend(self.ignored_files(draft)?);
+        Ok(judgement)
+    }
+
+    fn judge_lineage(&self, newest: &DeploymentRecord, judgement: &mut Judgement) -> Result<()> {
+        let commit = self.commit();
+        let deployed = deployed_commit(newest).name();
+        let unknown = format!("whether {commit} is older than the deployed commit {deployed}");
+        match Lineage::of(self.deployment, newest.commit, &self.state.source_ancestors(self.repo)?) {
+            Lineage::Contains => {}
+            Lineage::Ancestor => {
+                let why = format!("{commit} is an ancestor of the deployed commit {deployed}; nothing was changed");
+                return Err(Error::NotPossible(why));
+            }
+            Lineage::Diverged => {
+                judgement
+                    .notes
+                    .push(self.note("", format!("{commit} does not contain the deployed commit {deployed}")));
+            }
+            Lineage::Unknown if self.deployment.is_shallow => {
+                let message = format!("the checkout is shallow, so it cannot tell {unknown}");
+                let hint = "check out the whole history, or run `git fetch --unshallow`";
+                judgement.add([self.objection("", message, hint)], self.deployment.is_forced);
+            }
+            Lineage::Unknown => {
+                let message =
+                    format!("the histories have no known commit in common, so the servers cannot tell {unknown}");
+                let hint = "if this is the right project and commit, --force deploys it";
+                judgement.add([self.objection("", message, hint)], self.deployment.is_forced);
+            }
+        }
+        Ok(())
+    }
+
+    /// The first deployment may be that of the wrong project, or of an incomplete copy.
+    fn first_deletions(&self, draft: &Draft) -> Result<Vec<Finding>> {
+        let hint = "add these files to the source, or delete them with --force";
+        let mut objections = Vec::new();
+        for change in draft.changes(Some(self.present), self.source).map_err(Error::internal)? {
+            let path = change.path.to_string();
+            if change.new.is_some() || is_owned(self.repo, &path) {
+                continue;
+            }
+            let is_document = self.repo.is_global() && path == cluster_toml::FILE;
+            if !is_document || cluster_toml::has_settings_of_operator(draft, self.present)? {
+                objections.push(self.objection(&path, "the first deployment deletes this file".into(), hint));
+            }
+        }
+        Ok(objections)
+    }
+
+    fn other_directory(&self, newest: &DeploymentRecord) -> Option<Finding> {
+        let former = &newest.directory;
+        let directory = &self.deployment.directory;
+        let message = format!("{} is deployed from the directory '{former}', and this is '{directory}'", self.repo);
+        (former != directory).then(|| self.objection("", message, "if the files have moved, --force deploys them"))
+    }
+
+    fn empty_tree(&self, draft: &Draft) -> Result<Option<Finding>> {
+        let files = draft.list(self.source, None, true).map_err(Error::internal)?;
+        let is_empty = files.iter().all(|file| is_owned(self.repo, &file.path.to_string()));
+        let message =
+            format!("the tree of {} is empty in the directory '{}'", self.commit(), self.deployment.directory);
+        Ok(is_empty.then(|| self.objection("", message, "--force deploys an empty tree")))
+    }
+
+    /// A direct commit is kept if merging it into the deployed tree would change nothing.
+    fn dropped_commits(&self, draft: &mut Draft) -> Result<Vec<Finding>> {
+        let direct = &self.standing.direct_commits;
+        if direct.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut without_them = self.present;
+        for record in direct.iter().rev() {
+            let with = self.tree_at(draft, record.revision)?;
+            let without = self.tree_at(draft, record.revision - 1)?;
+            without_them = merged(draft, with, without_them, without)?;
+        }
+        let with_them = merged(draft, without_them, self.deployed, self.present)?;
+
+        let hint = "make the same change in the source, or drop it with --force";
+        let mut objections = Vec::new();
+        for change in draft.changes(Some(self.deployed), with_them).map_err(Error::internal)? {
+            let path = change.path.to_string();
+            let has_path = |record: &&RevisionRecord| record.paths_truncated || record.paths.contains(&path);
+            let Some(RevisionRecord { revision, author, .. }) = direct.iter().rev().find(has_path) else { continue };
+            let message = format!("the source lacks the change of the direct commit r{revision} by {author}");
+            objections.push(self.objection(&path, message, hint));
+        }
+        Ok(objections)
+    }
+
+    /// Without this rule, an unrelated commit would bring a reverted change back.
+    fn repeated_failure(&self, draft: &Draft, newest: &DeploymentRecord) -> Result<Vec<Finding>> {
+        let mut reverted_files = BTreeSet::new();
+        for record in &self.standing.reverted {
+            let Some(revision) = self.state.revision(self.repo, record.brought_by)? else { continue };
+            reverted_files.extend(rollout::paths_of(self.state, self.view, &revision)?);
+        }
+        reverted_files.retain(|path| self.standing.differences.contains(path));
+        let changed_since = differences(draft, self.repo, self.tree_at(draft, newest.head.revision)?, self.deployed)?;
+        if !reverted_files.is_disjoint(&changed_since) {
+            return Ok(Vec::new());
+        }
+        let commits: Vec<String> = self.standing.reverted.iter().map(|record| deployed_commit(record).name()).collect();
+        let message = format!("it is unchanged since the cluster reverted {}", commits.join(" and "));
+        let hint = "correct or revert that commit in the source; if it was right, --retry deploys it again";
+        Ok(reverted_files.iter().map(|path| self.objection(path, message.clone(), hint)).collect())
+    }
+
+    fn untested(&self) -> Result<Option<Finding>> {
+        let Some(earlier) = &self.deployment.after else { return Ok(None) };
+        if !self.view.repos.contains_key(earlier) {
+            return Err(Error::no_repo(earlier));
+        }
+        let mut why = "it was not deployed there";
+        let mut next = self.state.newest_deployment(earlier)?;
+        for _ in 0..SEARCHED_DEPLOYMENTS {
+            let Some(record) = next else { break };
+            if record.commit == self.deployment.commit {
+                if rollout::is_taken_back(self.state, self.view, earlier, &record)? {
+                    why = "the cluster has reverted it there";
+                } else if record.was_healthy {
+                    return Ok(None);
+                } else {
+                    why = "not all of its nodes have accepted it, or it has none";
+                }
+            }
+            next = self.state.deployment_before(earlier, &record)?;
+        }
+        let message = format!("{} has not been healthy in {earlier}: {why}", self.commit());
+        Ok(Some(self.objection("", message, &format!("deploy this commit to {earlier} first"))))
+    }
+
+    fn ignored_files(&self, draft: &Draft) -> Result<Vec<Finding>> {
+        let mut notes = Vec::new();
+        for change in draft.changes(Some(self.present), self.source).map_err(Error::internal)? {
+            let path = change.path.to_string();
+            if change.new.is_some() && is_owned(self.repo, &path) {
+                notes.push(self.note(&path, "the cluster owns this file, so the source's copy is ignored".into()));
+            }
+        }
+        Ok(notes)
+    }
+
+    fn tree_at(&self, draft: &Draft, revision: u64) -> Result<Oid> {
+        rollout::tree_at(self.state, draft, self.repo, revision)
+    }
+
+    fn commit(&self) -> String {
+        format!("{:.10}", self.deployment.commit.to_string())
+    }
+
+    /// `path` is empty for the deployment as a whole.
+    fn note(&self, path: &str, message: String) -> Finding {
+        Finding { repo: self.repo.to_string(), file: path.to_owned(), line: 0, column: 0, message, hint: None }
+    }
+
+    fn objection(&self, path: &str, message: String, hint: &str) -> Finding {
+        Finding { hint: Some(hint.to_owned()), ..self.note(path, message) }
+    }
+}
+
+/// Applies the change from `base` to `changed` to a tree. Where it conflicts, the change wins.
+fn merged(draft: &mut Draft, base: Oid, tree: Oid, changed: Oid) -> Result<Oid> {
+    let merge = draft.merge(Some(base), tree, changed, &MergeMode::Theirs).map_err(Error::internal)?;
+    Ok(merge.tree.expect("only a merge that may refuse has no tree"))
+}

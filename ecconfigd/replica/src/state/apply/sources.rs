@@ -1,0 +1,83 @@
+//! The sources of repositories, and their deployments.
+
+use cluster_api::version::Feature;
+use repos::{Oid, RefName};
+
+use super::Applying;
+use crate::entry::{DeploymentRecord, Outcome, RepoName, SourceChange, SourceRecord, UserRecord};
+use crate::state::db::StateError;
+use crate::state::keys;
+
+impl Applying<'_, '_> {
+    pub(super) fn change_source(&mut self, change: &SourceChange) -> Result<Outcome, StateError> {
+        match change {
+            SourceChange::Set { repo, account, url } => self.set_source(repo, account, url.clone()),
+            SourceChange::Unset { repo } => {
+                Ok(if self.table.remove(&keys::source(repo))? { Outcome::Done } else { Outcome::NotFound })
+            }
+            SourceChange::Deployed { repo, record, ancestors, is_commit } => {
+                if let Some(stale) = self.unless_at(repo, record.head.commit) {
+                    return Ok(stale);
+                }
+                self.record_deployment(repo, record, ancestors)?;
+                Ok(Outcome::Changed([(repo.clone(), (record.head, *is_commit))].into()))
+            }
+            SourceChange::Healthy { repo, number } => self.record_health(repo, *number),
+            SourceChange::Emergency { repo, commit, .. } => Ok(self.unless_at(repo, *commit).unwrap_or(Outcome::Done)),
+        }
+    }
+
+    /// Removes the records of a repository that is deleted.
+    pub(super) fn forget_source(&mut self, repo: &RepoName) -> Result<(), StateError> {
+        // Every write is hashed, so an entry of a released server must cause no further one.
+        if self.view.version < Feature::Sources.version() {
+            return Ok(());
+        }
+        for key in self.table.keys(&keys::deployments(repo))? {
+            self.table.remove(&key)?;
+        }
+        self.table.remove(&keys::source(repo))?;
+        self.table.remove(&keys::source_ancestors(repo))?;
+        Ok(())
+    }
+
+    /// Returns the outcome of an operation that was decided on another head.
+    fn unless_at(&self, repo: &RepoName, commit: Oid) -> Option<Outcome> {
+        let is_head = self.view.head(repo).is_some_and(|head| head.commit == commit);
+        (!is_head).then(|| Outcome::Stale { repo: repo.clone(), name: RefName::main() })
+    }
+
+    fn set_source(&mut self, repo: &RepoName, account: &str, url: Option<String>) -> Result<Outcome, StateError> {
+        if !self.view.repos.contains_key(repo) {
+            return Ok(Outcome::NotFound);
+        }
+        if self.table.get::<UserRecord>(&keys::user(account))?.is_none() {
+            return Ok(Outcome::Refused(format!("there is no account {account}")));
+        }
+        self.table.put_record(&keys::source(repo), &SourceRecord { account: Some(account.to_owned()), url })?;
+        Ok(Outcome::Done)
+    }
+
+    fn record_deployment(
+        &mut self,
+        repo: &RepoName,
+        record: &DeploymentRecord,
+        ancestors: &[Oid],
+    ) -> Result<(), StateError> {
+        if self.table.get::<SourceRecord>(&keys::source(repo))?.is_none() {
+            self.table.put_record(&keys::source(repo), &SourceRecord::default())?;
+        }
+        self.table.put_record(&keys::deployment(repo, record.number), record)?;
+        self.table.put_record(&keys::source_ancestors(repo), &ancestors)
+    }
+
+    fn record_health(&mut self, repo: &RepoName, number: u64) -> Result<Outcome, StateError> {
+        let key = keys::deployment(repo, number);
+        let Some(record) = self.table.get::<DeploymentRecord>(&key)? else { return Ok(Outcome::NotFound) };
+        if self.table.get::<DeploymentRecord>(&keys::deployment(repo, number + 1))?.is_some() {
+            return Ok(Outcome::Refused("another commit has been deployed meanwhile".into()));
+        }
+        self.table.put_record(&key, &DeploymentRecord { was_healthy: true, ..record })?;
+        Ok(Outcome::Done)
+    }
+}
