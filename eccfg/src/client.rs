@@ -8,9 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_api::diagnosis::{ClusterFinding, Silence, SilenceRequest};
 use cluster_api::maintenance::MaintenanceLock;
+use cluster_api::source::{DeployRequest, DeploymentPreview, SourceRequest, SourceStatus};
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
-use cluster_api::{AbortRequest, Aborted, ConfirmedCommit, Revert, Stop};
+use cluster_api::{AbortRequest, Aborted, CommitResponse, ConfirmedCommit, Revert, Stop};
 use cluster_api::{
     AccountRights, AuditEntry, AuditResult, BackupRequest, ClientError, ClusterInfo, CommandInfo, CommandRequest,
     CommitDetail, ConfirmRequest, ConfirmResponse, CopyRepo, CreateRepo, Diff, EffectiveDocument, GroupInfo,
@@ -20,6 +21,8 @@ use cluster_api::{
     UserRequest,
 };
 use cluster_daemon::client::{ApiClient, Call, EventStream, Method, Payload, Reply, StatusCode, escape, escape_path};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// A server says nothing while it replicates a commit, which takes minutes on a thin line. Pings detect a dead one.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -301,12 +304,45 @@ impl ConfigClient {
         request: &MultiCommitRequest,
         confirm: Option<HumanDuration>,
     ) -> Result<MultiCommitResponse, ClientError> {
+        self.commit_with(request, confirm, None).await
+    }
+
+    /// The same. With the reason of an `emergency`, repositories with a source accept the commit, too.
+    pub(crate) async fn commit_with(
+        &self,
+        request: &MultiCommitRequest,
+        confirm: Option<HumanDuration>,
+        emergency: Option<&str>,
+    ) -> Result<MultiCommitResponse, ClientError> {
+        self.send_commit("/api/v1/commits", request, confirm, emergency).await
+    }
+
+    /// Commits the tree of a commit of the repository's source, once.
+    pub(crate) async fn deploy(
+        &self,
+        repo: &str,
+        request: &DeployRequest,
+        confirm: Option<HumanDuration>,
+    ) -> Result<CommitResponse, ClientError> {
+        self.send_commit(&format!("/api/v1/repos/{}/deployments", escape(repo)), request, confirm, None).await
+    }
+
+    async fn send_commit<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+        confirm: Option<HumanDuration>,
+        emergency: Option<&str>,
+    ) -> Result<T, ClientError> {
         let key = random_key();
         let mut pauses = COMMIT_PAUSES.iter();
         loop {
-            let mut call = Call::post("/api/v1/commits");
+            let mut call = Call::post(path);
             if let Some(within) = confirm {
                 call = call.query("confirm", within);
+            }
+            if let Some(reason) = emergency {
+                call = call.query("emergency", reason);
             }
             let call = call.json(request)?.idempotency_key(&key).timeout(COMMIT_TIMEOUT);
             let error = match self.client.send(call).await {
@@ -323,6 +359,38 @@ impl ConfigClient {
                 None => return Err(error),
             }
         }
+    }
+
+    pub(crate) async fn preview_deployment(
+        &self,
+        repo: &str,
+        request: &DeployRequest,
+    ) -> Result<DeploymentPreview, ClientError> {
+        let call = Call::post(&format!("/api/v1/repos/{}/deployments/dry-run", escape(repo))).json(request)?;
+        self.client.send(call.idempotency_key(&random_key()).timeout(COMMIT_TIMEOUT)).await?.json().await
+    }
+
+    /// Whether the nodes run the newest deployment. The servers record it if they do.
+    pub(crate) async fn check_deployment(&self, repo: &str) -> Result<SourceStatus, ClientError> {
+        let call = Call::post(&format!("/api/v1/repos/{}/deployments/check", escape(repo)));
+        self.client.send(call.idempotency_key(&random_key())).await?.json().await
+    }
+
+    /// The repositories with a source. A released server lacks the route, and has none.
+    pub(crate) async fn sources(&self) -> Result<Vec<SourceStatus>, ClientError> {
+        match found(self.client.send(Call::get("/api/v1/sources")).await)? {
+            Some(reply) => reply.json().await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    pub(crate) async fn set_source(&self, repo: &str, request: &SourceRequest) -> Result<(), ClientError> {
+        let call = Call::put(&format!("/api/v1/repos/{}/source", escape(repo)));
+        self.client.send(call.json(request)?.idempotency_key(&random_key())).await.map(drop)
+    }
+
+    pub(crate) async fn unset_source(&self, repo: &str) -> Result<(), ClientError> {
+        self.client.send(Call::delete(&format!("/api/v1/repos/{}/source", escape(repo)))).await.map(drop)
     }
 
     /// The effective document of a node.
@@ -569,6 +637,13 @@ impl ConfigClient {
     pub async fn change_user(&self, name: &str, request: &UserRequest) -> Result<UserInfo, ClientError> {
         let call = Call::new(Method::PATCH, &format!("/api/v1/users/{}", escape(name)));
         self.client.send(call.json(request)?.idempotency_key(&random_key())).await?.json().await
+    }
+
+    /// Gives an account the permission to read the audit log, or takes it.
+    pub(crate) async fn set_auditor(&self, name: &str, is_auditor: bool) -> Result<(), ClientError> {
+        let method = if is_auditor { Method::PUT } else { Method::DELETE };
+        let call = Call::new(method, &format!("/api/v1/users/{}/audit", escape(name)));
+        self.client.send(call.idempotency_key(&random_key())).await.map(drop)
     }
 
     pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {

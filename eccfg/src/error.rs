@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
 use cluster_api::released_texts::Unsupported;
-use cluster_api::{ApiError, ClientError, Problem};
+use cluster_api::{ApiError, ClientError};
 use cluster_documents::{Finding, Findings, LocalError};
 use repos::worktree::WorktreeError;
 
@@ -156,9 +156,38 @@ impl CommandError {
                 hint: problem.hint.clone(),
             },
             409 => CommandError::Conflict { message: detail_of(api), paths: Vec::new(), hint: problem.hint.clone() },
-            422 if !problem.findings.is_empty() => rejected_by_gate(problem, shown),
+            422 if !problem.findings.is_empty() => {
+                let message = "the change is refused; nothing was committed";
+                CommandError::of_findings(message, &problem.findings, problem.hint.clone(), shown)
+            }
             _ => CommandError::Server(error),
         }
+    }
+
+    /// The gate's findings as `file:line: message`. One hint that there is follows at the end, different ones their
+    /// findings.
+    pub(crate) fn of_findings(
+        message: &str,
+        findings: &[cluster_api::Finding],
+        hint: Option<String>,
+        shown: impl Fn(&str, &str) -> String,
+    ) -> CommandError {
+        let location = |finding: &cluster_api::Finding| {
+            let file = if finding.repo.is_empty() { finding.file.clone() } else { shown(&finding.repo, &finding.file) };
+            place(&file, finding)
+        };
+        let line = |finding: &cluster_api::Finding| match finding.file.as_str() {
+            "" => finding.message.clone(),
+            _ => format!("{}: {}", location(finding), finding.message),
+        };
+        let hints: BTreeSet<&String> = findings.iter().filter_map(|finding| finding.hint.as_ref()).collect();
+        let is_common = hints.len() <= 1;
+        let hint_below = |finding: &cluster_api::Finding| {
+            finding.hint.as_ref().filter(|_| !is_common).map(|hint| format!("  {hint}"))
+        };
+        let lines = findings.iter().flat_map(|finding| std::iter::once(line(finding)).chain(hint_below(finding)));
+        let common = hints.first().filter(|_| is_common).map(|hint| (*hint).clone());
+        CommandError::Refused { message: message.to_owned(), findings: lines.collect(), hint: hint.or(common) }
     }
 
     /// True if no server could be reached.
@@ -329,30 +358,6 @@ fn detail_of(api: &ApiError) -> String {
 
 fn with_reason(path: String, reason: &str) -> String {
     if reason.is_empty() { path } else { format!("{path}: {reason}") }
-}
-
-/// The gate's findings as `file:line: message`. One hint that there is follows at the end, different ones their
-/// findings.
-fn rejected_by_gate(problem: &Problem, shown: impl Fn(&str, &str) -> String) -> CommandError {
-    let location = |finding: &cluster_api::Finding| {
-        let file = if finding.repo.is_empty() { finding.file.clone() } else { shown(&finding.repo, &finding.file) };
-        place(&file, finding)
-    };
-    let line = |finding: &cluster_api::Finding| match finding.file.as_str() {
-        "" => finding.message.clone(),
-        _ => format!("{}: {}", location(finding), finding.message),
-    };
-    let hints: BTreeSet<&String> = problem.findings.iter().filter_map(|finding| finding.hint.as_ref()).collect();
-    let is_common = hints.len() <= 1;
-    let hint_below =
-        |finding: &cluster_api::Finding| finding.hint.as_ref().filter(|_| !is_common).map(|hint| format!("  {hint}"));
-    let lines = problem.findings.iter().flat_map(|finding| std::iter::once(line(finding)).chain(hint_below(finding)));
-    let common = hints.first().filter(|_| is_common).map(|hint| (*hint).clone());
-    CommandError::Refused {
-        message: "the change is refused; nothing was committed".to_owned(),
-        findings: lines.collect(),
-        hint: problem.hint.clone().or(common),
-    }
 }
 
 #[cfg(test)]

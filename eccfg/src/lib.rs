@@ -25,6 +25,7 @@ pub mod error;
 mod findings;
 pub mod fleet;
 mod gate;
+mod git;
 mod import;
 pub mod local_agent;
 mod machine;

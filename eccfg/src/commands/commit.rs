@@ -40,6 +40,9 @@ pub struct Args {
     /// The commit message; without it, $EDITOR opens on a terminal, and elsewhere the message lists the files
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
+    /// Commit although only the account of the repository's source may; the reason goes to the audit log
+    #[arg(long, value_name = "REASON")]
+    emergency: Option<String>,
     #[command(flatten)]
     delivery: Delivery,
     /// Other edits are left out; `None`: all are committed.
@@ -53,7 +56,7 @@ impl Args {
         let timeout = super::wait::DEFAULT_TIMEOUT.parse().expect("the default is a duration");
         let delivery = Delivery { confirm: None, wait, timeout, skip_holds: false };
         let choice = Choice { add_all: true, delete_all: true };
-        Args { choice, message: Some(message), delivery, only: Some(paths) }
+        Args { choice, message: Some(message), emergency: None, delivery, only: Some(paths) }
     }
 }
 
@@ -103,7 +106,8 @@ struct Committed<'a> {
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let wc = cx.working_copy()?;
-    let request = local_edits(args.choice, args.only.as_ref(), &wc, cx).await?;
+    let mut request = local_edits(args.choice, args.only.as_ref(), &wc, cx).await?;
+    request.emergency.clone_from(&args.emergency);
     if request.is_empty() {
         return nothing_to_commit(cx);
     }
@@ -146,6 +150,10 @@ pub(super) async fn deliver(
     if delivery.skip_holds {
         require(client, "--skip-holds", Feature::Plans).await?;
     }
+    let emergency = request.emergency.take();
+    if emergency.is_some() {
+        require(client, "--emergency", Feature::Sources).await?;
+    }
     if !cx.ui.json() {
         announce(&request, cx)?;
     }
@@ -157,7 +165,7 @@ pub(super) async fn deliver(
             if request.is_of_edits {
                 contents = request.contents();
             }
-            let answer = client.commit_within(&request.into_api(message), delivery.confirm).await;
+            let answer = client.commit_with(&request.into_api(message), delivery.confirm, emergency.as_deref()).await;
             answer.map_err(|error| match error.status() {
                 Some(404) => CommandError::caused_by("nothing was committed", error).or_hint(UNKNOWN_BASE),
                 _ => with_shown_paths(wc, error),
@@ -203,7 +211,7 @@ pub(super) async fn deliver(
 }
 
 /// Refuses an option before the commit is made. Servers that do not know confirmations would never revert it.
-async fn require(client: &ConfigClient, option: &str, feature: Feature) -> Result<(), CommandError> {
+pub(super) async fn require(client: &ConfigClient, option: &str, feature: Feature) -> Result<(), CommandError> {
     let reached = client.cluster().await?.cluster_version.map_or(version::FIRST, |version| version.reached);
     let needed = feature.version();
     if reached >= needed {
@@ -330,6 +338,8 @@ fn note_left_out(change: &LocalChange, cx: &mut Context<'_>) {
 #[derive(Debug, Default)]
 pub(super) struct Request {
     pub(super) repos: BTreeMap<String, RepoPart>,
+    /// Why it is committed although a repository has a source.
+    pub(super) emergency: Option<String>,
     /// The changes are the working copy's local edits.
     is_of_edits: bool,
 }
@@ -353,7 +363,7 @@ pub(super) struct PendingChange {
 }
 
 impl PendingChange {
-    fn into_api(self) -> ChangeRequest {
+    pub(super) fn into_api(self) -> ChangeRequest {
         match self.content {
             Some(data) => {
                 let put = ChangeRequest::put(self.request.path, data.into());
@@ -364,10 +374,34 @@ impl PendingChange {
     }
 }
 
+impl RepoPart {
+    pub(super) fn content_bytes(&self) -> usize {
+        self.changes.iter().filter_map(|change| change.content.as_ref()).map(Bytes::len).sum()
+    }
+
+    /// Uploads all but the smallest contents, and refers to them.
+    pub(super) async fn upload(
+        &mut self,
+        repo: &str,
+        client: &ConfigClient,
+        uploads: &mut Uploads,
+    ) -> Result<(), CommandError> {
+        let is_large = |change: &&mut PendingChange| {
+            change.content.as_ref().is_some_and(|content| content.len() >= MIN_UPLOAD_BYTES)
+        };
+        let mut large: Vec<&mut PendingChange> = self.changes.iter_mut().filter(is_large).collect();
+        let file = |change: &mut &mut PendingChange| Some((change.path.clone()?, change.content.take()?));
+        let files = large.iter_mut().filter_map(file).collect();
+        for (change, id) in large.into_iter().zip(uploads.add(client, repo, files).await?) {
+            change.request.blob = Some(id.to_string());
+        }
+        Ok(())
+    }
+}
+
 impl Request {
     fn content_bytes(&self) -> usize {
-        let changes = self.repos.values().flat_map(|part| &part.changes);
-        changes.filter_map(|change| change.content.as_ref()).map(Bytes::len).sum()
+        self.repos.values().map(RepoPart::content_bytes).sum()
     }
 
     /// The ids of all new contents.
@@ -455,7 +489,7 @@ fn api_change(store: &repos::Store, change: TreeChange) -> Result<PendingChange,
 }
 
 /// Up to this size, contents are part of the request, which every server accepts.
-const MAX_REQUEST_BYTES: usize = 48 << 20;
+pub(super) const MAX_REQUEST_BYTES: usize = 48 << 20;
 /// Smaller files stay in the request in any case. Together they fit into it, as many as a commit may have.
 const MIN_UPLOAD_BYTES: usize = 256;
 
@@ -469,15 +503,7 @@ pub(super) async fn upload_large(
         return Ok(());
     }
     for (repo, part) in &mut request.repos {
-        let is_large = |change: &&mut PendingChange| {
-            change.content.as_ref().is_some_and(|content| content.len() >= MIN_UPLOAD_BYTES)
-        };
-        let mut large: Vec<&mut PendingChange> = part.changes.iter_mut().filter(is_large).collect();
-        let file = |change: &mut &mut PendingChange| Some((change.path.clone()?, change.content.take()?));
-        let files = large.iter_mut().filter_map(file).collect();
-        for (change, id) in large.into_iter().zip(uploads.add(client, repo, files).await?) {
-            change.request.blob = Some(id.to_string());
-        }
+        part.upload(repo, client, uploads).await?;
     }
     Ok(())
 }

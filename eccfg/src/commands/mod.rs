@@ -17,6 +17,7 @@ mod confirm;
 mod console;
 pub(crate) mod delegation;
 mod delete;
+mod deploy;
 mod diff;
 mod doctor;
 mod effective;
@@ -42,6 +43,7 @@ mod served_addresses;
 mod service;
 mod show;
 mod silence;
+mod source;
 mod status;
 mod stored;
 mod subcluster;
@@ -75,6 +77,8 @@ pub enum Command {
     Pull(pull::Args),
     Commit(commit::Args),
     Try(trial::Args),
+    Deploy(deploy::Args),
+    Source(source::Args),
     Confirm(confirm::Args),
     Wait(wait::Args),
     Rollout(rollout::Args),
@@ -147,6 +151,8 @@ async fn run(command: Command, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Command::Pull(args) => pull::run(&args, cx).await,
         Command::Commit(args) => commit::run(&args, cx).await,
         Command::Try(args) => trial::run(&args, cx).await,
+        Command::Deploy(args) => deploy::run(&args, cx).await,
+        Command::Source(args) => source::run(&args, cx).await,
         Command::Confirm(args) => confirm::run(&args, cx).await,
         Command::Wait(args) => wait::run(&args, cx).await,
         Command::Rollout(args) => rollout::run(&args, cx).await,

@@ -46,6 +46,9 @@ pub struct Args {
     /// The message of the new commit
     #[arg(short, long, value_name = "TEXT", requires = "commit")]
     message: Option<String>,
+    /// Commit although only the account of the repository's source may; the reason goes to the audit log
+    #[arg(long, value_name = "REASON", requires = "commit")]
+    emergency: Option<String>,
     #[command(flatten)]
     undo: Undo,
 }
@@ -106,7 +109,8 @@ async fn undo(revision: &RevisionSpec, args: &Args, cx: &mut Context<'_>) -> Res
     }
     let paths = rollback::paths_of(&subjects);
     let part = stored::restore(&client, &repo, (&undone, &before), &paths, None, wc).await?;
-    let request = stored::request_of(&repo, part);
+    let mut request = stored::request_of(&repo, part);
+    request.emergency.clone_from(&args.emergency);
     if request.is_empty() {
         note_no_match(cx, &format!("{name} changed nothing there"));
         return commit::nothing_to_commit(cx);

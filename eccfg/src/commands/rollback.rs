@@ -38,6 +38,9 @@ pub struct Args {
     /// The commit message
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
+    /// Commit although only the account of the repository's source may; the reason goes to the audit log
+    #[arg(long, value_name = "REASON")]
+    emergency: Option<String>,
     #[command(flatten)]
     undo: Undo,
 }
@@ -87,7 +90,8 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             name_of(&to)
         ));
     }
-    let request = stored::request_of(&repo, part);
+    let mut request = stored::request_of(&repo, part);
+    request.emergency.clone_from(&args.emergency);
     if request.is_empty() {
         require_existing(&client, &subjects, [&head, &to], wc).await?;
         return commit::nothing_to_commit(cx);

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use cluster_api::error::Chain;
-use cluster_api::{Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceState};
+use cluster_api::source::SourceStatus;
+use cluster_api::{GLOBAL, Head, MemberState, NodeHealth, NodeInfo, NodeReport, NodeRole, ReportState, ServiceState};
 use repos::RepoPath;
-use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy};
+use repos::worktree::{ChangeKind, MountStatus, Status, WorkingCopy, WorktreeError};
 use serde::Serialize;
 
 use crate::connect::Access;
@@ -20,7 +21,8 @@ use crate::{update, working_copy};
 /// Show local edits, conflicts, and how far the working copy is behind
 ///
 /// With a server, also the reports of the node's programs, and the output of failed steps. Without one, only
-/// the local state.
+/// the local state. For a repository with a source, it shows which commit of the git host runs, and what differs from
+/// it. That needs no working copy.
 ///
 /// Letters: M modified, X executable bit, A added, D deleted, ? untracked, ! missing, C conflict.
 #[derive(clap::Args, Debug)]
@@ -51,13 +53,15 @@ struct Local {
 }
 
 /// The result, as `--json` prints it.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Report {
     /// Absent when another node is asked about from outside of a working copy.
     #[serde(flatten)]
     local: Option<Local>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     heads: BTreeMap<String, Head>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sources: Vec<SourceStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<NodeInfo>,
     /// The state of the server on the node, if there is one.
@@ -71,7 +75,13 @@ struct Report {
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
-    let wc = if args.node.is_some() { cx.working_copy_if_any()? } else { Some(cx.working_copy()?) };
+    let found = if args.node.is_some() { cx.working_copy_if_any() } else { cx.working_copy().map(Some) };
+    let wc = match found {
+        Err(missing @ CommandError::Worktree(WorktreeError::NotAWorkingCopy(_))) => {
+            return without_working_copy(args, missing, cx).await;
+        }
+        found => found?,
+    };
     let local = match &wc {
         Some(wc) => {
             let mut status = update::status(wc).await?;
@@ -80,8 +90,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
         None => None,
     };
-    let mut report =
-        Report { local, heads: BTreeMap::new(), node: None, server: None, agent: None, server_error: None };
+    let mut report = Report { local, ..Report::default() };
     if !args.local
         && let Err(error) = add_remote_state(args, wc.as_ref(), &mut report, cx).await
     {
@@ -92,11 +101,21 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         let node = cx.node(wc.as_ref())?;
         report.agent = local_agent::status_of(&node).await;
     }
-    if cx.ui.json() {
-        cx.ui.json_document(&report)?;
-    } else {
-        print(args, &report, cx)?;
+    print(args, &report, cx)?;
+    Ok(0)
+}
+
+/// A team that deploys from a git host needs no working copies. Without any source, the error is `missing`.
+async fn without_working_copy(args: &Args, missing: CommandError, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    if args.local || !args.files.is_empty() || cx.settings()?.wc.is_some() {
+        return Err(missing);
     }
+    let Ok(client) = cx.connect(None, Access::Unprompted).await else { return Err(missing) };
+    let sources = client.sources().await.unwrap_or_default();
+    if sources.is_empty() {
+        return Err(missing);
+    }
+    print(args, &Report { sources, ..Report::default() }, cx)?;
     Ok(0)
 }
 
@@ -139,12 +158,23 @@ async fn add_remote_state(
     if report.node.as_ref().is_some_and(|info| matches!(info.role, Some(NodeRole::Voter | NodeRole::Learner))) {
         report.server = client.member_states().await?.into_iter().find(|state| state.node == node);
     }
+    let subcluster = report.node.as_ref().map(|info| info.subcluster.as_str());
+    let is_shown = |repo: &str| repo == GLOBAL || subcluster == Some(repo) || report.heads.contains_key(repo);
+    let mut sources = client.sources().await?;
+    sources.retain(|source| is_shown(&source.repo));
+    report.sources = sources;
     Ok(())
 }
 
 fn print(args: &Args, report: &Report, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    if cx.ui.json() {
+        return Ok(cx.ui.json_document(report)?);
+    }
     if let Some(local) = &report.local {
         print_working_copy(local, &report.heads, cx)?;
+    }
+    for source in &report.sources {
+        super::source::show::print(source, cx)?;
     }
     if let Some(node) = &report.node {
         print_node(args, node, cx)?;

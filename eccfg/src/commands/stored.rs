@@ -194,7 +194,11 @@ pub async fn files_at(
     revision: &RevisionSpec,
 ) -> Result<Vec<StoredFile>, CommandError> {
     let path = subject.path.as_ref().map(ToString::to_string);
-    let entries = client.files_below(&subject.repo, path.as_deref(), revision).await?.unwrap_or_default();
+    files_of(client.files_below(&subject.repo, path.as_deref(), revision).await?.unwrap_or_default())
+}
+
+/// The files of a listing.
+pub fn files_of(entries: Vec<TreeEntry>) -> Result<Vec<StoredFile>, CommandError> {
     let is_file = |entry: &TreeEntry| matches!(entry.kind, EntryKind::File | EntryKind::Symlink);
     let file = |entry: TreeEntry| Ok(StoredFile { path: parsed(&entry.path)?, mode: entry.mode, id: entry.id });
     entries.into_iter().filter(is_file).map(file).collect()

@@ -64,6 +64,10 @@ impl Until {
         Until { all_rings, judges_whole_nodes: false, deadline: Instant::now() + timeout.get() }
     }
 
+    pub(super) fn of_whole_nodes(self) -> Until {
+        Until { judges_whole_nodes: true, ..self }
+    }
+
     fn is_reached(self, rollout: &Rollout) -> bool {
         rollout.state == RolloutState::Done && !(self.all_rings && has_rings_to_come(rollout))
     }

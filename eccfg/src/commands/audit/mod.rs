@@ -1,4 +1,4 @@
-//! `eccfg audit …`: the audit log, for administrators.
+//! `eccfg audit …`: the audit log, for administrators and auditors.
 
 pub mod export;
 pub mod list;

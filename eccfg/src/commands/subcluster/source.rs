@@ -6,13 +6,13 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use repos::protocol::push::write_pack;
 use repos::protocol::receive_pack::RefCommand;
 use repos::{CheckError, Oid, RefName, Store, TreeRules};
 
 use crate::error::CommandError;
+use crate::git;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefKind {
@@ -46,13 +46,13 @@ impl Source {
             .tempdir()
             .map_err(|error| CommandError::caused_by("no directory for a copy could be made", error))?;
         let copy = dir.path().join("copy.git");
-        let mut clone = git(here);
+        let mut clone = git::command(here);
         // An argument behind `--` is never an option, and there is no shell.
         clone.args(["clone", "--quiet", "--mirror", "--"]).arg(&location).arg(&copy);
         // `HEAD` is read as a file.
         clone.env("GIT_DEFAULT_REF_FORMAT", "files");
         let from = &without_login(from);
-        run(clone, &format!("{from} could not be cloned"))?;
+        git::output(clone, &format!("{from} could not be cloned"))?;
         refuse_incomplete(&copy, from)?;
         let (refs, notes) = renamed(list_refs(&copy)?, head(&copy)?, from)?;
         let store = Store::open(&copy)?;
@@ -105,31 +105,6 @@ pub fn has_password(from: &str) -> bool {
     login_in(from).is_some_and(|(_, login, _)| login.contains(':'))
 }
 
-fn git(dir: &Path) -> Command {
-    let mut command = Command::new("git");
-    command.current_dir(dir).stdin(Stdio::inherit());
-    // Set by git itself around hooks and aliases; they would name another repository.
-    for variable in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_COMMON_DIR"] {
-        command.env_remove(variable);
-    }
-    command
-}
-
-fn run(mut command: Command, failure: &str) -> Result<String, CommandError> {
-    let output = command.output().map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => {
-            CommandError::failed("--from needs git, which is not installed").or_hint("install the package git")
-        }
-        _ => CommandError::caused_by("git could not be started", error),
-    })?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned());
-    }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let findings = said.lines().map(str::trim_end).filter(|line| !line.is_empty()).map(str::to_owned).collect();
-    Err(CommandError::Refused { message: failure.to_owned(), findings, hint: None })
-}
-
 /// What a copy without all objects, or with others than SHA-1's, cannot become.
 fn refuse_incomplete(copy: &Path, from: &str) -> Result<(), CommandError> {
     if std::fs::metadata(copy.join("shallow")).is_ok_and(|file| file.len() > 0) {
@@ -146,9 +121,9 @@ fn refuse_incomplete(copy: &Path, from: &str) -> Result<(), CommandError> {
 }
 
 fn list_refs(copy: &Path) -> Result<Vec<(String, Oid)>, CommandError> {
-    let mut command = git(copy);
+    let mut command = git::command(copy);
     command.args(["for-each-ref", "--format=%(objectname) %(refname)", "refs/heads", "refs/tags", "refs/notes"]);
-    let listed = run(command, "the references of the copy could not be listed")?;
+    let listed = git::text(command, "the references of the copy could not be listed")?;
     let parse = |line: &str| {
         let (id, name) = line.split_once(' ')?;
         Some((name.to_owned(), id.parse().ok()?))

@@ -1,9 +1,11 @@
 //! `eccfg user add`.
 
 use cluster_api::UserRequest;
+use cluster_api::version::Feature;
 
 use super::show::warn_of_groups;
 use super::{Limits, Role};
+use crate::commands::commit::require;
 use crate::commands::password::new_password;
 use crate::connect::Access;
 use crate::context::Context;
@@ -28,6 +30,9 @@ pub struct Args {
     /// Allow a committer to change what runs commands on the nodes, too
     #[arg(long)]
     control: bool,
+    /// Allow it to read the audit log, if it may read all files
+    #[arg(long)]
+    audit: bool,
     /// Give it the rights of this group, too
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
@@ -46,6 +51,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let password = new_password(args.password_stdin, &args.name, cx)?;
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
+    if args.audit {
+        require(&client, "--audit", Feature::Sources).await?;
+    }
     let request = UserRequest {
         role: Some(args.role.into()),
         paths: Some(args.limits.paths.clone()),
@@ -57,13 +65,18 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         password: Some(password.expose().to_owned()),
         end_tokens: false,
     };
-    let created = client.create_user(&args.name, &request).await?;
+    let mut created = client.create_user(&args.name, &request).await?;
+    if args.audit {
+        let failed = |error| CommandError::caused_by("the account is created, but may not read the audit log", error);
+        client.set_auditor(&args.name, true).await.map_err(failed)?;
+        created.audit = true;
+    }
     if cx.ui.json() {
         cx.ui.json_document(&created)?;
     } else {
         cx.ui.progress(format!("Created {}", args.name))?;
     }
-    if !created.groups.is_empty() {
+    if created.audit || !created.groups.is_empty() {
         warn_of_groups(&client, &args.name, cx).await;
     }
     Ok(0)

@@ -22,7 +22,8 @@ pub async fn run(_: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
     let heading = ["NAME", "ROLE", "GROUPS", "WHERE"].map(str::to_owned).to_vec();
     let rows = users.iter().map(|user| {
         let groups = if user.groups.is_empty() { "-".to_owned() } else { user.groups.join(",") };
-        vec![user.name.clone(), role_name(user.grant.role).to_owned(), groups, limits_of(&user.grant)]
+        let audit = if user.audit { ", audit" } else { "" };
+        vec![user.name.clone(), role_name(user.grant.role).to_owned(), groups, limits_of(&user.grant) + audit]
     });
     for line in columns(&std::iter::once(heading).chain(rows).collect::<Vec<_>>()) {
         cx.ui.line(line)?;

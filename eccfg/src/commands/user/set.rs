@@ -1,9 +1,11 @@
 //! `eccfg user set`.
 
+use cluster_api::version::Feature;
 use cluster_api::{AccountRole, UserInfo, UserRequest};
 
 use super::show::warn_of_groups;
 use super::{Limits, Role, limits_of, role_name};
+use crate::commands::commit::require;
 use crate::commands::password::{TokenChoice, new_password};
 use crate::connect::Access;
 use crate::context::Context;
@@ -14,7 +16,7 @@ use crate::error::CommandError;
 /// What is not named stays as it is. --path, --read and --group replace all former ones; --path '*:**' is everywhere.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(
-    ["role", "paths", "read", "control", "groups", "no_groups", "full_name", "email", "password_stdin", "end_tokens"]))]
+    ["role", "paths", "read", "control", "audit", "groups", "no_groups", "full_name", "email", "password_stdin", "end_tokens"]))]
 pub struct Args {
     /// The login name
     #[arg(value_name = "NAME")]
@@ -26,6 +28,9 @@ pub struct Args {
     /// Allow a committer to change what runs commands on the nodes, or forbid it
     #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     control: Option<bool>,
+    /// Allow it to read the audit log if it may read all files, or forbid it
+    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    audit: Option<bool>,
     /// Give it the rights of this group, too
     #[arg(long = "group", value_name = "GROUP", conflicts_with = "no_groups")]
     groups: Vec<String>,
@@ -49,6 +54,9 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let password = if args.password_stdin { Some(new_password(true, &args.name, cx)?) } else { None };
     let wc = cx.working_copy_if_any()?;
     let client = cx.connect(wc.as_ref(), Access::User).await?;
+    if args.audit.is_some() {
+        require(&client, "--audit", Feature::Sources).await?;
+    }
     let end_tokens = match password {
         Some(_) => args.tokens.offer(&client, &args.name, cx).await?,
         None => args.tokens.end_tokens,
@@ -66,7 +74,11 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         end_tokens,
     };
     let users = if args.role.is_some() { client.users().await? } else { Vec::new() };
-    let changed = client.change_user(&args.name, &request).await?;
+    let mut changed = client.change_user(&args.name, &request).await?;
+    if let Some(is_auditor) = args.audit {
+        client.set_auditor(&args.name, is_auditor).await?;
+        changed.audit = is_auditor;
+    }
     if cx.ui.json() {
         cx.ui.json_document(&changed)?;
     } else {
@@ -77,7 +89,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     {
         cx.ui.warning(warning);
     }
-    if !changed.groups.is_empty() {
+    if changed.audit || !changed.groups.is_empty() {
         warn_of_groups(&client, &args.name, cx).await;
     }
     Ok(0)

@@ -1,0 +1,176 @@
+//! The commit that a git checkout is at. Files are read from the commit, and never from the working tree.
+//!
+//! All of it blocks.
+
+use std::io::{Seek as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cluster_api::Revert;
+use cluster_api::source::{MAX_ANCESTORS, ROOT};
+use repos::{Oid, RepoPath};
+
+use crate::commands::stored::StoredFile;
+use crate::error::CommandError;
+use crate::git;
+
+const SUBMODULE_MODE: &str = "160000";
+
+pub(super) struct Checkout {
+    /// Where git is run.
+    dir: PathBuf,
+    /// The deployed directory, from the root of the checkout.
+    pub(super) directory: String,
+    pub(super) head: SourceCommit,
+    /// The newest ancestors, children before their parents.
+    pub(super) ancestors: Vec<SourceCommit>,
+    pub(super) is_shallow: bool,
+    /// The files of the directory, with paths from there.
+    pub(super) files: Vec<StoredFile>,
+    /// Whether files of the directory differ from the commit.
+    pub(super) has_edits: bool,
+}
+
+pub(super) struct SourceCommit {
+    pub(super) id: String,
+    pub(super) author_name: String,
+    pub(super) author_email: String,
+    pub(super) title: String,
+    pub(super) is_revert: bool,
+}
+
+impl Checkout {
+    /// Reads the directory `named`, or else the whole checkout that `here` is in.
+    pub(super) fn read(here: &Path, named: Option<&Path>) -> Result<Checkout, CommandError> {
+        let dir = named.map_or_else(|| here.to_owned(), |named| here.join(named));
+        let shown = named.unwrap_or(here).display();
+        if !dir.is_dir() {
+            return Err(CommandError::failed(format!("{shown} is not a directory")));
+        }
+        let outside = format!("{shown} is not in a git checkout");
+        let prefix = rev_parse(&dir, "--show-prefix", &outside)?;
+        let prefix = if named.is_some() { prefix.trim_end_matches('/') } else { "" };
+        let is_shallow = rev_parse(&dir, "--is-shallow-repository", &outside)? == "true";
+
+        let mut history = history(&dir)?.into_iter();
+        let head = history.next().ok_or_else(unreadable)?;
+        if head.id.parse::<Oid>().is_err() {
+            return Err(CommandError::failed("the checkout has SHA-256 object ids, and only SHA-1 can be deployed"));
+        }
+        Ok(Checkout {
+            directory: if prefix.is_empty() { ROOT } else { prefix }.to_owned(),
+            ancestors: history.collect(),
+            is_shallow,
+            files: files(&dir, &head.id, prefix)?,
+            has_edits: has_edits(&dir, prefix),
+            head,
+            dir,
+        })
+    }
+
+    /// Returns the contents with these ids, in the same order.
+    pub(super) fn contents(&self, ids: &[String]) -> Result<Vec<Bytes>, CommandError> {
+        let list = list_file(ids).map_err(|error| CommandError::caused_by("no temporary file could be made", error))?;
+        let mut command = git::command(&self.dir);
+        command.args(["cat-file", "--batch"]).stdin(list);
+        let mut rest = Bytes::from(git::output(command, "the files of the commit cannot be read")?);
+        let missing = |id: &String| CommandError::failed(format!("the checkout lacks the object {id}"));
+        ids.iter().map(|id| next_content(&mut rest).ok_or_else(|| missing(id))).collect()
+    }
+
+    /// A path of the repository, as the source names it.
+    pub(super) fn shown(&self, path: &str) -> String {
+        if self.directory == ROOT { path.to_owned() } else { format!("{}/{path}", self.directory) }
+    }
+}
+
+fn rev_parse(dir: &Path, option: &str, failure: &str) -> Result<String, CommandError> {
+    let mut command = git::command(dir);
+    command.args(["rev-parse", option]);
+    git::text(command, failure)
+}
+
+/// The commit that is checked out, and then its newest ancestors.
+fn history(dir: &Path) -> Result<Vec<SourceCommit>, CommandError> {
+    let mut command = git::command(dir);
+    command.args(["log", "-z", "--no-show-signature", "--encoding=UTF-8", "--date-order"]);
+    command.arg(format!("--max-count={}", MAX_ANCESTORS + 1));
+    command.args(["--format=%H%n%an%n%ae%n%B", "HEAD", "--"]);
+    let listed = git::text(command, "the checkout has no commit")?;
+    listed.split_terminator('\0').map(|entry| source_commit(entry).ok_or_else(unreadable)).collect()
+}
+
+fn source_commit(entry: &str) -> Option<SourceCommit> {
+    let mut parts = entry.splitn(4, '\n');
+    let id = parts.next()?.to_owned();
+    let author_name = parts.next()?.to_owned();
+    let author_email = parts.next()?.to_owned();
+    let message = parts.next()?;
+    let title = message.lines().next().unwrap_or_default().to_owned();
+    Some(SourceCommit { id, author_name, author_email, title, is_revert: Revert::is_claimed_by(message) })
+}
+
+fn files(dir: &Path, commit: &str, prefix: &str) -> Result<Vec<StoredFile>, CommandError> {
+    let mut command = git::command(dir);
+    command.args(["ls-tree", "-r", "-z", "--full-tree"]).arg(format!("{commit}:{prefix}"));
+    let listed = git::output(command, &format!("the commit {commit:.10} has no directory '{prefix}'"))?;
+    listed.split(|byte| *byte == 0).filter(|entry| !entry.is_empty()).map(file).collect()
+}
+
+/// Parses `MODE TYPE ID<tab>PATH`.
+fn file(entry: &[u8]) -> Result<StoredFile, CommandError> {
+    let tab = memchr::memchr(b'\t', entry).ok_or_else(unreadable)?;
+    let path = RepoPath::new(&entry[tab + 1..])
+        .map_err(|error| CommandError::caused_by("the commit cannot be deployed", error))?;
+    let header = String::from_utf8_lossy(&entry[..tab]);
+    let fields: Vec<&str> = header.split(' ').collect();
+    let [mode, _, id] = fields[..] else { return Err(unreadable()) };
+    if mode == SUBMODULE_MODE {
+        let error = CommandError::failed(format!("{path} is a submodule, which cannot be deployed"));
+        return Err(error.or_hint("commit its files instead, or deploy a directory without it"));
+    }
+    Ok(StoredFile { path, mode: mode.to_owned(), id: id.to_owned() })
+}
+
+/// A bare repository has no edits.
+fn has_edits(dir: &Path, prefix: &str) -> bool {
+    let mut command = git::command(dir);
+    command.args(["--no-optional-locks", "status", "--porcelain", "--"]).arg(format!(":(top,literal){prefix}"));
+    git::output(command, "the edits cannot be listed").is_ok_and(|listed| !listed.is_empty())
+}
+
+/// The input of git is a file, because a pipe would have to be written while its output is read.
+fn list_file(ids: &[String]) -> std::io::Result<std::fs::File> {
+    let mut file = tempfile::tempfile()?;
+    file.write_all(ids.join("\n").as_bytes())?;
+    file.rewind()?;
+    Ok(file)
+}
+
+/// Takes `ID blob SIZE<newline>CONTENT<newline>` from the output of `git cat-file --batch`.
+fn next_content(output: &mut Bytes) -> Option<Bytes> {
+    let start = memchr::memchr(b'\n', output)? + 1;
+    let header = std::str::from_utf8(&output[..start]).ok()?;
+    let size: usize = header.trim_end().rsplit(' ').next()?.parse().ok()?;
+    if output.len() <= start + size {
+        return None;
+    }
+    Some(output.split_to(start + size + 1).slice(start..start + size))
+}
+
+fn unreadable() -> CommandError {
+    CommandError::failed("the output of git cannot be read")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contents_are_cut_by_their_sizes() {
+        let mut output = Bytes::from_static(b"a1 blob 4\nx\ny\n\nb2 blob 0\n\nc3 missing\n");
+        assert_eq!(next_content(&mut output), Some(Bytes::from_static(b"x\ny\n")));
+        assert_eq!(next_content(&mut output), Some(Bytes::new()));
+        assert_eq!(next_content(&mut output), None);
+    }
+}

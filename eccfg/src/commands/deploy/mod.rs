@@ -1,0 +1,251 @@
+//! `eccfg deploy`.
+//!
+//! The command sends a tree and waits. The servers decide whether it may be deployed, and whether the nodes run it.
+
+mod checkout;
+mod preview;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cluster_api::source::{DeployRequest, SourceStatus};
+use cluster_api::units::HumanDuration;
+use cluster_api::version::Feature;
+use cluster_api::{ClientError, CommitResponse, Finding, RevisionSpec, Rollout};
+use serde::Serialize;
+
+use self::checkout::{Checkout, SourceCommit};
+use super::commit::{self, PendingChange, RepoPart};
+use super::served_addresses::ServedAddresses;
+use super::stored;
+use super::wait::{self, Until};
+use crate::client::ConfigClient;
+use crate::connect::Access;
+use crate::context::{Context, blocking};
+use crate::error::CommandError;
+use crate::upload::Uploads;
+
+/// Commit the tree of a git checkout, and wait until all nodes run it
+///
+/// This is the job of a git host. The repository gets exactly the files that the checked-out commit has in DIR. Nothing
+/// is merged. The repository keeps only what the cluster owns, such as secrets and facts.
+///
+/// Exits with 0 only if the nodes of all rings run that tree. Exits with 3 if a newer commit has been deployed.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg deploy --repo default
+  eccfg deploy site --repo default --dry-run --markdown
+  eccfg deploy site --repo default --after staging")]
+pub struct Args {
+    /// A directory in a git checkout [default: the root of the checkout]
+    #[arg(value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// The repository: a subcluster, or `global`
+    #[arg(long, value_name = "REPO")]
+    repo: String,
+    /// Commit nothing: run the gate, and print what would change on which nodes. A reader of all files may do this
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the dry run as Markdown, for a comment on a pull request
+    #[arg(long, requires = "dry_run")]
+    markdown: bool,
+    /// Refuse the commit unless it has been healthy in this repository
+    #[arg(long, value_name = "REPO")]
+    after: Option<String>,
+    /// Deploy files again that the cluster has reverted
+    #[arg(long)]
+    retry: bool,
+    /// Go on although that drops direct commits, a first deployment deletes files, or this may be the wrong tree
+    #[arg(long)]
+    force: bool,
+    /// Have the cluster revert the deployment unless `eccfg confirm` follows within this time
+    #[arg(long, value_name = "DURATION", conflicts_with = "dry_run")]
+    confirm: Option<HumanDuration>,
+    /// How long to wait at most [default: 1d]
+    #[arg(long, value_name = "DURATION", conflicts_with = "dry_run")]
+    timeout: Option<HumanDuration>,
+}
+
+/// The result, as `--json` prints it.
+#[derive(Serialize)]
+struct Deployed<'a> {
+    source_commit: &'a str,
+    #[serde(flatten)]
+    answer: &'a CommitResponse,
+    /// What became of the revision on the nodes. Absent if no server has answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rollout: Option<&'a Rollout>,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let here = cx.environment.current_dir().to_owned();
+    let named = args.dir.clone();
+    let checkout = Arc::new(blocking(move || Checkout::read(&here, named.as_deref())).await?);
+    if checkout.has_edits {
+        cx.ui.note("the checkout has changes that are not committed, and they are left out");
+    }
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    commit::require(&client, "deploy", Feature::Sources).await?;
+
+    let part = changes(&client, &args.repo, &checkout).await?;
+    let result = if args.dry_run {
+        preview::run(args, &checkout, request(args, &checkout, part), &client, cx).await
+    } else {
+        deploy(args, &checkout, part, &client, cx).await
+    };
+    match result {
+        Ok(()) => Ok(0),
+        // Other commands end with 0 when their reader closes the pipe.
+        Err(CommandError::Output(error)) => Err(CommandError::caused_by("the result is not known", error)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the changes that turn the repository's newest tree into that of the checkout.
+async fn changes(client: &ConfigClient, repo: &str, checkout: &Arc<Checkout>) -> Result<RepoPart, CommandError> {
+    let head = client.head(repo).await?;
+    let mut part = RepoPart { base: RevisionSpec::Number(0), changes: Vec::new(), lines: Vec::new() };
+    let mut existing = Vec::new();
+    if head.revision > 0 {
+        part.base = RevisionSpec::Commit(head.commit);
+        let missing = || CommandError::failed(format!("the server does not have r{} of {repo} yet", head.revision));
+        existing = stored::files_of(client.files_below(repo, None, &part.base).await?.ok_or_else(missing)?)?;
+    }
+    let copy = stored::Copy::plan(&checkout.files, None, &existing, None, true);
+
+    let ids: Vec<String> = copy.written.iter().map(|(file, ..)| file.id.clone()).collect();
+    let shared = checkout.clone();
+    let contents = blocking(move || shared.contents(&ids)).await?;
+    part.changes.extend(copy.deleted.iter().map(stored::deletion));
+    for ((file, path, _), content) in copy.written.into_iter().zip(contents) {
+        part.changes.push(stored::file(path, file.mode, content));
+    }
+    Ok(part)
+}
+
+fn request(args: &Args, checkout: &Checkout, part: RepoPart) -> DeployRequest {
+    let Checkout { head, ancestors, .. } = checkout;
+    let reverts = [head].into_iter().chain(ancestors).filter(|commit| commit.is_revert);
+    DeployRequest {
+        base: part.base,
+        changes: part.changes.into_iter().map(PendingChange::into_api).collect(),
+        commit: head.id.clone(),
+        title: head.title.clone(),
+        author_name: head.author_name.clone(),
+        author_email: head.author_email.clone(),
+        directory: checkout.directory.clone(),
+        ancestors: ancestors.iter().map(|commit| commit.id.clone()).collect(),
+        reverts: reverts.map(|commit| commit.id.clone()).collect(),
+        shallow: checkout.is_shallow,
+        after: args.after.clone(),
+        retry: args.retry,
+        force: args.force,
+    }
+}
+
+async fn deploy(
+    args: &Args,
+    checkout: &Checkout,
+    part: RepoPart,
+    client: &ConfigClient,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
+    let repo = args.repo.as_str();
+    let mut uploads = Uploads::default();
+    let answer = send(args, checkout, part, client, &mut uploads).await;
+    uploads.remove(client).await;
+    let answer = answer?;
+    announce(args, checkout, &answer, cx)?;
+
+    let revision = RevisionSpec::Number(answer.revision);
+    let changes = client.commit(repo, &revision).await.map(|detail| detail.diff.changes).unwrap_or_default();
+    let served = ServedAddresses::during(repo, &changes, client).await;
+    let until = Until::new(true, args.timeout).of_whole_nodes();
+    let rollout = wait::until_done(client, repo, &revision, until, cx).await;
+    if cx.ui.json() {
+        // Also when waiting has failed: the commit is durable.
+        let source_commit = &checkout.head.id;
+        cx.ui.json_document(&Deployed { source_commit, answer: &answer, rollout: rollout.as_ref().ok() })?;
+    }
+    let rollouts = [rollout?];
+    served.verify(&rollouts, client, until.deadline, cx.ui).await?;
+    wait::conclude(&rollouts, true, cx)?;
+
+    let status = client.check_deployment(repo).await?;
+    require_running(&status, &checkout.head)?;
+    Ok(cx.ui.progress(status.headline())?)
+}
+
+async fn send(
+    args: &Args,
+    checkout: &Checkout,
+    mut part: RepoPart,
+    client: &ConfigClient,
+    uploads: &mut Uploads,
+) -> Result<CommitResponse, CommandError> {
+    if part.content_bytes() > commit::MAX_REQUEST_BYTES {
+        part.upload(&args.repo, client, uploads).await?;
+    }
+    let answer = client.deploy(&args.repo, &request(args, checkout, part), args.confirm).await;
+    answer.map_err(|error| refusal(args, checkout, error))
+}
+
+fn announce(
+    args: &Args,
+    checkout: &Checkout,
+    answer: &CommitResponse,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
+    let Args { repo, confirm, .. } = args;
+    let SourceCommit { id, title, .. } = &checkout.head;
+    for note in &answer.notes {
+        cx.ui.note(note_line(args, checkout, note));
+    }
+    if answer.unchanged {
+        return Ok(cx
+            .ui
+            .progress(format!("Revision {} of {repo} has the tree of {id:.10} already", answer.revision))?);
+    }
+    cx.ui.progress(format!("Committed {id:.10} ({title}) as revision {} of {repo}", answer.revision))?;
+    if let Some(within) = confirm {
+        cx.ui.note(format!("the cluster reverts the deployment in {within}; `eccfg confirm --repo {repo}` keeps it"));
+    }
+    Ok(())
+}
+
+/// A revision that is healthy proves nothing if it has been replaced, or if nodes are updated by hand.
+fn require_running(status: &SourceStatus, commit: &SourceCommit) -> Result<(), CommandError> {
+    let repo = &status.repo;
+    if let Some(newer) = status.newest().filter(|newest| newest.commit != commit.id) {
+        let message = format!("{} has been deployed to {repo} meanwhile", newer.name());
+        return Err(CommandError::Conflict { message, paths: Vec::new(), hint: None });
+    }
+    let deviations = status.deviations();
+    if deviations.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::Unhealthy {
+        message: format!("the nodes of {repo} do not run the tree of {:.10}", commit.id),
+        nodes: deviations,
+        hint: "`eccfg node list` shows the nodes, and `eccfg log` the revisions".to_owned(),
+    })
+}
+
+/// Converts the server's refusal, with the paths as the source names them.
+fn refusal(args: &Args, checkout: &Checkout, error: ClientError) -> CommandError {
+    CommandError::from_client_error(error, |repo, path| shown_path(args, checkout, repo, path))
+}
+
+fn shown_path(args: &Args, checkout: &Checkout, repo: &str, path: &str) -> String {
+    if repo == args.repo { checkout.shown(path) } else { format!("{repo}:{path}") }
+}
+
+fn note_line(args: &Args, checkout: &Checkout, note: &Finding) -> String {
+    let hint = note.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+    if note.file.is_empty() {
+        return format!("{}{hint}", note.message);
+    }
+    let file = shown_path(args, checkout, &note.repo, &note.file);
+    format!("{}{hint}", Finding { repo: String::new(), file, ..note.clone() })
+}

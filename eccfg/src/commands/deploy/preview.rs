@@ -1,0 +1,132 @@
+//! `eccfg deploy --dry-run`: prints what the servers say that a deployment would do.
+
+use cluster_api::EffectGroup;
+use cluster_api::source::{DeployRequest, DeploymentPreview};
+use cluster_api::text::names;
+
+use super::checkout::Checkout;
+use super::{Args, note_line, refusal, shown_path};
+use crate::client::ConfigClient;
+use crate::commands::diff::print_patch;
+use crate::context::Context;
+use crate::error::{self, CommandError};
+use crate::output::Style;
+
+/// A part of the preview. The heading has nothing that the author of the commit can choose freely.
+struct Section {
+    heading: String,
+    /// The language of the body, for Markdown.
+    language: &'static str,
+    /// Whole lines.
+    body: String,
+}
+
+pub(super) async fn run(
+    args: &Args,
+    checkout: &Checkout,
+    request: DeployRequest,
+    client: &ConfigClient,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
+    let preview = client.preview_deployment(&args.repo, &request).await;
+    let preview = preview.map_err(|error| refusal(args, checkout, error))?;
+    let notes: Vec<String> = preview.notes.iter().map(|note| note_line(args, checkout, note)).collect();
+    let shown = |repo: &str, path: &str| shown_path(args, checkout, repo, path);
+    let refused = (!preview.findings.is_empty())
+        .then(|| CommandError::of_findings("the deployment would be refused", &preview.findings, None, shown));
+
+    let mut sections = sections(args, checkout, &preview);
+    if cx.ui.json() {
+        cx.ui.json_document(&preview)?;
+    } else if args.markdown {
+        // The comment has to be complete without the standard error.
+        if !notes.is_empty() {
+            sections.insert(1, Section::of_lines("Notes".to_owned(), &notes));
+        }
+        if let Some(error) = &refused {
+            sections.insert(0, refusal_section(error));
+        }
+        for section in &sections {
+            cx.ui.bytes(section.markdown().as_bytes())?;
+        }
+    } else {
+        for section in &sections {
+            let heading = cx.ui.styled(Style::Bold, &format!("# {}", section.heading));
+            cx.ui.line(heading)?;
+            print_patch(section.body.as_bytes(), cx)?;
+        }
+        notes.iter().for_each(|note| cx.ui.note(note));
+    }
+    refused.map_or(Ok(()), Err)
+}
+
+/// The files, and then the groups of nodes.
+fn sections(args: &Args, checkout: &Checkout, preview: &DeploymentPreview) -> Vec<Section> {
+    let mut files = Vec::new();
+    for (letter, paths) in [("A", &preview.added), ("M", &preview.modified), ("D", &preview.deleted)] {
+        files.extend(paths.iter().map(|path| format!("{letter}  {}", checkout.shown(path))));
+    }
+    let commit = format!("Commit {:.10} in {}", checkout.head.id, args.repo);
+    let Some(effect) = &preview.effect else { return vec![Section::of_lines(commit, &files)] };
+    let heading = if files.is_empty() { format!("{commit}: no file changes") } else { commit };
+
+    let mut sections = vec![Section::of_lines(heading, &files)];
+    sections.extend(effect.groups.iter().map(group_section));
+    if !effect.unknown.is_empty() {
+        sections.push(Section::of_lines(format!("Not compared: {}", listed(&effect.unknown)), &[]));
+    } else if effect.groups.is_empty() && !files.is_empty() {
+        sections.push(Section::of_lines("Nothing differs on the nodes".to_owned(), &[]));
+    }
+    sections
+}
+
+fn group_section(group: &EffectGroup) -> Section {
+    let mut remarks: Vec<&str> = group.problems.iter().chain(&group.notes).map(String::as_str).collect();
+    if group.truncated {
+        remarks.push("the difference is left out, because the preview is too large");
+    }
+    let mut body = format!("# services: {}\n", group.services.join(", "));
+    body.extend(remarks.iter().map(|remark| format!("# {remark}\n")));
+    body.push_str(&group.patch);
+    Section { heading: format!("On {}", listed(&group.nodes)), language: "diff", body }
+}
+
+fn refusal_section(error: &CommandError) -> Section {
+    let mut diagnostic = error::diagnose(error);
+    diagnostic.lines.extend(diagnostic.hint.map(|hint| format!("hint: {hint}")));
+    Section::of_lines("The deployment would be refused".to_owned(), &diagnostic.lines)
+}
+
+fn listed(nodes: &[String]) -> String {
+    names(&nodes.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+impl Section {
+    fn of_lines(heading: String, lines: &[String]) -> Section {
+        let mut body = String::new();
+        body.extend(lines.iter().map(|line| format!("{line}\n")));
+        Section { heading, language: "text", body }
+    }
+
+    /// The fence is longer than any that the body has, so no file can write Markdown.
+    fn markdown(&self) -> String {
+        let Section { heading, language, body } = self;
+        if body.is_empty() {
+            return format!("#### {heading}\n\n");
+        }
+        let longest = body.split(|character| character != '`').map(str::len).max().unwrap_or(0);
+        let fence = "`".repeat(longest.max(2) + 1);
+        format!("#### {heading}\n\n{fence}{language}\n{body}{fence}\n\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_cannot_close_the_fence() {
+        let section = Section::of_lines("On web1".to_owned(), &["````".to_owned()]);
+        assert_eq!(section.markdown(), "#### On web1\n\n`````text\n````\n`````\n\n");
+    }
+}

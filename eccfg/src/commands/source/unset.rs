@@ -1,0 +1,32 @@
+//! `eccfg source unset`.
+
+use cluster_api::version::Feature;
+
+use crate::commands::commit::require;
+use crate::connect::Access;
+use crate::context::Context;
+use crate::error::CommandError;
+
+/// Open a repository to all committers again
+///
+/// The repository is no longer compared with its source, until `eccfg deploy` is used again.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  eccfg source unset default")]
+pub struct Args {
+    /// The repository: a subcluster, or `global`
+    #[arg(value_name = "REPO")]
+    repo: String,
+}
+
+pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+    let wc = cx.working_copy_if_any()?;
+    let client = cx.connect(wc.as_ref(), Access::User).await?;
+    require(&client, "a source", Feature::Sources).await?;
+    client.unset_source(&args.repo).await?;
+    if cx.ui.json() {
+        cx.ui.json_document(&serde_json::json!({ "repo": args.repo }))?;
+    }
+    cx.ui.progress(format!("{} has no source now", args.repo))?;
+    Ok(0)
+}
