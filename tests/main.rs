@@ -30,6 +30,7 @@ mod release_checks;
 mod released_options;
 mod secrets;
 mod services;
+mod source;
 mod steps;
 mod undo;
 mod up;

@@ -125,6 +125,41 @@ async fn rights_hold_on_every_way_in() {
     for (index, file) in FILES.iter().enumerate() {
         check_confirming(&server, &rows, file, index).await;
     }
+    for row in &rows {
+        check_sources(&Caller { server: &server, row }).await;
+    }
+}
+
+/// A deployment and its preview may quote any file. Sources and auditors are for administrators.
+async fn check_sources(caller: &Caller<'_>) {
+    let Row { name, fetches, rights, .. } = *caller.row;
+    let deploys = fetches && rights.contains('w');
+    let is_admin = caller.row.account["role"] == "admin";
+    let deployment = json!({
+        "base": caller.server.head("default").await, "changes": [], "commit": "1".repeat(40), "title": "test",
+        "author_name": "Ada", "author_email": "ada@example.org", "directory": ".",
+    });
+    assert_eq!(caller.server.post("/api/v1/repos/default/deployments", &deployment).await.status(), 200);
+    let listed: Value = caller.get("/api/v1/sources").await.json().await.unwrap();
+    assert_eq!(listed[0]["repo"] == "default", fetches, "{name} lists sources: {listed}");
+
+    let source = json!({"account": "ops"});
+    for (method, path, body, may) in [
+        (Method::POST, "repos/default/deployments/dry-run", Some(&deployment), fetches),
+        (Method::POST, "repos/default/deployments", Some(&deployment), deploys),
+        (Method::POST, "repos/default/deployments/check", None, deploys),
+        (Method::PUT, "repos/default/source", Some(&source), is_admin),
+        (Method::DELETE, "repos/default/source", None, is_admin),
+        (Method::PUT, "users/reader/audit", None, is_admin),
+        (Method::DELETE, "users/reader/audit", None, is_admin),
+    ] {
+        let mut request = caller.request(method.clone(), &format!("/api/v1/{path}"));
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        let status = request.send().await.unwrap().status();
+        assert!(if may { status.is_success() } else { status == 403 }, "{name} sends {method} {path}: {status}");
+    }
 }
 
 /// Branches, each with the file that it changes.

@@ -43,6 +43,8 @@ pub const OF_SERVERS: &[Fault] = &[
 
 #[rustfmt::skip]
 pub const OF_SETTINGS: &[Fault] = &[
+    fault("source-differs", sh!("eccfg --wc me pull; git clone -q me source; eccfg deploy source --repo default", "direct"),
+        sh!("eccfg deploy source --repo default --force"), "deploy it"),
     fault("backup-failed", |f| f.configure("n1", &backups_in("/proc/none")),
         |f| f.configure("n1", &backups_in(&f.path("backups").to_string_lossy())), "correct `[backup]`"),
     fault("server-settings-refused", |f| f.configure("n1", "[["), sh!("cp n1/settings n1/ecconfigd/ecconfigd.toml"), "systemctl reload"),

@@ -8,7 +8,7 @@
 mod firewalls;
 mod guides;
 mod links;
-mod manual;
+pub mod manual;
 mod packages;
 mod portable;
 mod transcript;

@@ -1,0 +1,75 @@
+//! Deployments from a source, with real servers and agents on the loopback address. Each story is a function of
+//! `stories.sh`. The guide "Deploy from a git host" is played as it stands, on the site of `guide.sh`.
+
+use std::process::Command;
+
+use tiers::Need::{Root, Tool};
+
+use crate::first_steps::manual::{blocks, page};
+
+const SCRIPTS: &str = "first_steps/helpers managed/{site,alone} source/{stories,guide,hosts}";
+
+fn play(script: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let script = format!("for file in {SCRIPTS}; do . \"$0/$file.sh\"; done\n{script}");
+    let mut bash = Command::new("bash");
+    lab::clean(&mut bash, dir.path());
+    bash.args(["-ec", &script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]).current_dir(dir.path());
+    bash.env("E", lab::binary()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
+}
+
+/// Each session of the guide is a subshell.
+fn play_guide(host: &str) {
+    let mut script = format!("HOST={host} HOST_PORT={}\n", lab::reserve_port([127, 0, 0, 1]).port());
+    script.push_str("before_guide\n");
+    for section in page("docs/guides/git-host.md").split("\n## ").skip(1) {
+        for block in blocks(section) {
+            script.push_str(&format!("(\non '{}'\n{})\nnothing_is_hidden\n", block.machine, block.commands));
+        }
+        script.push_str(&format!("after_section '{}'\n", section.lines().next().unwrap()));
+    }
+    script.push_str("after_guide\n");
+    play(&script);
+}
+
+#[test]
+fn guide_works_with_a_bare_repository() {
+    play_guide("bare");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn guide_works_with_gitea() {
+    tiers::needs(&[Root, Tool("gitea"), Tool("setpriv"), Tool("curl")]);
+    play_guide("gitea");
+}
+
+macro_rules! stories {
+    ($($(#[$attribute:meta])* $story:ident,)*) => {$(
+        #[test]
+        $(#[$attribute])*
+        fn $story() {
+            play(stringify!($story));
+        }
+    )*};
+}
+
+stories! {
+    only_the_right_tree_is_deployed,
+    source_has_one_writer,
+    #[ignore = "release tier"]
+    reverted_deployment_waits_for_its_correction,
+    #[ignore = "release tier"]
+    stopped_rollout_reverts_its_deployments_together,
+    deployment_waits_for_its_confirmation,
+    preview_runs_nothing_and_held_service_fails,
+    copy_keeps_secrets_and_lists_removals,
+    auditor_reads_the_ids_of_deployments,
+}
+
+#[test]
+#[ignore = "release tier"]
+fn auditor_sees_no_old_login_names() {
+    play(&format!("RELEASED='{}'; auditor_sees_no_old_login_names", lab::released::SECOND.program().display()));
+}

@@ -1,0 +1,270 @@
+# The stories of mod.rs. managed/site.sh and managed/alone.sh have further commands.
+
+# Lets git commit as Alice, and log in to the server as admin.
+set_up_git() {
+  git config --global user.name Alice
+  git config --global user.email alice@example.com
+  git config --global init.defaultBranch main
+  git config --global "url.https://admin@$LISTEN/.insteadOf" https://admin@n1.example:2027/
+  printf '#!/bin/sh\ncat %s\n' "$D/n1/data/admin-password" > askpass
+  chmod +x askpass
+  export GIT_ASKPASS=$D/askpass GIT_SSL_CAINFO=$ECCFG_CA
+}
+
+# A project with the files of the repository `default`, and without its history.
+project() {
+  set_up_git
+  git clone --quiet https://admin@n1.example:2027/default.git project
+  rm -rf project/{.git,.secrets} project/*/facts.toml
+  git init --quiet project
+  save First
+}
+
+# write PATH TEXT: a file of the project.
+write() { mkdir -p "$(dirname "project/$1")"; echo "$2" > "project/$1"; }
+save() { git -C project add --all; git -C project commit --quiet --allow-empty -m "$1"; }
+deploy() { (cd project; eccfg deploy --repo default --timeout 100s "$@"); }
+shows() { eventually "eccfg source show default | has '$1'"; }
+differs() { { eccfg doctor --json || :; } | has source-differs; }
+
+only_the_right_tree_is_deployed() {
+  server
+  put default/old one
+  set_up_git
+  git init --quiet project
+  write 'site/default/ä b' one
+  write site/default/run two
+  chmod +x project/site/default/run
+  ln -s run project/site/default/link
+  write other/default/x three
+  save First
+  fails deploy site | has 'site/default/old: the first deployment deletes this file'
+  deploy site --force
+  eccfg show "$(revision)" --repo default | has "Source-Commit: $(git -C project rev-parse HEAD)"
+  eccfg bootstrap --clustername default --wc me
+  diff -r --no-dereference project/site/default me/default
+  test -x me/default/run
+
+  write site/default/run 'not committed'
+  deploy site | has already
+  git -C project checkout --quiet .
+  fails deploy other | has "from the directory 'site'"
+  fails deploy | has "this is '.'"
+
+  # A directory takes the place of a file. Then the job of the older commit comes late.
+  rm project/site/default/link
+  write site/default/link/file four
+  save Second
+  deploy site | has Committed
+  newest=$(revision)
+  git clone --quiet project late
+  git -C late checkout --quiet HEAD~1
+  status=0
+  eccfg deploy late/site --repo default --force 2> said || status=$?
+  test $status = 3
+  has 'is an ancestor' < said
+
+  save Third
+  git clone --quiet --depth 1 "file://$D/project" shallow
+  fails eccfg deploy shallow/site --repo default | has 'the checkout is shallow'
+  git init --quiet empty
+  git -C empty commit --quiet --allow-empty -m Nothing
+  fails eccfg deploy empty --repo default | has 'is empty'
+  write site/default/bad.toml 'a = b'
+  save Mistake
+  fails deploy site | has site/default/bad.toml:1
+  git -C project update-index --add --cacheinfo "160000,$(git -C project rev-parse HEAD),site/module"
+  git -C project commit --quiet -m Submodule
+  fails deploy site | has 'module is a submodule'
+  test "$(revision)" = "$newest"
+}
+
+source_has_one_writer() {
+  server
+  add_dev
+  put default/a one
+  project
+  deploy
+  fails as_dev eccfg source set default --account dev | has 'may not set'
+  eccfg source set default --account dev
+  fails put default/a two | has 'only dev deploys'
+  fails deploy | has 'only dev deploys'
+  git clone --quiet https://admin@n1.example:2027/default.git clone
+  echo two > clone/default/a
+  git -C clone commit --quiet --all -m Two
+  fails git -C clone push | has 'only dev deploys'
+
+  eccfg secret set db --generate --service app --group all --repo default
+  write default/a two
+  save Two
+  as_dev deploy
+  eccfg status | has 'nothing differs'
+
+  eccfg bootstrap --clustername default --wc me
+  ls me/.secrets | has db
+  echo hot > me/default/a
+  eccfg commit --wc me -m Hot --emergency 'on fire'
+  eccfg audit list --action commit.emergency | has 'on fire'
+  eccfg status --wc me | has '(Hot) is a direct commit'
+  eventually differs
+  write default/b three
+  save Three
+  fails as_dev deploy | has 'default/a: the source lacks the change of the direct commit'
+  as_dev deploy --force
+  eventually '! differs'
+
+  eccfg source unset default
+  put default/a four
+}
+
+reverted_deployment_waits_for_its_correction() {
+  web_and_mail
+  canary 0s
+  project
+  deploy
+  write default/web/conf BAD
+  save Bad
+  fails deploy
+  shows '(Bad)'
+  shows 'default runs commit'
+  eventually differs
+
+  write default/mail/conf two
+  save Unrelated
+  fails deploy | has "unchanged since the cluster reverted $(git -C project rev-parse --short=10 HEAD~1) (Bad)"
+  fails deploy --retry | has Committed
+  shows '(Unrelated)'
+  shows 'default runs commit'
+  git -C project revert --no-edit HEAD~1
+  deploy
+  cat b/{web,mail}/conf | xargs | has 'one two'
+  eventually '! differs'
+
+  # The host's revert counts as one.
+  write default/web/conf two
+  save Risky
+  deploy
+  risky=$(revision)
+  git -C project revert --no-edit HEAD
+  deploy
+  fails eccfg wait "$risky" | has reverted
+}
+
+stopped_rollout_reverts_its_deployments_together() {
+  web_and_mail
+  canary 1h
+  project
+  # None of these jobs waits for its end. The last two deployments form the second rollout.
+  for change in mail/conf=two web/conf=BAD mail/more=three; do
+    write "default/${change%=*}" "${change#*=}"
+    save "${change#*=}"
+    fails eccfg deploy project --repo default --timeout 100ms | has Committed
+    [ "$change" != mail/conf=two ] || eccfg wait
+  done
+  eccfg rollout promote
+  shows '(BAD)'
+  shows 'the cluster has reverted '"$(git -C project rev-parse --short=10 HEAD)"' (three)'
+  shows '(two) of its source'
+  shows 'in default/mail/more and default/web/conf'
+}
+
+deployment_waits_for_its_confirmation() {
+  server
+  put default/a one
+  project
+  deploy --confirm 1h --json | has '"unchanged": true'
+  write default/a two
+  save Two
+  deploy --confirm 1h
+  kept=$(revision)
+  eccfg confirm "$kept" --repo default
+  write default/a three
+  save Three
+  deploy --confirm 1h
+  risky=$(revision)
+  eccfg rollout abort "$risky" --repo default
+  shows '(Two) of its source'
+  fails deploy | has 'unchanged since the cluster reverted'
+}
+
+preview_runs_nothing_and_held_service_fails() {
+  web_and_mail
+  project
+  deploy
+  eccfg user add dev --role reader --password-stdin <<< 'a long password'
+  before=$(revision)
+  write default/web/conf BAD
+  save Bad
+  as_dev eccfg deploy project --repo default --dry-run --markdown > preview
+  for line in '#### On a' '```diff' -one +BAD; do grep -qxFe "$line" preview; done
+  write default/web/more.j2 '{% if %}'
+  save Template
+  fails as_dev eccfg deploy project --repo default --dry-run | has default/web/more.j2:1
+  fails as_dev deploy | has 'may not commit'
+  test "$(revision)" = "$before"
+  reloaded a
+
+  # Without rings nothing is reverted, and the node holds the service back.
+  git -C project reset --quiet --hard HEAD~1
+  fails deploy | has 'verify of web failed'
+  write default/mail/conf two
+  save Unrelated
+  fails deploy | has 'verify of web failed'
+  eventually 'has two < a/mail/conf'
+  shows 'it is not healthy on a'
+  write default/web/conf two
+  save Correction
+  deploy | has 'default runs commit'
+}
+
+copy_keeps_secrets_and_lists_removals() {
+  server
+  eccfg subcluster create staging
+  for repo in default staging; do eccfg secret set db --generate --service app --group all --repo $repo; done
+  put default/only here
+  put n1/facts.toml 'processor_vcpus = 2'
+  eccfg bootstrap --clustername default --wc before
+  eccfg subcluster copy staging default | grep ^Removed > removed
+  test "$(cat removed)" = 'Removed default/only'
+  eccfg bootstrap --clustername default --wc after
+  diff -r {before,after}/.secrets
+  diff -r {before,after}/n1
+  test ! -e after/default/only
+}
+
+auditor_reads_the_ids_of_deployments() {
+  server
+  add_dev
+  project
+  write default/a one
+  save One
+  deploy --json > result
+  fails as_dev eccfg audit list | has 'may not'
+  eccfg user set dev --audit
+  commit=$(sed -n 's/^  "commit": "\(.*\)",$/\1/p' result)
+  as_dev eccfg audit list --action commit | has "commit $commit, source $(git -C project rev-parse HEAD)"
+  as_dev eccfg audit verify
+  fails as_dev eccfg user list
+
+  eccfg user set dev --role reader --path default:default/a 2>&1 | has 'only if it may read all files'
+  fails as_dev eccfg audit list | has 'may not'
+  eccfg user set dev --path '*:**' --audit=false
+  fails as_dev eccfg audit list | has 'may not'
+}
+
+auditor_sees_no_old_login_names() {
+  local new=$E newest=$NEWEST
+  E=$RELEASED NEWEST=2
+  server
+  fails eccfg --username hunter2 --password wrong user list
+  eventually 'eccfg audit list | has hunter2'
+  stop n1
+  E=$new NEWEST=$newest
+  server
+  eccfg user add dev --role reader --audit --password-stdin <<< 'a long password'
+  eccfg audit list | has hunter2
+  as_dev eccfg audit list --json > entries
+  has '(no account)' < entries
+  fails grep hunter2 entries
+  fails as_dev eccfg audit export | has 'only administrators may read'
+}
