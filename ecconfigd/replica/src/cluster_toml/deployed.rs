@@ -33,11 +33,11 @@ pub(crate) fn with_server_entries(
     if completed == document { Ok(source) } else { write(draft, source, &path, completed) }
 }
 
-/// Whether two trees have the same document, apart from the servers' entries.
-pub(crate) fn is_same_without_entries(draft: &Draft, one: Oid, other: Oid) -> Result<bool> {
-    let one = without_written_entries(&read(draft, one, &path())?.unwrap_or_default());
-    let other = without_written_entries(&read(draft, other, &path())?.unwrap_or_default());
-    Ok(one.trim_end() == other.trim_end())
+/// Whether two trees have the same document, apart from what the servers do: add, move and remove their entries.
+pub(crate) fn is_same_for_operator(draft: &Draft, one: Oid, other: Oid) -> Result<bool> {
+    let one = read(draft, one, &path())?.unwrap_or_default();
+    let other = read(draft, other, &path())?.unwrap_or_default();
+    Ok(has_same_settings(&one, &other))
 }
 
 /// Whether an operator has set anything in the document of a tree.
@@ -49,6 +49,22 @@ pub(crate) fn has_settings_of_operator(draft: &Draft, tree: Oid) -> Result<bool>
 
 fn path() -> RepoPath {
     FILE.parse().expect("the name of a file is a path")
+}
+
+/// An entry keeps its mark when it is copied to the source, or when an operator changes one of its values.
+fn has_same_settings(one: &str, other: &str) -> bool {
+    let common: BTreeSet<String> = nodes_of(one).intersection(&nodes_of(other)).cloned().collect();
+    without_written_entries(one).trim_end() == without_written_entries(other).trim_end()
+        && entries_without_subclusters(one, &common) == entries_without_subclusters(other, &common)
+}
+
+fn entries_without_subclusters(document: &str, nodes: &BTreeSet<String>) -> BTreeSet<String> {
+    let mut entries = BTreeSet::new();
+    for entry in written_entries(document, nodes) {
+        let lines: Vec<&str> = entry.lines().filter(|line| !line.starts_with("subcluster")).collect();
+        entries.insert(lines.join("\n"));
+    }
+    entries
 }
 
 fn completed(source: &str, present: &str, registered: &BTreeSet<String>) -> String {
@@ -91,6 +107,21 @@ mod tests {
         let present = format!("{FIRST}{}{}{}", entry("a"), entry("b"), entry("gone"));
         let source = format!("{FIRST}\n[node.a]\ngroups = [\"web\"]\n");
         assert_eq!(completed(&source, &present, &nodes(&["n1", "a", "b"])), format!("{source}{}", entry("b")));
+    }
+
+    #[test]
+    fn edit_of_a_marked_entry_is_a_difference() {
+        let deployed = format!("{FIRST}{}subcluster = \"west\"\n", entry("a"));
+        for (present, is_same) in [
+            (format!("{deployed}{}", entry("enrolled")), true),
+            (deployed.replace("west", "east"), true),
+            (FIRST.to_owned(), true),
+            (deployed.replace("false", "true"), false),
+            (deployed.replace("duravip = false\n", ""), false),
+            (format!("{deployed}groups = [\"web\"]\n"), false),
+        ] {
+            assert_eq!(has_same_settings(&deployed, &present), is_same, "{present}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ pub(crate) mod text;
 
 use repos::TreeChange;
 
-pub(crate) use self::deployed::{has_settings_of_operator, is_same_without_entries, with_server_entries};
+pub(crate) use self::deployed::{has_settings_of_operator, is_same_for_operator, with_server_entries};
 pub(crate) use self::merge::{merge, without_repeated_entries};
 pub(crate) use self::subcluster::with_subcluster;
 

@@ -56,7 +56,7 @@ pub(super) fn differences(draft: &Draft, repo: &RepoName, one: Oid, other: Oid) 
     let mut paths: BTreeSet<String> = changes.iter().map(|change| change.path.to_string()).collect();
     paths.retain(|path| !is_owned(repo, path));
     let has_document = repo.is_global() && paths.contains(cluster_toml::FILE);
-    if has_document && cluster_toml::is_same_without_entries(draft, one, other)? {
+    if has_document && cluster_toml::is_same_for_operator(draft, one, other)? {
         paths.remove(cluster_toml::FILE);
     }
     Ok(paths)
