@@ -63,6 +63,7 @@ stories! {
     #[ignore = "release tier"]
     stopped_rollout_reverts_its_deployments_together,
     deployment_waits_for_its_confirmation,
+    reverts_keep_track_of_direct_commits,
     preview_runs_nothing_and_held_service_fails,
     copy_keeps_secrets_and_lists_removals,
     auditor_reads_the_ids_of_deployments,

@@ -24,6 +24,7 @@ project() {
 write() { mkdir -p "$(dirname "project/$1")"; echo "$2" > "project/$1"; }
 save() { git -C project add --all; git -C project commit --quiet --allow-empty -m "$1"; }
 deploy() { (cd project; eccfg deploy --repo default --timeout 100s "$@"); }
+is_reverted() { shows "the cluster has reverted $(git -C project rev-parse --short=10 HEAD)"; }
 shows() { eventually "eccfg source show default | has '$1'"; }
 differs() { { eccfg doctor --json || :; } | has source-differs; }
 
@@ -163,7 +164,7 @@ stopped_rollout_reverts_its_deployments_together() {
   done
   eccfg rollout promote
   shows '(BAD)'
-  shows 'the cluster has reverted '"$(git -C project rev-parse --short=10 HEAD)"' (three)'
+  is_reverted
   shows '(two) of its source'
   shows 'in default/mail/more and default/web/conf'
 }
@@ -185,6 +186,25 @@ deployment_waits_for_its_confirmation() {
   eccfg rollout abort "$risky" --repo default
   shows '(Two) of its source'
   fails deploy | has 'unchanged since the cluster reverted'
+}
+
+reverts_keep_track_of_direct_commits() {
+  server
+  put default/a one
+  project
+  deploy
+
+  # The revert restores the direct commit that the deployment has dropped.
+  put default/hot fix
+  write default/a two
+  save Two
+  deploy --force --confirm 1h
+  eccfg rollout abort "$(revision)" --repo default
+  is_reverted
+  write default/a three
+  save Three
+  fails deploy | has 'default/hot: the source lacks the change of the direct commit'
+  deploy --force
 }
 
 preview_runs_nothing_and_held_service_fails() {

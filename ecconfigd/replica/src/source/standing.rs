@@ -20,7 +20,7 @@ pub(crate) struct Standing {
     pub(super) reverted: Vec<DeploymentRecord>,
     /// The paths at which the head differs from the newest deployment.
     pub(crate) differences: BTreeSet<String>,
-    /// The revisions since the newest deployment in which users have changed files of the source. Oldest first.
+    /// The revisions since the current deployment in which users have changed files of the source. Oldest first.
     pub(super) direct_commits: Vec<RevisionRecord>,
 }
 
@@ -53,7 +53,10 @@ impl Standing {
         let present = rollout::tree_at(state, &draft, repo, standing.head.revision)?;
         standing.differences = differences(&draft, repo, deployed_tree, present)?;
 
-        standing.direct_commits = rollout::changes_after(state, view, repo, deployed)?;
+        // The revert of a deployment restores the direct commits before it.
+        let oldest = standing.current.as_ref().or(standing.reverted.last());
+        let since = oldest.map_or(deployed, |record| record.head.revision);
+        standing.direct_commits = rollout::changes_after(state, view, repo, since)?;
         standing
             .direct_commits
             .retain(|record| record.paths_truncated || record.paths.iter().any(|path| !is_owned(repo, path)));
