@@ -205,6 +205,15 @@ reverts_keep_track_of_direct_commits() {
   save Three
   fails deploy | has 'default/hot: the source lacks the change of the direct commit'
   deploy --force
+
+  # A deployment that only catches up with a direct commit is reverted with it.
+  put default/a four --confirm 1h
+  write default/a four
+  save Four
+  deploy | has already
+  eccfg rollout abort "$(revision)" --repo default
+  is_reverted
+  fails deploy | has 'unchanged since the cluster reverted'
 }
 
 preview_runs_nothing_and_held_service_fails() {

@@ -166,11 +166,7 @@ impl BatchBuilder {
         deployment: &Deployment,
         candidate: &Candidate,
     ) -> DeploymentRecord {
-        let brought_by = if candidate.changes.is_empty() {
-            standing.current.as_ref().map_or(0, |current| current.brought_by)
-        } else {
-            candidate.head.revision
-        };
+        let brought_by = if candidate.changes.is_empty() { standing.last_change() } else { candidate.head.revision };
         DeploymentRecord {
             number: standing.newest().map_or(0, |newest| newest.number) + 1,
             commit: deployment.commit,

@@ -48,8 +48,8 @@ pub struct DeploymentRecord {
     pub directory: String,
     /// The revision with the deployed tree.
     pub head: Head,
-    /// The revision whose revert takes this deployment back: its own, or that of an earlier deployment if it has changed
-    /// nothing. 0 if there is none.
+    /// The revision whose revert takes this deployment back: its own. If it has changed nothing, that is the direct
+    /// commit or the deployment before it. 0 if there is none.
     pub brought_by: u64,
     /// The leader's wall clock.
     pub time_ms: u64,

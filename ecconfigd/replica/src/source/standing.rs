@@ -68,6 +68,14 @@ impl Standing {
         self.reverted.first().or(self.current.as_ref())
     }
 
+    /// The newest revision of a user that has made the present files. 0 if none is known.
+    pub(crate) fn last_change(&self) -> u64 {
+        match self.direct_commits.last() {
+            Some(direct) => direct.revision,
+            None => self.current.as_ref().map_or(0, |current| current.brought_by),
+        }
+    }
+
     /// The revision from which on nodes have the present files of the source. `None` before the first deployment.
     pub(crate) fn revision_to_run(&self) -> Option<u64> {
         let deployed = self.newest()?.head.revision;
