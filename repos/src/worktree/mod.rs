@@ -18,7 +18,7 @@
 //!   manifest-<tree>         the files of each tree at its last scan: a cache until the machine restarts
 //!   journal                 the update in progress, for recovery after a crash
 //!   trash/                  files of the spare tree that the update in progress has replaced
-//!   replaced/<repo>/        files of the live tree that the last update has replaced, for writers that have them open
+//!   replaced/<mount>/       files of the live tree that the last update has replaced, for writers that have them open
 //!   saved/<n>/              local edits that could not be carried into the live tree
 //! ```
 //!

@@ -1,8 +1,9 @@
 //! Keeps the files that were replaced or removed while the displaced tree was reinstated.
 //!
 //! A process may still have such a file open, and write to it. So the files are moved to
-//! `replaced/<repo>/<path>`, where they stay until the next update. They form a sparse tree with a manifest of
-//! its own, and late edits in it are carried over like those in the spare tree.
+//! `replaced/<mount>/<path>`, where they stay until the next update. They form a sparse tree with a manifest of
+//! its own, and late edits in it are carried over like those in the spare tree. `<mount>` is the mount's index,
+//! because a remount changes its name.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -29,8 +30,8 @@ impl Inner {
         self.remove_replaced()?;
         self.write_manifests(&CachedTree { id: REPLACED.into(), manifests })?;
         let mut cursor = DirCursor::new(Arc::new(self.state_fd.try_clone().at("open", &self.state_dir)?));
-        for mount in self.mounts() {
-            cursor.dir_with(format!("{REPLACED}/{}", mount.name).as_bytes(), create_dir).at("create", &path)?;
+        for index in 0..self.mounts().len() {
+            cursor.dir_with(format!("{REPLACED}/{index}").as_bytes(), create_dir).at("create", &path)?;
         }
         self.open_replaced().at("open", &path)
     }
@@ -59,13 +60,14 @@ impl Inner {
         let root = fs_at::open_dir_at(&self.state_fd, REPLACED.as_bytes())?;
         let path = self.state_dir.join(REPLACED);
         let mut mounts = Vec::new();
-        for mount in self.mounts() {
-            let dir = Arc::new(fs_at::open_dir_at(&root, mount.name.as_bytes())?);
+        for (index, mount) in self.mounts().iter().enumerate() {
+            let name = index.to_string();
+            let dir = Arc::new(fs_at::open_dir_at(&root, name.as_bytes())?);
             mounts.push(TreeMount {
                 // There is no `.git`, and a sweep reads none.
                 git: Arc::clone(&dir),
                 dir,
-                path: path.join(&mount.name),
+                path: path.join(name),
                 at: mount.at.clone().into_bytes(),
                 skip: Vec::new(),
             });

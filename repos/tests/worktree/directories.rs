@@ -114,6 +114,19 @@ fn failed_reinstating_is_repeated() {
 }
 
 #[test]
+fn replaced_files_are_swept_after_a_remount() {
+    use std::io::Write as _;
+    let mut fixture = Fixture::filled();
+    let mut handle = std::fs::File::options().append(true).open(fixture.file("default/a.conf")).unwrap();
+    fixture.commit("default", &[put("default/a.conf", "ONE\ntwo\nthree\nfour\nfive\n")]);
+    fixture.update().unwrap();
+    let moved = fixture.wc.clone().remount("east").unwrap();
+    writeln!(handle, "six").unwrap();
+    assert_eq!(moved.carry_late_edits().unwrap().carried, [path("default/a.conf")]);
+    assert_eq!(fixture.read("default/a.conf"), "ONE\ntwo\nthree\nfour\nfive\nsix\n");
+}
+
+#[test]
 fn update_stands_without_the_displaced_tree() {
     let mut fixture = Fixture::filled();
     fixture.commit("default", &[put("n1/x", "2\n")]);
