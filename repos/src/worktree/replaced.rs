@@ -13,6 +13,7 @@ use rustix::fs::{self, RenameFlags};
 use rustix::io::Errno;
 
 use super::error::{At, Result};
+use super::fault;
 use super::fs_at::{self, DirCursor};
 use super::gitdir;
 use super::inner::{CachedTree, Inner, REPLACED};
@@ -94,7 +95,7 @@ pub(crate) fn manifest_of(mut paths: Vec<&[u8]>, displaced: &Manifest, live: &Ma
     Manifest { taken_ns: displaced.taken_ns, entries: Arc::new(entries), ..Manifest::default() }
 }
 
-/// Moves the file that the displaced tree has at `path` to `replaced`.
+/// Moves a file to `path` in `replaced`.
 pub(crate) fn keep(replaced: &TreeMount, path: &[u8], (dir, name): Location<'_>) -> io::Result<()> {
     let (parent, kept_name) = fs_at::split(path);
     let mut cursor = replaced.cursor();
@@ -108,10 +109,12 @@ pub(crate) fn replace(replaced: &TreeMount, path: &[u8], old: Location<'_>, new:
         Err(Errno::EXIST) => {}
         other => return Ok(other?),
     }
-    // On a full disk this fails while the former file is still in its place.
-    replaced.cursor().dir_with(fs_at::split(path).0, create_dir)?;
-    fs_at::exchange(new.0, new.1, old.0, old.1)?;
-    keep(replaced, path, new)
+    // The exchange comes last, so that the former file is never in the trash, which recovery empties unread.
+    keep(replaced, path, new)?;
+    fault::kill_if_requested("reinstate.replacing");
+    let mut cursor = replaced.cursor();
+    let (kept_dir, kept_name) = cursor.parent(path)?;
+    fs_at::exchange(kept_dir, kept_name, old.0, old.1)
 }
 
 /// Creates a private directory. It gets the owner of its parent, who must be able to remove it after an update

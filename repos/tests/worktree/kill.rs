@@ -240,6 +240,18 @@ fn edits_after_a_kill_survive_recovery() {
     }
 }
 
+#[test]
+fn open_file_survives_a_kill_during_its_replacement() {
+    use std::io::Write as _;
+    let mut fixture = Fixture::filled();
+    let mut handle = std::fs::File::options().append(true).open(fixture.file("default/a.conf")).unwrap();
+    fixture.commit("default", &[put("default/a.conf", "ONE\ntwo\nthree\nfour\nfive\n")]);
+    kill_at(&fixture, "reinstate.replacing", false);
+    writeln!(handle, "six").unwrap();
+    WorkingCopy::open(fixture.root()).unwrap();
+    assert_eq!(fixture.read("default/a.conf"), "ONE\ntwo\nthree\nfour\nfive\nsix\n");
+}
+
 /// An update that changes contents only, after a comparison of both trees: it handles only paths
 /// that differ.
 #[test]
