@@ -16,7 +16,7 @@ use super::manifest::{DiskFile, Entry, Manifest};
 use super::metadata::REDO;
 use super::objects::blob_oid;
 use super::settle::Displaced;
-use super::tree::Tree;
+use super::tree::{Tree, hash};
 
 impl Inner {
     /// Completes or rolls back an interrupted update. Cheap if there is none.
@@ -76,7 +76,7 @@ impl Inner {
 
     /// Saves late edits from a spare tree that cannot be trusted, because the machine was restarted: files
     /// that were not synced may be missing or truncated. So nothing is carried into the live tree, and files
-    /// that are empty, unchanged or known to the store are skipped.
+    /// that are empty, unchanged, equal to the live one or known to the store are skipped.
     pub(crate) fn rescue(&self, tree: &Tree, id: &str, is_ours: &dyn Fn(usize, &[u8]) -> bool) -> Result<()> {
         let Some(manifests) = self.old_manifests(id)? else { return Ok(()) };
         let live = self.live()?;
@@ -98,6 +98,7 @@ impl Inner {
                     || data.iter().all(|byte| *byte == 0)
                     || manifests[i].get(path).and_then(|entry| entry.on_disk?.oid) == Some(oid)
                     || reader.contains(oid)
+                    || hash(&mut live, path).ok().flatten().and_then(|there| there.oid) == Some(oid)
                 {
                     continue;
                 }

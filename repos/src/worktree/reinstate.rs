@@ -18,7 +18,7 @@
 //! * The update is complete without this step. If the displaced tree cannot be reinstated, it is removed like
 //!   any half-patched spare tree, and the staged tree stays.
 //! * Recovery resumes this step after a `kill -9`. After a restart of the machine no process refers to the
-//!   displaced tree, and nothing is lost by removing it.
+//!   displaced tree. Its edits are saved, and it is removed.
 
 use super::error::{At, Result};
 use super::gitlock::GitLocks;
@@ -61,7 +61,10 @@ impl Inner {
     pub(crate) fn resume_reinstating(&self, spare: &Spare) -> Result<()> {
         let id = spare.id.clone().unwrap_or_default();
         let tree = Tree::open(&self.spare_path(), self.mounts());
-        let (Ok(tree), Some(mut manifests)) = (tree, self.load_manifests(&id)?) else { return self.roll_back(spare) };
+        let (Ok(tree), Some(mut manifests)) = (tree, self.load_manifests(&id)?) else {
+            // A shell may have edited the paths of the patch too, so they are compared like all others.
+            return self.roll_back(&Spare { touched: Vec::new(), ..spare.clone() });
+        };
 
         // A shell in the displaced tree may have edited any file since the interruption.
         let live = self.live()?;

@@ -356,6 +356,23 @@ fn torn_spare_tree_is_rebuilt_after_power_loss() {
     }
 }
 
+/// The update was killed while it patched the displaced tree, and a shell worked there until the restart.
+#[test]
+fn restart_saves_edits_of_the_displaced_tree() {
+    let mut fixture = Fixture::filled();
+    // The patch writes the merged text, which is no edit of the displaced tree.
+    fixture.write("default/a.conf", "ONE\ntwo\nthree\nfour\nfive\n");
+    fixture.commit("default", &[put("default/a.conf", "one\ntwo\nthree\nfour\nFIVE\n"), put("n1/x", "2\n")]);
+    let shell = Shell::enter(&fixture.file("n1"));
+    kill_at(&fixture, "stage.patched#3", false);
+    std::fs::write(shell.file("x"), "mine\n").unwrap();
+    after_power_loss(&fixture);
+    let saved = fixture.wc.saved().unwrap();
+    assert_eq!(saved.iter().map(|edit| edit.path.to_string()).collect::<Vec<_>>(), ["n1/x"]);
+    assert_eq!(std::fs::read_to_string(saved[0].file.as_ref().unwrap()).unwrap(), "mine\n");
+    assert_eq!(fixture.read("default/a.conf"), "ONE\ntwo\nthree\nfour\nFIVE\n");
+}
+
 /// The new tree is durable before the exchange; only caches are not synced.
 #[test]
 fn exchange_is_settled_after_losing_caches() {
