@@ -11,7 +11,7 @@ use ecconfigd_replica::environment::now_ms;
 use super::repeats::Repeats;
 use super::{Retry, changes, conditions, next_diagnosis, send};
 use crate::app::App;
-use crate::findings::{Tracked, codes};
+use crate::findings::{Diagnosis, Tracked, codes};
 
 pub(super) fn is_sent_directly(finding: &Tracked) -> bool {
     finding.found.kind.code == codes::NO_LEADER.code
@@ -30,7 +30,7 @@ pub(super) async fn run(app: &Arc<App>) {
         let changes = changes(&alerts, current, &diagnosis, &webhook.events, now_ms());
         alerts.retain(|alert| !changes.ended.contains(&alert.key));
         alerts.extend(changes.raised);
-        if alerts.iter().any(|alert| conditions::delivered_finding(alert).is_some()) {
+        if lacks_leader(&diagnosis) {
             repeats.send_if_due(app, &webhook, &alerts).await;
         }
         let Some(alert) = alerts.iter_mut().find(|alert| !alert.is_delivered && retry.is_due()) else { continue };
@@ -41,5 +41,27 @@ pub(super) async fn run(app: &Arc<App>) {
                 retry.failed();
             }
         }
+    }
+}
+
+/// Also if that finding is silenced, or is not among the webhook's events.
+fn lacks_leader(diagnosis: &Diagnosis) -> bool {
+    diagnosis.findings.iter().any(|finding| is_sent_directly(finding) && finding.is_established)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::findings::Found;
+
+    #[test]
+    fn only_a_lasting_loss_starts_repeats() {
+        let diagnosis = |kind, is_established| {
+            let finding = Tracked { found: Found::new(kind, ""), since_ms: 0, is_established, silence: None };
+            Diagnosis { findings: vec![finding], ..Diagnosis::default() }
+        };
+        assert!(lacks_leader(&diagnosis(&codes::NO_LEADER, true)));
+        assert!(!lacks_leader(&diagnosis(&codes::NO_LEADER, false)));
+        assert!(!lacks_leader(&diagnosis(&codes::NO_BACKUP, true)));
     }
 }
