@@ -29,6 +29,7 @@ agent() { start "$1" eccfg agent --data "$W/$1/agent" --wc "$W/$1/etc/conf"; }
 # gets STATUS PATH OPTION…
 gets() { prints "^$1\$" ask n1 "${@:2}" -o /dev/null -w '%{http_code}'; }
 token_gets() { gets "$1" /api/v1/whoami -H "Authorization: Bearer $2"; }
+backup() { eccfg backup --recipient "$(eccfg backup --new-key key | grep -o 'age1[0-9a-z]*')" backup.age; }
 id_of() { cut -d _ -f 2 <<<"$1"; }
 findings() { ask "$1" '/api/v1/findings?fresh=true' -u "admin:$ECCFG_PASSWORD" | sed 's/{"code"/\n&/g'; }
 # blames SERVER NODES: it finds a wrong clock on exactly these.
@@ -71,11 +72,22 @@ tokens_story() {
   gets 200 /nodes -b cookies
   prints 'has expired' enroll web "$leaked"
   enroll web "$join"
+
+  # A restore on a machine whose clock is ahead.
+  backup
+  stop n1
+  rm -r n1/data
+  clock n1 +40d
+  on n1 ecconfigd restore backup.age --key key --data "$W/n1/data" --node n1 --listen 127.0.0.1:2001
+  serve n1
+  token_gets 401 "$week"
+  clock n1 +0
+  token_gets 200 "$week"
 }
 
 future_story() {
   clock n1 +40d
-  eccfg backup --recipient "$(eccfg backup --new-key key | grep -o 'age1[0-9a-z]*')" backup.age
+  backup
   eventually lacks no-backup findings n1
   eccfg silence no-backup --for 2h --reason trial
   eccfg token create day --ttl 1d >/dev/null

@@ -9,7 +9,8 @@
 //!   Programs of the first release do not know epochs. A cluster that has some continues at higher revisions
 //!   and serials instead, [`GAP`] above those of the backup.
 //! * One-time tokens are removed: some may have been used since the backup.
-//! * The cluster clock advances by the time since the backup, so that tokens expire when they should.
+//! * The cluster clock continues where the backup has it, as after a shutdown. Tokens end by their dates. Advancing it
+//!   by a wall clock that is ahead would remove them for good.
 //! * Rollouts and confirmations are paused, and a maintenance is forgotten.
 //! * With a [`NewCa`], all tokens and all keys of nodes end, and the secrets are encrypted again.
 //! * The audit log continues with an entry about the restore.
@@ -177,8 +178,7 @@ impl OldState {
                 source,
             })
         };
-        let passed_ms = now_ms.saturating_sub(backup_time_ms);
-        read_records(old, |key, value| match self.changed(key, value, server, (epoch, passed_ms))? {
+        read_records(old, |key, value| match self.changed(key, value, server, epoch)? {
             Change::Keep => write(key, value),
             Change::Drop => Ok(()),
             Change::To(value) => write(key, &value),
@@ -186,11 +186,10 @@ impl OldState {
         })?;
         let restore = RestoreRecord { epoch, backup_time_ms, restored_time_ms: now_ms, revisions: self.heads.clone() };
         let restores: Vec<&RestoreRecord> = self.restores.iter().chain([&restore]).collect();
-        let clock_ms = self.clock_ms + passed_ms;
         write(keys::APPLIED, &encode(&Some(last)))?;
         write(keys::MEMBERS, &serde_json::to_vec(&last_membership).map_err(io::Error::from)?)?;
         write(keys::RAFT_IDS, &encode(&raft_id))?;
-        write(keys::CLOCK, &encode(&clock_ms))?;
+        write(keys::CLOCK, &encode(&self.clock_ms))?;
         write(keys::RESTORES, &encode(&restores))?;
         write(&keys::member(&server.name), &encode(&member(server, raft_id)))?;
         write(&keys::node(&server.name), &encode(&self.node(server, raft_id, now_ms)))?;
@@ -209,14 +208,8 @@ impl OldState {
         Ok(group)
     }
 
-    /// What becomes of a record in this epoch, which begins so long after the backup.
-    fn changed(
-        &self,
-        key: &[u8],
-        value: &[u8],
-        server: &FirstServer,
-        (epoch, passed_ms): (u64, u64),
-    ) -> Result<Change, StateError> {
+    /// What becomes of a record in this epoch.
+    fn changed(&self, key: &[u8], value: &[u8], server: &FirstServer, epoch: u64) -> Result<Change, StateError> {
         let written_anew =
             [keys::APPLIED, keys::MEMBERS, keys::RAFT_IDS, keys::CLOCK, keys::RESTORES, keys::PIN, keys::AUDIT];
         let dropped =
@@ -251,7 +244,7 @@ impl OldState {
         }
         if key.starts_with(keys::ROLLOUTS) {
             let mut record: RolloutRecord = decode(key, value)?;
-            record.begin_epoch(epoch, self.clock_ms + passed_ms);
+            record.begin_epoch(epoch, self.clock_ms);
             return Ok(Change::To(encode(&record)));
         }
         if key == keys::REVERTS {

@@ -131,7 +131,7 @@ fn restored_state_has_new_group_and_old_content() {
     assert_eq!(view.head(&repo("default")), was.head(&repo("default")));
     assert_eq!(view.repos[&repo("default")].refs, was.repos[&repo("default")].refs);
     assert_eq!(state.users().unwrap(), old.users().unwrap());
-    assert_eq!(view.clock_ms, was.clock_ms + HOUR_MS);
+    assert_eq!(view.clock_ms, was.clock_ms, "the wall clock of the restore may be wrong");
 
     // One member, whose id and log follow all old ones.
     let members: Vec<u64> = view.membership.membership().voter_ids().collect();
