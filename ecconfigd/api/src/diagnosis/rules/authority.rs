@@ -1,5 +1,6 @@
 //! The cluster's CA: its end, and its rotation.
 
+use cluster_api::clock::is_of_the_future;
 use ecconfigd_replica::entry::rfc3339;
 
 use super::DAY_MS;
@@ -17,13 +18,19 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     } else if let Some(end_ms) = facts.authority.end_ms.filter(|end_ms| *end_ms < facts.now_ms + CA_WARN_MS) {
         verdicts.add(Found::new(&codes::CA_EXPIRING, format!("the CA is valid until {}", rfc3339(end_ms))));
     }
-    let backup_ms = facts.scheduled_backup.complete_time_ms.max(facts.backup_taken_ms.unwrap_or(0));
+    let backups_ms = [facts.scheduled_backup.complete_time_ms, facts.backup_taken_ms.unwrap_or(0)];
     let rotated_ms = facts.authority.rotated_ms;
-    // A rotation that a wrong clock has dated ahead would ask for backups for years.
-    if backup_ms < rotated_ms && rotated_ms <= facts.now_ms {
+    if lacks_backup(backups_ms, rotated_ms, facts.now_ms) {
         let message = format!("no backup was taken since the CA was replaced at {}", rfc3339(rotated_ms));
         verdicts.add(Found::new(&codes::BACKUP_HAS_OLD_CA, message));
     }
+}
+
+/// Whether no backup is known to be newer than the last rotation. A backup of the future may have any age.
+fn lacks_backup(backups_ms: [u64; 2], rotated_ms: u64, now_ms: u64) -> bool {
+    let past = backups_ms.into_iter().filter(|time_ms| !is_of_the_future(*time_ms, now_ms));
+    // A rotation that a wrong clock has dated ahead would ask for backups for years.
+    past.max().unwrap_or(0) < rotated_ms && rotated_ms <= now_ms
 }
 
 fn progress(lacking: &[String]) -> String {
@@ -32,5 +39,17 @@ fn progress(lacking: &[String]) -> String {
         _ if lacking.is_empty() => "all nodes have the new CA, and the old one is still trusted".to_owned(),
         0 => format!("the new CA has not reached {named}"),
         more => format!("the new CA has not reached {named} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_of_the_future_hides_no_rotation() {
+        let lacks = |backup: u64, rotated: u64| lacks_backup([0, backup * DAY_MS], rotated * DAY_MS, 10 * DAY_MS);
+        assert!(lacks(4, 5) && lacks(2000, 5));
+        assert!(!lacks(6, 5) && !lacks(0, 0) && !lacks(6, 2000));
     }
 }
