@@ -45,6 +45,8 @@ async fn only_unlimited_administrators_move_nodes() {
     assert!(audit.contains("node.move") && audit.contains("to east"), "{audit}");
 
     // Its certificate still says default.
+    let trust: Value = node.get(server.url("/api/v1/trust")).send().await.unwrap().json().await.unwrap();
+    assert_eq!(trust["renew"], true);
     for (repo, status) in [("default", 403), ("east", 200)] {
         let head = node.get(server.url(&format!("/api/v1/repos/{repo}/head"))).send().await.unwrap();
         assert_eq!(head.status(), status, "{repo}");

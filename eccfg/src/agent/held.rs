@@ -1,28 +1,19 @@
 //! Holds back the targets of servers that [went back in time](cluster_daemon::continuity), and says so in the node's reports.
-//! Also holds back the targets of another subcluster: after a move, the agent renews its certificate and
+//! Ignores the targets of another subcluster: after a move, the agent renews its certificate and
 //! [starts anew](cluster_daemon::relocation).
-
-use std::sync::Arc;
-use std::time::Duration;
 
 use cluster_api::error::Chain;
 use cluster_api::{AgentTarget, GLOBAL};
 use cluster_daemon::continuity::{TargetGuard, Withheld};
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::report::Reporter;
-
-/// How often the renewal is requested again after a move.
-const RENEWAL_RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Gatekeeper {
     guard: TargetGuard,
     reporter: Reporter,
     /// That of the certificate at the agent's start.
     subcluster: String,
-    /// Has the certificate compared with the node's record.
-    renewal: Arc<Notify>,
     /// The newest target that was not admitted yet.
     offered: Option<AgentTarget>,
     /// When it is tried again.
@@ -30,8 +21,8 @@ pub(crate) struct Gatekeeper {
 }
 
 impl Gatekeeper {
-    pub(crate) fn new(guard: TargetGuard, reporter: Reporter, subcluster: String, renewal: Arc<Notify>) -> Self {
-        Self { guard, reporter, subcluster, renewal, offered: None, retry: None }
+    pub(crate) fn new(guard: TargetGuard, reporter: Reporter, subcluster: String) -> Self {
+        Self { guard, reporter, subcluster, offered: None, retry: None }
     }
 
     /// The next target comes over another connection.
@@ -41,7 +32,11 @@ impl Gatekeeper {
 
     /// Takes the target that a server has sent. It replaces one that is held back.
     pub(crate) fn offer(&mut self, target: AgentTarget) {
-        self.offered = Some(target);
+        let is_own = target.target.repos.keys().all(|repo| repo == GLOBAL || *repo == self.subcluster);
+        if !is_own {
+            tracing::debug!("the target is of another subcluster, and waits for a new certificate");
+        }
+        self.offered = is_own.then_some(target);
         self.retry = None;
     }
 
@@ -57,12 +52,6 @@ impl Gatekeeper {
         loop {
             if let Some(retry) = self.retry {
                 tokio::time::sleep_until(retry).await;
-            }
-            if offered.target.repos.keys().any(|repo| repo != GLOBAL && *repo != self.subcluster) {
-                tracing::debug!("the target is of another subcluster, and waits for a new certificate");
-                self.renewal.notify_one();
-                self.retry.replace(Instant::now() + RENEWAL_RETRY)?;
-                continue;
             }
             let Err(withheld) = self.guard.admit_unconfirmed(&offered.target, &offered.timers.unconfirmed).await else {
                 break;

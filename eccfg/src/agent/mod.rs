@@ -44,7 +44,6 @@ use cluster_api::error::Chain;
 use cluster_daemon::client::ApiClient;
 use cluster_daemon::continuity::TargetGuard;
 use cluster_daemon::delegation::{ApiUplink, Delegate};
-use cluster_daemon::enroll::Renewer;
 use cluster_daemon::http_server::{MetricsError, MetricsOptions, serve_metrics};
 use cluster_daemon::identity::{IdentityError, ReloadingIdentity};
 use cluster_daemon::os::service_manager;
@@ -164,9 +163,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     let (sender, mut delegated) = mpsc::channel(DELEGATED_QUEUE);
     let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
     let (reporter, reporting) = Reporter::new(client.clone(), node.clone(), &data);
-    let renewer = Renewer::new(Arc::clone(&identity));
     let guard = TargetGuard::open(client.clone(), &node, PROGRAM, &data);
-    let gatekeeper = held::Gatekeeper::new(guard, reporter.clone(), subcluster.clone(), renewer.names_changed());
+    let gatekeeper = held::Gatekeeper::new(guard, reporter.clone(), subcluster.clone());
     let (targets, outage, following) =
         follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
     reporter.declare(&update::managed::declarations(&config.services, config.boot.managed));
@@ -190,7 +188,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
         // The last run may have ended before a server received it.
         reporter.send(report.clone(), accepted.partial());
     }
-    shutdown.spawn(renewal::run(renewer, client.clone(), targets.clone(), stop.clone()));
+    shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
     shutdown.spawn(renewal::share_ca(Arc::clone(&identity), options.wc.clone(), stop.clone()));
     relocation::stop_on_move(Arc::clone(&identity), subcluster.clone(), None, &shutdown);
 

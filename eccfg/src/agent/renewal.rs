@@ -14,7 +14,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::follow::Targets;
 
-pub(super) async fn run(renewer: Renewer, client: ApiClient, targets: Targets, stop: CancellationToken) {
+pub(super) async fn run(
+    identity: Arc<ReloadingIdentity>,
+    client: ApiClient,
+    targets: Targets,
+    stop: CancellationToken,
+) {
+    let renewer = Renewer::new(identity);
     let notifying = notify_of_global(targets, renewer.names_changed());
     tokio::join!(renewer.run(client, stop.clone()), stop.run_until_cancelled(notifying));
 }

@@ -39,7 +39,8 @@ pub(super) fn certificate_names(listen: &[HostPort], config: &Ecconfigd) -> Vec<
 
 /// Renews the server's own certificate until shutdown: when two thirds of its lifetime have passed, when it
 /// does not cover all names of the server (settings, host name or `cluster.toml` have changed), when it is not
-/// on record (see [`super::own_certificate`]), or when a rotation of the CA needs a new key.
+/// on record (see [`super::own_certificate`]), when a rotation of the CA needs a new key, or after a move to another
+/// subcluster.
 pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
     // Issuing a certificate writes to the replicated state, which needs a server that has caught up.
     let mut readiness = app.core.watch_readiness();
@@ -100,9 +101,8 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
 }
 
 fn is_on_record(app: &App, identity: &Identity) -> bool {
-    let Ok(record) = app.core.nodes().get(app.core.node_name()) else { return true };
-    let peer = identity.peer();
-    issued_to(&record, &peer.fingerprint.to_string()) && record.subcluster.as_str() == peer.subcluster
+    let record = app.core.nodes().get(app.core.node_name());
+    record.map_or(true, |record| issued_to(&record, &identity.peer().fingerprint.to_string()))
 }
 
 fn until(moment: OffsetDateTime) -> Duration {

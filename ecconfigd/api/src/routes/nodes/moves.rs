@@ -1,7 +1,7 @@
 //! Moves a node to another subcluster.
 //!
-//! The node needs no token for that. Its certificate stays valid, it learns of the move from its next target, and it
-//! renews the certificate for the new subcluster.
+//! The node needs no token for that. Its certificate stays valid, and [`super::authority`] asks it to renew that for
+//! the new subcluster.
 
 use std::sync::Arc;
 

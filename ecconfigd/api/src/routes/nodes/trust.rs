@@ -250,30 +250,19 @@ async fn renew(
 }
 
 /// Returns the host names and addresses that a renewal would put into the certificate of the calling node, which runs
-/// no server. If the node was moved since its certificate was issued, the list also has its new URI. Needs cluster
-/// version 3.
+/// no server. Needs cluster version 3.
 #[utoipa::path(get, path = "/api/v1/certificate-names", tag = "trust", operation_id = "getCertificateNames", responses(
     (status = 200, description = "The names", body = Vec<String>),
     (status = "default", description = "A problem", body = Problem, content_type = "application/problem+json"),
 ))]
-async fn certificate_names(
-    State(app): State<Arc<App>>,
-    caller: Caller,
-    extensions: Extensions,
-) -> Result<JsonBody<Vec<String>>, ApiError> {
+async fn certificate_names(State(app): State<Arc<App>>, caller: Caller) -> Result<JsonBody<Vec<String>>, ApiError> {
     let (node, role) = renewing_node(&caller)?;
     // A voter of a former release would issue other names, and the node would renew again and again.
     if role != NodeRole::Client || !app.core.supports(version::Feature::Trust) {
         return Err(ApiError::new(Code::NotPossible, "this needs a node without a server, and cluster version 3"));
     }
     let record = app.core.nodes().get(node)?;
-    let mut names = app.client_certificate(&record).await?.names;
-    // A program renews its certificate when the list differs from it.
-    let connection = extract::connection(&extensions)?;
-    if let Some(peer) = connection.peer.as_ref().filter(|peer| peer.subcluster != record.subcluster.as_str()) {
-        names.push(format!("eccluster://{}/{}/{node}", peer.cluster_id, record.subcluster));
-    }
-    Ok(JsonBody(names))
+    Ok(JsonBody(app.client_certificate(&record).await?.names))
 }
 
 fn renewing_node(caller: &Caller) -> Result<(&NodeName, NodeRole), ApiError> {
