@@ -82,7 +82,7 @@ async fn create(
     if app.core.accounts().tokens(Some(user))?.len() >= TOKENS_MAX {
         return Err(ApiError::new(Code::TooMany, format!("{user} has {TOKENS_MAX} tokens")).hint("revoke some"));
     }
-    let limit = match (limit(&request)?, &caller.principal) {
+    let limit = match (limit(&request, app.core.version().version)?, &caller.principal) {
         (Some(_), _) if !request.secrets.is_empty() => return Err(invalid("a token for secrets has no other limits")),
         (None, _) if !request.secrets.is_empty() => {
             Some(crate::routes::secrets::token_limit(&caller, &request.secrets)?)
@@ -167,7 +167,7 @@ fn account_name(caller: &Caller) -> Result<&str, ApiError> {
 }
 
 /// What a new token is limited to. Paths alone limit what it may write, and `read` alone makes it a reader.
-fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
+fn limit(request: &TokenRequest, version: u32) -> Result<Option<GrantRecord>, ApiError> {
     let role = match request.role {
         Some(role) => stored_role(role),
         None if !request.paths.is_empty() => Role::Committer,
@@ -181,7 +181,7 @@ fn limit(request: &TokenRequest) -> Result<Option<GrantRecord>, ApiError> {
     }
     let limits = Limits { paths: request.paths.clone(), read: request.read.clone(), control: false };
     let record = GrantRecord { role, limits };
-    check_grant(&record)?;
+    check_grant(&record, version)?;
     Ok(Some(record))
 }
 
