@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use cluster_api::{ClientError, ServerUrl};
 use cluster_daemon::client::{ApiClient, Credentials};
-use cluster_daemon::identity::{Fingerprint, Identity, Peer, ReloadingIdentity};
+use cluster_daemon::identity::{
+    Fingerprint, Identity, Peer, ReloadingIdentity, are_later_cas_of_cluster, are_other_cas_of_cluster,
+};
 use repos::worktree::WorkingCopy;
 use zeroize::Zeroizing;
 
@@ -56,14 +58,13 @@ impl Context<'_> {
         let servers = servers(&settings, &metadata, &self.environment)?;
         let identity = node_identity(&self.environment, access)?;
         if let Some(wc) = wc {
-            let named = settings.ca.as_ref().and_then(|file| read_ca(file).ok());
-            if let Some(ca_pem) = named.or_else(|| machine::ca_pem(&self.environment)) {
-                working_copy::follow_ca(wc, &ca_pem);
-            }
+            refresh_ca(wc, &settings, &self.environment);
         }
         if let (Access::Node, Some(identity)) = (access, &identity) {
             let ca_pem = identity.current().ca_pem().to_owned();
-            if known_ca(&settings, wc, None)?.is_some_and(|known| !is_issued_by(identity, &known)) {
+            if known_ca(&settings, wc, None)?
+                .is_some_and(|known| !is_issued_by(identity, &known) && !are_later_cas_of_cluster(&known, &ca_pem))
+            {
                 return Err(wrong_cluster(&self.environment));
             }
             let client =
@@ -71,7 +72,7 @@ impl Context<'_> {
             return Ok(ConfigClient::new(client, ca_pem));
         }
         let known = known_ca(&settings, wc, identity.as_deref())?;
-        let ca_pem = match known.or_else(|| machine::ca_pem(&self.environment)) {
+        let ca_pem = match newest_ca(known, &self.environment) {
             Some(pem) => pem,
             None if !access.may_prompt() => return Err(unknown_ca()),
             None => self.prompt_for_ca(&servers).await?,
@@ -211,6 +212,26 @@ fn node_identity(environment: &Environment, access: Access) -> Result<Option<Arc
 /// The node and subcluster in this machine's certificate, if it can be read.
 fn certified_peer(environment: &Environment) -> Option<Peer> {
     Identity::load(&environment.identity()).ok().map(|identity| identity.peer().clone())
+}
+
+/// Gives a working copy the CAs that its cluster has after a rotation: those of this machine's node, or else newer ones
+/// that the user has named.
+fn refresh_ca(wc: &WorkingCopy, settings: &Settings, environment: &Environment) {
+    let Ok(stored) = read_ca(&working_copy::ca_file(wc)) else { return };
+    let named = settings.ca.as_ref().and_then(|file| read_ca(file).ok());
+    let named = named.filter(|named| are_later_cas_of_cluster(&stored, named));
+    let of_node = machine::ca_pem(environment).filter(|own| are_other_cas_of_cluster(&stored, own));
+    if let Some(ca_pem) = of_node.or(named) {
+        working_copy::follow_ca(wc, &ca_pem);
+    }
+}
+
+/// On a node, its own CAs count if they follow the known ones, which a login may have stored before a rotation.
+fn newest_ca(known: Option<String>, environment: &Environment) -> Option<String> {
+    match (known, machine::ca_pem(environment)) {
+        (Some(known), Some(own)) if are_later_cas_of_cluster(&known, &own) => Some(own),
+        (known, own) => known.or(own),
+    }
 }
 
 fn known_ca(

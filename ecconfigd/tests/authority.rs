@@ -11,6 +11,7 @@ use cluster_daemon::enroll::{fetch_trust, renew};
 use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::certificate_record;
+use futures::FutureExt as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -143,6 +144,17 @@ async fn renewals_that_are_never_stored_keep_the_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn copy_of_a_former_key_renews_nothing() {
+    let server = start().await;
+    let identity = server.enroll("web1").await;
+    let copied = stored(&server, &identity.current());
+    identity.replace(&renew(&client(&server, &identity), &identity.current()).await.unwrap()).unwrap();
+    use_key(&server, &identity).await;
+    let refused = renew(&client(&server, &copied), &copied.current()).await.unwrap_err();
+    assert!(Chain(&refused).to_string().contains("has used a newer key"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn old_key_forges_nothing_once_a_rotation_begins() {
     let server = start().await;
     let stolen = Ca::load(&server.data()).unwrap();
@@ -163,6 +175,9 @@ async fn old_key_forges_nothing_once_a_rotation_begins() {
     until("the new certificate of the server", async || rotation(&server).await.lacking == ["web1", "web2"]).await;
     assert!(is_accepted(&server, &off).await, "a node that knows only the old CA still works");
     assert!(fetch_trust(&client(&server, &web), &web).await.unwrap().unwrap().renew);
+    let is_refused_by_daemons = |other: &ReloadingIdentity| web.until_distrusted(other.current().peer()).now_or_never();
+    assert!(is_refused_by_daemons(&forged(&server, &stolen, "web2", NodeRole::Client, &both)).is_some());
+    assert!(is_refused_by_daemons(&off).is_none());
     web.replace(&renew(&client(&server, &web), &web.current()).await.unwrap()).unwrap();
     use_key(&server, &web).await;
     assert!(!is_accepted(&server, &copied).await, "its successor was used");

@@ -132,7 +132,7 @@ members() {
     [[ " $* " == *" $name "* ]] || text+='duravip = false\n'
   done
   put global/cluster.toml "$text"
-  put default/duravip.toml "dead_after = '5s'\nmature = '1s'\n[topology.'192.0.2.0/24']\ninterface = 'eth0'\n[vip.'$VIP']"
+  put default/duravip.toml "no_quorum = 'stop'\ndead_after = '5s'\nmature = '1s'\n[topology.'192.0.2.0/24']\ninterface = 'eth0'\n[vip.'$VIP']"
   follow "$@"
 }
 

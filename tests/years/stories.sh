@@ -59,7 +59,7 @@ new_ca_keeps_secrets_and_ends_credentials() {
     --key "$D/a1/etc/identity/key.pem" "$(url n1)/api/v1/whoami" | has 'unknown ca'
   enroll a1
   fetches_secret a1
-  eccfg audit | has 'with a new CA'
+  eccfg audit list | has 'with a new CA'
 
   echo damaged > n1/server/ca-key.pem
   eventually 'fails eccfg doctor | has ca-key-damaged'
@@ -135,7 +135,7 @@ cluster_lives_through_its_years() {
   boot
   works $clients
   ready n4
-  eccfg audit | grep node.renew-expired | has n4
+  eccfg audit list | grep node.renew-expired | has n4
 
   echo '== The clock of the leader jumps five years ahead, and returns'
   local leader

@@ -10,8 +10,21 @@ pub struct Trust {
     pub ca_pem: String,
     /// SHA-256 in hex of the certificates and public keys of machines that were removed or replaced.
     pub refused: Vec<String>,
+    /// Absent unless a rotation is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ending: Option<EndingCa>,
     /// The node that asks has to renew its certificate now.
     pub renew: bool,
+}
+
+/// The old CA of a rotation. Its key may be stolen, so only the certificates that the servers know still count.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct EndingCa {
+    /// SHA-256 in hex of its subject.
+    pub subject: String,
+    /// For each key or certificate on record: SHA-256 in hex of that, a space, and the name of its node.
+    pub on_record: Vec<String>,
 }
 
 /// A rotation of the CA.

@@ -91,7 +91,7 @@ pub struct SourceStatus {
     pub reverted: Vec<DeployedCommit>,
     /// The paths at which the repository differs from the newest deployment, reverted or not.
     pub differences: Vec<String>,
-    /// The commits since the newest deployment, if something differs. Oldest first.
+    /// The commits since the current deployment, if something differs. Oldest first.
     pub direct_commits: Vec<DirectCommit>,
     /// The nodes with an agent that are not healthy with these files.
     pub lagging_nodes: Vec<String>,

@@ -470,7 +470,7 @@ impl Agent {
             tracing::warn!(error = %Chain(&error), "plain git in the working copy still uses the former subcluster");
         }
         metadata.subcluster.clone_from(&self.subcluster);
-        if let Err(error) = metadata.store(wc, self.cluster.client.ca_pem().as_bytes()) {
+        if let Err(error) = metadata.store(wc, self.identity.current().ca_pem().as_bytes()) {
             tracing::warn!(error = %Chain(&error), "eccfg in the working copy still uses the former subcluster");
         }
     }

@@ -12,9 +12,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_api::backoff::Backoff;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_daemon::client::ServerUrl;
+use cluster_daemon::enroll::lock_renewal;
 use cluster_daemon::enroll::reissue::reissue;
 use cluster_daemon::identity::{DEFAULT_VALIDITY, Identity, IdentityError, NodeCert, ReloadingIdentity};
 use ecconfigd_replica::ca_keys;
@@ -24,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the certificate is compared with the clock, which may be set at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause after a failure. Each request to a voter writes to the audit log.
+const MAX_PAUSE: Duration = Duration::from_secs(20);
 
 /// CAs are valid from this year on.
 const FIRST_YEAR: i32 = 2020;
@@ -31,8 +35,12 @@ const FIRST_YEAR: i32 = 2020;
 /// Replaces the certificate whenever the clock shows that it is not valid, until `stop`.
 pub(crate) async fn watch(core: Core, identity: Arc<ReloadingIdentity>, stop: CancellationToken) {
     let mut failed = String::new();
-    while stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
+    let mut backoff = Backoff::new(CHECK_INTERVAL, MAX_PAUSE);
+    let mut pause = CHECK_INTERVAL;
+    while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         if is_valid(&identity.current()) {
+            backoff.reset();
+            pause = CHECK_INTERVAL;
             continue;
         }
         let Some(replaced) = stop.run_until_cancelled(replace(&core, &identity)).await else { return };
@@ -40,6 +48,7 @@ pub(crate) async fn watch(core: Core, identity: Arc<ReloadingIdentity>, stop: Ca
         if !why.is_empty() && why != failed {
             tracing::error!("this server's certificate is not valid by its clock, and cannot be replaced: {why}");
         }
+        pause = if why.is_empty() { CHECK_INTERVAL } else { backoff.next_delay() };
         failed = why;
     }
 }
@@ -49,6 +58,10 @@ async fn replace(core: &Core, identity: &Arc<ReloadingIdentity>) -> Result<(), I
     let (data, own) = (core.data_dir().to_owned(), identity.clone());
     // A learner has no key of the CA, and that of a voter may be damaged.
     if blocking(move || replace_invalid(&data, &own)).await.map_err(failed)?.is_ok() {
+        return Ok(());
+    }
+    let _lock = lock_renewal(identity)?;
+    if is_valid(&identity.current()) {
         return Ok(());
     }
     let fresh = reissue(voter_urls(core), &identity.current()).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
+use cluster_daemon::enroll::lock_renewal;
 use cluster_daemon::identity::{Identity, IdentityError, KeyRequest};
 use cluster_documents::schema::ecconfigd::Ecconfigd;
 use cluster_documents::schema::values::HostPort;
@@ -126,6 +127,7 @@ pub enum RenewalError {
 /// Gets a new certificate for the server, from its own copy of the CA or from a voter, and installs it.
 pub async fn renew_now(app: &App, names: &[String]) -> Result<(), RenewalError> {
     let node = app.core.node_name();
+    let _lock = lock_renewal(&app.identity)?;
     let key = KeyRequest::generate(node.as_str())?;
     let request = CertificateRequest::Renew {
         node: node.clone(),

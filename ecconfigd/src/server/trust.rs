@@ -6,8 +6,7 @@ use std::time::Duration;
 use cluster_api::authority::Trust;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
-use cluster_daemon::client::ApiClient;
-use cluster_daemon::enroll::fetch_trust;
+use cluster_daemon::client::{ApiClient, Credentials};
 use cluster_daemon::identity::{IdentityError, Trusted};
 use cluster_daemon::os::files;
 use ecconfigd_api::app::App;
@@ -20,6 +19,8 @@ use crate::setup::data_dir::CA_FILE;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leader tries to fetch the key of a new CA before it makes another one.
 const KEY_LOST_AFTER: Duration = Duration::from_secs(10);
+/// Two certificates have a few kilobytes.
+const CA_LIMIT_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 enum TrustError {
@@ -76,12 +77,20 @@ fn write(app: &App) -> Result<Trust, IdentityError> {
     Ok(trust)
 }
 
-/// A server that knows a rotation, but not its newest CA, would refuse the leader: it does not have the leader's new
-/// key on record. So it asks for that CA as a client does.
+/// A server that knows a rotation, but not its newest CA, would refuse every leader: it does not have the leader's new
+/// key on record. So it asks the other voters which CA follows the old one. They answer that without a majority.
 async fn ask_voters(app: &Arc<App>) -> Result<(), TrustError> {
-    let others = voter_urls(&app.core);
-    if app.core.authority().view().rotation().is_some() && !others.is_empty() {
-        fetch_trust(&ApiClient::as_node(others, app.identity.clone())?, &app.identity).await?;
+    let view = app.core.authority().view();
+    let Some(old) = view.authority.as_ref().filter(|authority| authority.rotation.is_some()) else { return Ok(()) };
+    for voter in voter_urls(&app.core) {
+        let client = ApiClient::new(vec![voter], &old.ca.pem, Credentials::None)?;
+        let Ok(answer) = client.get_bytes("/api/v1/ca", CA_LIMIT_BYTES).await else { continue };
+        let ca_pem = String::from_utf8_lossy(&answer).into_owned();
+        // A voter lists the CA of its own certificate first.
+        if ca_pem != old.ca.pem && ca_pem.ends_with(&old.ca.pem) {
+            let shared = app.clone();
+            return Ok(blocking(move || shared.identity.adopt(&Trust { ca_pem, ..shared.trust() })).await??);
+        }
     }
     Ok(())
 }

@@ -199,12 +199,7 @@ impl Renewer {
         F: FnMut(Arc<Identity>) -> Fut,
         Fut: Future<Output = Result<Identity, IdentityError>>,
     {
-        let dir = self.identity.dir();
-        let owner = Owner::current("the renewal of the certificate", self.identity.current().node());
-        let _lock = DirLock::acquire_file(&dir.join(RENEWAL_LOCK), dir, &owner)
-            .map_err(|error| IdentityError::invalid("renewal", Chain(&error)))?;
-        files::give_to_owner_of(dir, &dir.join(RENEWAL_LOCK))?;
-        self.identity.reload()?;
+        let _lock = lock_renewal(&self.identity)?;
         let current = self.identity.current();
         if !is_due(&current) {
             return Ok(());
@@ -225,6 +220,19 @@ impl Renewer {
             tracing::warn!(%error, %until, "cannot renew the certificate, will retry");
         }
     }
+}
+
+/// Keeps the other programs of the node from renewing, and loads what they have stored. The key that is used last
+/// supersedes all others, so two renewals must not overlap.
+#[doc(hidden)]
+pub fn lock_renewal(identity: &ReloadingIdentity) -> Result<DirLock, IdentityError> {
+    let dir = identity.dir();
+    let owner = Owner::current("the renewal of the certificate", identity.current().node());
+    let lock = DirLock::acquire_file(&dir.join(RENEWAL_LOCK), dir, &owner)
+        .map_err(|error| IdentityError::invalid("renewal", Chain(&error)))?;
+    files::give_to_owner_of(dir, &dir.join(RENEWAL_LOCK))?;
+    identity.reload()?;
+    Ok(lock)
 }
 
 /// The time until the certificate has to be replaced.

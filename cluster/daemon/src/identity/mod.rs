@@ -37,9 +37,9 @@ use std::path::PathBuf;
 
 pub use ca::{Ca, CertChain, DEFAULT_VALIDITY, NodeCert, canonical_name};
 pub use cluster_key::ClusterKey;
-#[doc(hidden)]
-pub use peer::are_other_cas_of_cluster;
 pub use peer::{Fingerprint, Peer};
+#[doc(hidden)]
+pub use peer::{are_later_cas_of_cluster, are_other_cas_of_cluster};
 pub use reload::ReloadingIdentity;
 pub use store::{Identity, KeyRequest};
 pub use token::{JoinToken, TokenScope, TokenSecret};

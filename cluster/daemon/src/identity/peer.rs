@@ -172,6 +172,16 @@ pub fn are_other_cas_of_cluster(one: &str, other: &str) -> bool {
     !one.is_empty() && !other.is_empty() && one != other && clusters.len() == 1 && !clusters.contains(&None)
 }
 
+/// Whether `other` is what a rotation has made of the CAs in `one`: it has a later CA, or lacks the old one.
+#[doc(hidden)]
+pub fn are_later_cas_of_cluster(one: &str, other: &str) -> bool {
+    let age = |pem: &str| {
+        let ends: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().map(|ca| end_of(&ca)).collect();
+        (ends.iter().max().copied(), ends.iter().min().copied())
+    };
+    are_other_cas_of_cluster(one, other) && age(other) > age(one)
+}
+
 pub(super) fn cluster_name_of(ca: &CertificateDer<'_>) -> String {
     X509Certificate::from_der(ca).map(|(_, certificate)| organization(certificate.subject())).unwrap_or_default()
 }

@@ -1,6 +1,5 @@
 //! Identities that are replaced at run time: each new handshake, as server or client, uses the current one.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -12,8 +11,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::chains::name_bytes;
-use super::trusted::{read_refused, write_refused};
-use super::{Fingerprint, Identity, IdentityError, Peer, Trusted};
+use super::trusted::Refusals;
+use super::{Identity, IdentityError, Peer, Trusted};
 use crate::os::watch_dir::DirWatch;
 use cluster_api::authority::Trust;
 use cluster_api::sync::locked;
@@ -22,8 +21,7 @@ use cluster_api::sync::locked;
 pub struct ReloadingIdentity {
     dir: PathBuf,
     current: ArcSwap<Identity>,
-    /// The certificates and keys of removed machines.
-    refused: ArcSwap<BTreeSet<Fingerprint>>,
+    refused: ArcSwap<Refusals>,
     changed: watch::Sender<u64>,
     /// Of two concurrent reloads, the one that has read the older files could be the last to end.
     reloading: Mutex<()>,
@@ -34,7 +32,7 @@ impl ReloadingIdentity {
     pub fn load(dir: impl Into<PathBuf>) -> Result<Arc<Self>, IdentityError> {
         let dir = dir.into();
         let current = ArcSwap::from_pointee(Identity::load(&dir)?);
-        let refused = ArcSwap::from_pointee(read_refused(&dir)?);
+        let refused = ArcSwap::from_pointee(Refusals::read(&dir)?);
         Ok(Arc::new(Self { dir, current, refused, changed: watch::Sender::new(0), reloading: Mutex::new(()) }))
     }
 
@@ -57,7 +55,7 @@ impl ReloadingIdentity {
         let _reloading = locked(&self.reloading);
         let loaded = Identity::load(&self.dir)?;
         let current = self.current();
-        let refused = read_refused(&self.dir)?;
+        let refused = Refusals::read(&self.dir)?;
         let is_same = loaded.cert_pem() == current.cert_pem() && loaded.ca_pem() == current.ca_pem();
         if is_same && refused == **self.refused.load() {
             return Ok(false);
@@ -83,7 +81,7 @@ impl ReloadingIdentity {
     /// What this node trusts and refuses at present.
     #[doc(hidden)]
     pub fn trusted(&self) -> Trusted {
-        Trusted { cas: self.current().ca_fingerprints().collect(), refused: self.refused.load_full().as_ref().clone() }
+        Trusted { cas: self.current().ca_fingerprints().collect(), refusals: self.refused.load_full().as_ref().clone() }
     }
 
     /// Stores what the servers have said about CAs and removed machines, and uses it from now on. Blocks.
@@ -91,8 +89,8 @@ impl ReloadingIdentity {
     pub fn adopt(&self, trust: &Trust) -> Result<(), IdentityError> {
         let wanted = Trusted::of(trust);
         let present = self.trusted();
-        if wanted.refused != present.refused {
-            write_refused(&self.dir, &wanted.refused)?;
+        if wanted.refusals != present.refusals {
+            wanted.refusals.write(&self.dir)?;
         }
         if wanted.cas != present.cas {
             Identity::store_cas(&self.dir, &trust.ca_pem)?;
@@ -102,10 +100,17 @@ impl ReloadingIdentity {
 
     /// Whether the servers have removed or replaced the machine of a certificate. A machine never refuses itself: its
     /// own server tells it why it was removed.
+    pub(super) fn knows_as_removed(&self, peer: &Peer) -> bool {
+        self.refused.load().is_removed(peer) && !self.is_own(peer)
+    }
+
+    /// Whether a daemon refuses a certificate: of a removed machine, or of an ending CA without a key on record.
     pub(super) fn refuses(&self, peer: &Peer) -> bool {
-        let refused = self.refused.load();
-        let is_listed = refused.contains(&peer.fingerprint) || refused.contains(&peer.key);
-        is_listed && peer.key != self.current.load().peer().key
+        self.knows_as_removed(peer) || (self.refused.load().may_be_forged(peer) && !self.is_own(peer))
+    }
+
+    fn is_own(&self, peer: &Peer) -> bool {
+        peer.key == self.current.load().peer().key
     }
 
     /// Returns once a new connection of this peer would be refused, because its machine was removed or its CA has

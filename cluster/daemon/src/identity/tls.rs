@@ -75,7 +75,7 @@ fn server_with(
 /// Configures a client that trusts only the CA in `ca_pem`, and presents the current certificate of
 /// `identity`, if given.
 pub fn client_config(ca_pem: &str, identity: Option<Arc<ReloadingIdentity>>) -> Result<ClientConfig, IdentityError> {
-    client_with(verifier_of(ca_pem, identity.as_ref())?, identity)
+    client_with(verifier_of(ca_pem, identity.as_ref(), Admission::Present)?, identity)
 }
 
 /// Like [`client_config`], with the CAs of the identity.
@@ -98,16 +98,17 @@ pub fn config_for_servers(
     ca_pem: &str,
     identity: Option<Arc<ReloadingIdentity>>,
 ) -> Result<ClientConfig, IdentityError> {
-    let verifier = verifier_of(ca_pem, identity.as_ref())?;
+    let verifier = verifier_of(ca_pem, identity.as_ref(), Admission::AlsoUnrecorded)?;
     client_with(Arc::new(ServersOnly { verifier, names_of_cas: roots(ca_pem)?.subjects() }), identity)
 }
 
 fn verifier_of(
     ca_pem: &str,
     identity: Option<&Arc<ReloadingIdentity>>,
+    admission: Admission,
 ) -> Result<Arc<dyn ServerCertVerifier>, IdentityError> {
     if let Some(identity) = identity.filter(|identity| has_only_cas_of(identity, ca_pem)) {
-        return Ok(Verifier::new(identity.clone(), Admission::Present));
+        return Ok(Verifier::new(identity.clone(), admission));
     }
     let builder = WebPkiServerVerifier::builder_with_provider(roots(ca_pem)?, provider());
     Ok(builder.build().map_err(|error| IdentityError::invalid("CA", error))?)

@@ -20,8 +20,10 @@ use super::{Peer, ReloadingIdentity, tls};
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 pub enum Admission {
-    /// Those that are valid now, unless their machine was removed.
+    /// Those that are valid now, unless their machine was removed. Of an ending CA, only those on record.
     Present,
+    /// Also those of an ending CA that are not on record. For connections to the servers, which have the records.
+    AlsoUnrecorded,
     /// Also those of removed machines. For the servers, which decide by the replicated state and answer with a reason.
     AlsoRemoved,
     /// Like [`Admission::Present`], but the dates do not count for known keys.
@@ -71,12 +73,13 @@ impl Verifier {
         let Ok(peer) = Peer::from_certificate(certificate) else { return Ok(now) };
         match &self.admission {
             Admission::AlsoRemoved => Ok(now),
+            Admission::AlsoUnrecorded if !self.identity.knows_as_removed(&peer) => Ok(now),
             _ if self.identity.refuses(&peer) => Err(CertificateError::Revoked.into()),
             Admission::AlsoKnown(keys) if keys.knows(&peer) => {
                 let issued_s = u64::try_from(peer.issued().unix_timestamp()).unwrap_or(0);
                 Ok(UnixTime::since_unix_epoch(Duration::from_secs(issued_s)))
             }
-            Admission::Present | Admission::AlsoKnown(_) => Ok(now),
+            Admission::Present | Admission::AlsoUnrecorded | Admission::AlsoKnown(_) => Ok(now),
         }
     }
 }

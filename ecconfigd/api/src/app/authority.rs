@@ -1,8 +1,8 @@
 //! What the servers tell nodes about the CA, and how far a rotation of it has come.
 
-use cluster_api::authority::{CaRotation, MadeMeanwhile, RotationStep, Trust};
+use cluster_api::authority::{CaRotation, EndingCa, MadeMeanwhile, RotationStep, Trust};
 use cluster_daemon::identity::Fingerprint;
-use ecconfigd_replica::entry::{NodeName, RotationRecord};
+use ecconfigd_replica::entry::{KeyState, NodeName, RotationRecord};
 use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::View;
 
@@ -16,7 +16,7 @@ impl App {
         let now_ms = now_ms();
         let refused = view.refused.iter().filter(|refused| refused.until_time_ms > now_ms);
         let refused = refused.map(|refused| Fingerprint(refused.hash).to_string()).collect();
-        Trust { ca_pem: self.trusted_cas(&view), refused, renew: false }
+        Trust { ca_pem: self.trusted_cas(&view), refused, ending: ending_ca(&view), renew: false }
     }
 
     fn trusted_cas(&self, view: &View) -> String {
@@ -81,6 +81,18 @@ impl App {
             nodes: nodes.map(|node| node.name.to_string()).collect(),
         })
     }
+}
+
+/// The certificates of the old CA that the daemons still accept, by the rule of [`View::has_present_key`].
+fn ending_ca(view: &View) -> Option<EndingCa> {
+    let old = &view.authority.as_ref().filter(|authority| authority.rotation.is_some())?.ca;
+    let mut on_record = Vec::new();
+    for node in view.nodes.values() {
+        let keys = view.keys_of(&node.name).iter().filter(|record| record.state != KeyState::Superseded);
+        on_record.extend(keys.map(|record| format!("{} {}", Fingerprint(record.key.hash), node.name)));
+        on_record.extend(node.certificates.last().map(|newest| format!("{} {}", newest.fingerprint, node.name)));
+    }
+    Some(EndingCa { subject: Fingerprint(old.subject).to_string(), on_record })
 }
 
 /// The nodes that the last step of a rotation would cut off.

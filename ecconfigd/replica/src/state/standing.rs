@@ -50,6 +50,11 @@ impl View {
         newest.is_some_and(|newest| newest.fingerprint == peer.fingerprint.to_string())
     }
 
+    /// Whether the node has used a newer key than that of the certificate.
+    pub fn is_superseded(&self, peer: &Peer) -> bool {
+        self.key_record(peer).is_some_and(|record| record.state == KeyState::Superseded)
+    }
+
     /// Whether the certificate's CA still vouches for it.
     pub fn believes_issuer(&self, peer: &Peer) -> bool {
         let issuer = &peer.issuer.0;

@@ -328,6 +328,12 @@ impl App {
         let (node, role) = renewing_node(caller)?;
         let as_client = role == NodeRole::Client;
         let former = match &caller.authentication {
+            // A copy of a former key would otherwise get keys of its own for ever.
+            Authentication::Certificate { peer } if self.core.authority().view().is_superseded(peer) => {
+                let message = format!("node {node} has used a newer key than that of this certificate");
+                let hint = "if the machine went back to a snapshot, run `eccfg node enroll --replace` on it";
+                return Err(ApiError::new(Code::Forbidden, message).hint(hint));
+            }
             Authentication::Certificate { peer } => Some(node_key(peer)),
             _ => None,
         };

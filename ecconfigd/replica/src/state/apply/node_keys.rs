@@ -58,6 +58,11 @@ impl Applying<'_, '_> {
         if !is_known && (!is_issued || self.view.is_ca_ending(&key.issuer)) {
             return Ok(Outcome::NotFound);
         }
+        let is_newest = record.certificates.last().is_some_and(|newest| newest.fingerprint == certificate);
+        if !is_known && is_newest {
+            // A server that was restored or has joined again: the key of the machine before it ends.
+            records.push(KeyRecord { key: *key, state: KeyState::Offered, replaces: None, is_reissued: false });
+        }
         mark_used(&mut records, key);
         // A machine that has enrolled again with the key that it had.
         if self.view.refused.iter().any(|refused| refused.hash == key.hash) {
@@ -107,19 +112,24 @@ impl Applying<'_, '_> {
     }
 }
 
-/// Records that a node has proven a key, which supersedes the key before it.
+/// Records that a node has proven a key. The first use of an offered key supersedes the key that asked for it, and all
+/// other used keys for the same role.
 fn mark_used(records: &mut Vec<KeyRecord>, key: &NodeKey) {
-    let Some(used) = records.iter_mut().find(|record| record.key.hash == key.hash) else {
+    let Some(used) = records.iter().find(|record| record.key.hash == key.hash) else {
         records.push(KeyRecord { key: *key, state: KeyState::Used, replaces: None, is_reissued: false });
         return;
     };
     if used.state != KeyState::Offered {
         return;
     }
-    used.state = KeyState::Used;
     let replaced = used.replaces;
-    for former in records.iter_mut().filter(|record| Some(record.key.hash) == replaced) {
-        former.state = KeyState::Superseded;
+    for record in records {
+        let is_earlier = record.state == KeyState::Used && record.key.is_client == key.is_client;
+        if record.key.hash == key.hash {
+            record.state = KeyState::Used;
+        } else if is_earlier || Some(record.key.hash) == replaced {
+            record.state = KeyState::Superseded;
+        }
     }
 }
 
