@@ -17,6 +17,7 @@ sites:
   - { name: a, key: "{{ secret('key') }}" }
   - { name: b, key: "{{ password }}" }
 all_sites: "{{ sites + [{'name': 'c', 'key': 'none'}] }}"
+number: "{{ secret('pw') | int }}"
 missing: "{{ secret('none') }}"
 computed: "{{ secret(user) }}"
 decided: "{{ 'a' if password else 'b' }}"
@@ -67,6 +68,8 @@ fn templates_need_no_edit() {
         ("{{ [password, user] | difference(['p w\"']) | join }}", "app"),
         ("{% if sites != [] and sites[0] != sites[1] and user not in sites %}{{ password }}{% endif %}", "p w\""),
         ("{{ hostvars.n2.own }}\n", "KEY\n"),
+        ("{{ number is string }} {{ number is integer }} {{ password }}", "False True p w\""),
+        ("{{ (password | bool) is boolean }} {{ (password | float) is float }} {{ password }}", "True True p w\""),
         ("{{ password }} {{ secret('key') }}{{ password }}", "p w\" KEY\np w\""),
     ] {
         let (planned, revealed) = render(template).unwrap_or_else(|why| panic!("{template}: {why}"));
@@ -114,6 +117,8 @@ fn variable_decides_nothing() {
         ("{{ [password, 'x'].index('x') }}", "part of a condition"),
         ("{{ password | ternary(1, 2) }}", "part of a condition"),
         ("{{ sites | selectattr('key') | list }}", "part of a condition"),
+        ("{{ (password | from_json) is string }}", "part of a condition"),
+        ("{{ (password | int('x')) is string }}", "part of a condition"),
         ("{{ decided }}", "part of a condition"),
         ("{% macro m(x) %}{{ x }}{% endmacro %}{{ m(password) }}", "by a macro"),
         ("{% set x %}{{ password }}{% endset %}", "by a macro"),

@@ -132,6 +132,47 @@ fn what_is_not_understood_is_named() {
 }
 
 #[test]
+fn uses_that_depend_on_plays_are_named() {
+    let project = Project::new(&[
+        ("hosts", "h1\n"),
+        ("group_vars/all.yml", "listen: ['{{ port | default(80) }}']\nkeys: '{{ playbook_dir | d(1) }}'\nuser: all"),
+        ("roles/app/defaults/main.yml", "port: 1\ntls: true\nuser: app\nown: '{{ port }}'"),
+        ("roles/pg/defaults/main.yml", "port: 2"),
+        ("roles/web/defaults/main.yml", "scheme: '{{ tls | default(false) }}'"),
+        ("roles/web/templates/allow.j2", "{{ ansible_play_hosts }} {{ role_names is defined }}"),
+        ("roles/web/templates/quiet.j2", "{{ scheme }} {{ user }} {{ item.port }} {{ item.environment }}"),
+        ("templates/shared.conf", "{{ vars.tls }}"),
+    ]);
+    let (status, said) = project.import(&[]);
+    assert_eq!(status, 0, "{said}");
+    for note in [
+        "all.yml: listen uses variables of roles, as if all roles ran on every host: port (from pg)\n",
+        "main.yml: scheme uses variables of roles, as if all roles ran on every host: tls (from app)\n",
+        "shared.conf uses variables of roles, as if all roles ran on every host: tls (from app)\n",
+        "all.yml: keys uses what only Ansible defines, so it is undefined here: playbook_dir\n",
+        "allow.j2 uses what only Ansible defines, so it is undefined here: role_names\n",
+        "allow.j2 uses the hosts of the play, which are all nodes here, unlike groups.NAME: ansible_play_hosts\n",
+        "several roles have a default for port (pg);",
+    ] {
+        assert!(said.contains(note), "{note}: {said}");
+    }
+    assert!(!said.contains("quiet.j2") && !said.contains("own uses"), "{said}");
+    assert_eq!(project.render("web", "{{ port }}"), "2");
+}
+
+#[test]
+fn variables_that_ansible_overrides_are_left_out() {
+    let project = Project::new(&[
+        ("hosts", "h1 role_name=other\n"),
+        ("group_vars/all.yml", "ansible_managed: mine\nenvironment: prod\nkept: 1"),
+    ]);
+    let (_, said) = project.import(&[]);
+    assert!(said.contains("all.yml: Ansible overrides environment in templates"), "{said}");
+    let template = "{{ ansible_managed }} {{ role_name }} {{ environment is defined }} {{ kept }}";
+    assert_eq!(project.render("app", template), "Ansible managed app False 1");
+}
+
+#[test]
 fn vault_file_without_password_needs_consent() {
     let project = Project::new(&[
         ("hosts", "h2\n[db]\nh1 port=2\n"),
@@ -177,7 +218,7 @@ fn verify_lists_differences_without_values() {
     let project = Project::new(&[
         ("ansible.cfg", "[defaults]\nhash_behaviour = merge\n"),
         ("hosts", "[web]\nh1\nh2\n"),
-        ("group_vars/all.yml", "tls: {key: hidden}"),
+        ("group_vars/all.yml", "tls: {key: hidden}\nlong: 12345678901234567890123\nansible_managed: mine"),
         ("host_vars/h1.yml", "tls: {port: 443}"),
     ]);
     project.write("new/global/cluster.toml", "[node.h2]\n");
@@ -185,6 +226,7 @@ fn verify_lists_differences_without_values() {
     let (status, said) = finished(with_ansible(&mut import).args(["import", "--ansible=../old", "--to=.", "--verify"]));
     assert_eq!(status, 1, "{said}");
     assert!(said.contains("h1: tls has another value in Ansible") && !said.contains("hidden"), "{said}");
+    assert!(!said.contains("h1: long") && !said.contains("h1: ansible_managed"), "{said}");
     assert!(said.contains("the group web is [h1] here, and [h1, h2] in Ansible"), "{said}");
 }
 

@@ -18,8 +18,11 @@ vault() { ansible-vault "$1" --vault-password-file password "${@:2}" </dev/null 
 printf 'n1\nweb\n[data]\ndb\nspare\n' >old/hosts
 echo 'password: changeme' >old/roles/app/defaults/main.yml
 printf 'password: first-Qx81mZt\nlogin: {pin: 73914628, keys: [second-Lp40cWe]}\n' >old/group_vars/data/vault.yml
+printf 'json: "[1,2]"\nflag: no\nratio: 1.10\nlong: 12345678901234567890123\n' >>old/group_vars/data/vault.yml
 vault encrypt old/group_vars/data/vault.yml
 vault encrypt_string --name password third-Hd27nRb >old/host_vars/spare.yml
+{ echo 'table:'; vault encrypt_string --name key fourth-Vb55kTs | sed 's/^/  /'; } >old/host_vars/db.yml
+printf '\nparsed: "{{ json | from_yaml }}"\n' >>old/host_vars/db.yml
 
 eccfg bootstrap --clustername default --wc wc
 cp wc/web/vars.yml old/host_vars/web.yml
@@ -30,14 +33,20 @@ refuses "vault.yml: ansible-vault cannot decrypt" import --vault-password-file w
 refuses "need a service" import --vault-password-file password
 printf '[defaults]\nlog_path = ansible.log\n' >old/ansible.cfg
 refuses "working copy in use" import --vault-password-file password --vault-service app --to elsewhere
-says "Differences from ansible-inventory: 0" import --vault-password-file password --vault-service app --verify
+import --vault-password-file password --vault-service app --verify >imported 2>&1
+grep -q 'Differences from ansible-inventory: 0' imported
+grep -q 'vault.yml: json has text that Ansible turns into a list' imported
+grep -q 'db.yml: table contains a !vault value' imported
 test ! -e old/ansible.log
 grep -qx 'nodes = \["db"\]' wc/.secrets/data.password.ref.toml
 grep -qx 'nodes = \["db", "spare"\]' wc/.secrets/data.login.keys.0.ref.toml
 grep -qx 'nodes = \["spare"\]' wc/.secrets/spare.password.ref.toml
 
 echo '{{ password }} {{ login | default({}) | to_json }}' >wc/default/app/login.j2
+mkdir -p wc/db/app
+echo '{{ login.pin is string }} {{ flag is boolean }} {{ [flag, ratio, long, parsed] | to_json }}' >wc/db/app/types.j2
 eccfg commit --wc wc --add-all -m 'Import'
+eventually has db/app/types 'False True [false, 1.1, 12345678901234567890123, [1, 2]]'
 eventually has db/app/login 'first-Qx81mZt {"pin": 73914628, "keys": ["second-Lp40cWe"]}'
 eventually has web/app/login 'changeme {}'
 has web/app/open no

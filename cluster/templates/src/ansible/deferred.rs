@@ -22,7 +22,7 @@ use super::python::{Result, dict, error, is_dict, is_list, items, list, pairs, p
 use crate::inputs::Scope;
 use crate::secrets::{Binary, MARKER, Printer};
 
-/// Tests whose answer is the same for every text.
+/// Tests whose answer is the same for all values of a type.
 const TYPE_TESTS: [&str; 9] =
     ["none", "boolean", "number", "integer", "float", "string", "mapping", "sequence", "iterable"];
 
@@ -154,6 +154,21 @@ impl Deferred {
         !matches!(self.recipe, Recipe::Call(..))
     }
 
+    /// Returns a value of the same type, unless the type depends on a secret.
+    fn sample(&self) -> Option<Value> {
+        let Recipe::Call(entry, inputs) = &self.recipe else { return Some(Value::from("")) };
+        let [subject] = inputs.as_slice() else { return None };
+        if !Self::of(subject)?.is_text() {
+            return None;
+        }
+        match entry.0 {
+            "int" => Some(Value::from(0)),
+            "float" => Some(Value::from(0.0)),
+            "bool" => Some(Value::from(false)),
+            _ => None,
+        }
+    }
+
     fn compute(&self, printer: &Printer) -> Result {
         let computed = |input: &Value| {
             rebuilt(input, &|leaf| Self::of(leaf).map_or_else(|| Ok(leaf.clone()), |inner| inner.compute(printer)))
@@ -199,8 +214,9 @@ pub(super) fn test(entry: &Entry, subject: &Value, arguments: &[Value]) -> Resul
     match Deferred::of(subject) {
         None if !has_deferred(arguments) => Call::run_now(entry, subject, arguments),
         Some(_) if matches!(entry.0, "defined" | "undefined") => Call::run_now(entry, subject, arguments),
-        Some(deferred) if deferred.is_text() && TYPE_TESTS.contains(&entry.0) => {
-            Call::run_now(entry, &Value::from(""), arguments)
+        Some(deferred) if TYPE_TESTS.contains(&entry.0) => {
+            let sample = deferred.sample().ok_or_else(|| error(Misuse::Decided.message()))?;
+            Call::run_now(entry, &sample, arguments)
         }
         _ => Err(error(Misuse::Decided.message())),
     }

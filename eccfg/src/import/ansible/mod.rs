@@ -13,11 +13,13 @@ mod ini;
 mod inventory;
 mod layers;
 mod literal;
+mod magic;
 mod patterns;
 mod plays;
 mod ranks;
 mod roles;
 mod sources;
+mod uses;
 mod values;
 mod vault;
 mod verify;
@@ -73,6 +75,7 @@ pub fn import(project: &Project) -> Result<Layers> {
         notes.push(format!("Ansible derives {} from {name}, and templates here do not", name.replace("_ssh", "")));
     }
     let read = layers::Input { inventory: &inventory, ranks: &ranks, roles: &roles, plays: &plays };
+    notes.extend(uses::notes(&read));
     let mut layers = Layers::new(&read, config.inventories, vaults.into_secrets(), notes)?;
     layers.doubts.extend(unread.iter().map(|path| {
         format!(

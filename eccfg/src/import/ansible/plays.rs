@@ -11,7 +11,7 @@ use super::Result;
 use super::files::{canonical, entries, extension_of, files_in, may_be_yaml, name_of, read};
 use super::inventory::Inventory;
 use super::roles::Role;
-use super::values::{Variables, entries_of, items_of, listed, text_of};
+use super::values::{Templates, Variables, entries_of, items_of, listed, templates_in, text_of};
 
 /// These directories have no plays and no tasks of the project.
 const SKIPPED: [&str; 7] =
@@ -34,12 +34,15 @@ pub(super) struct Plays {
     directories: BTreeSet<PathBuf>,
     /// Vault files that a play or a task may load.
     pub vaults: Vec<PathBuf>,
+    /// The templates that are not in the `templates` of a role.
+    pub templates: Templates,
 }
 
 impl Plays {
     /// `imported` are the directories whose `group_vars` and `host_vars` are read.
     pub fn scan(project: &Path, imported: &[&Path], roles: &[Role]) -> Result<Self> {
-        let mut plays = Self { words: roles.iter().flat_map(|role| role.words.clone()).collect(), ..Self::default() };
+        let words = roles.iter().flat_map(|role| role.templates.values()).flatten().cloned().collect();
+        let mut plays = Self { words, ..Self::default() };
         let imported: Vec<PathBuf> = imported.iter().map(|directory| canonical(directory)).collect();
         let by_directory: BTreeMap<PathBuf, &Role> =
             roles.iter().map(|role| (canonical(&role.directory), role)).collect();
@@ -51,7 +54,9 @@ impl Plays {
         while let Some((directory, role)) = rest.pop() {
             for path in entries(&directory)? {
                 let name = name_of(&path);
-                if !path.is_dir() {
+                if (name == "templates" && role.is_none()) || extension_of(&path) == "j2" {
+                    plays.templates.extend(templates_in(&path)?);
+                } else if !path.is_dir() {
                     plays.scan_file(&path, role);
                 } else if name == "group_vars" || name == "host_vars" {
                     if !imported.contains(&canonical(&directory)) {

@@ -49,10 +49,13 @@ impl<'a> Ranks<'a> {
         Ok(ranks)
     }
 
+    pub fn sources(&self) -> Vec<&Source> {
+        self.groups.values().chain(self.hosts.values()).flat_map(Owned::sources).collect()
+    }
+
     /// The names that any source sets.
     pub fn names(&self) -> BTreeSet<&str> {
-        let sources = self.groups.values().chain(self.hosts.values()).flat_map(Owned::sources);
-        sources.flat_map(|source| source.variables.keys()).map(String::as_str).collect()
+        self.sources().into_iter().flat_map(|source| source.variables.keys()).map(String::as_str).collect()
     }
 
     pub fn has_sources(&self, group: &str) -> bool {

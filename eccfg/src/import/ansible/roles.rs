@@ -8,10 +8,10 @@ use cluster_plan::templates::yaml::write_variables;
 use minijinja::Value;
 
 use super::Result;
-use super::files::{MAX_DEPTH, canonical, entries, files_in, name_of};
+use super::files::{MAX_DEPTH, canonical, entries, name_of};
 use super::ranks::{Winners, winners};
 use super::sources::{Loader, Sources};
-use super::values::{listed, words_in_tags};
+use super::values::{Templates, listed, templates_in};
 
 /// A directory with one of these is a role.
 const PARTS: [&str; 7] = ["defaults", "vars", "tasks", "templates", "files", "handlers", "meta"];
@@ -26,8 +26,7 @@ pub(super) struct Role {
     pub vars: Sources,
     /// Files of variables that only a task can load.
     unread: Vec<PathBuf>,
-    /// The words in the tags of its templates.
-    pub words: BTreeSet<String>,
+    pub templates: Templates,
 }
 
 /// Reads the roles in these directories, ordered by name.
@@ -74,11 +73,8 @@ impl Role {
         for part in ["defaults", "vars"].into_iter().filter(|part| directory.join(part).is_dir()) {
             unread.extend(entries(&directory.join(part))?.into_iter().filter(|path| !mains(part).contains(path)));
         }
-        let mut words = BTreeSet::new();
-        for template in files_in(&directory.join("templates"), &|_| true)? {
-            words.extend(words_in_tags(&String::from_utf8_lossy(&std::fs::read(template).unwrap_or_default())));
-        }
-        Ok(Self { name, directory, defaults, vars, unread, words })
+        let templates = templates_in(&directory.join("templates"))?;
+        Ok(Self { name, directory, defaults, vars, unread, templates })
     }
 
     pub fn default_values(&self) -> Winners<'_> {
@@ -102,17 +98,42 @@ impl Role {
     }
 }
 
-/// `of_inventory` has the names that the inventory sets for any host.
-pub(super) fn notes(roles: &[Role], of_inventory: &BTreeSet<&str>) -> Vec<String> {
-    // For each name, the roles that set it.
-    let mut setters: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for role in roles {
-        for name in role.default_values().keys().chain(role.var_values().keys()) {
-            setters.entry(*name).or_default().insert(&role.name);
+/// For each name, the roles that set it. Templates of other roles get the value of the last one.
+pub(super) struct Setters<'a>(BTreeMap<&'a str, Vec<&'a str>>);
+
+impl<'a> Setters<'a> {
+    pub fn of(roles: &'a [Role]) -> Self {
+        let defaults = roles.iter().map(|role| (role, role.default_values()));
+        let vars = roles.iter().map(|role| (role, role.var_values()));
+        let mut setters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (role, values) in defaults.chain(vars) {
+            for name in values.into_keys() {
+                let names = setters.entry(name).or_default();
+                names.retain(|other| *other != role.name);
+                names.push(&role.name);
+            }
         }
+        Self(setters)
     }
 
-    let mut notes = Vec::from_iter(differing_defaults(roles));
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Returns the role whose value wins, unless the role `own` sets the name itself.
+    pub fn foreign(&self, name: &str, own: Option<&Role>) -> Option<&'a str> {
+        let roles = self.0.get(name)?;
+        if own.is_some_and(|own| roles.iter().any(|role| *role == own.name)) {
+            return None;
+        }
+        roles.last().copied()
+    }
+}
+
+/// `of_inventory` has the names that the inventory sets for any host.
+pub(super) fn notes(roles: &[Role], of_inventory: &BTreeSet<&str>) -> Vec<String> {
+    let setters = Setters::of(roles);
+    let mut notes = Vec::from_iter(differing_defaults(roles, &setters));
     for role in roles {
         let Role { name, unread, .. } = role;
         if !unread.is_empty() {
@@ -120,33 +141,27 @@ pub(super) fn notes(roles: &[Role], of_inventory: &BTreeSet<&str>) -> Vec<String
             notes.push(format!("only a task loads these files of the role {name}, so they are not imported: {files}"));
         }
         let mut contested = Vec::from_iter(role.var_values().into_keys());
-        contested.retain(|variable| of_inventory.contains(variable) || setters[variable].len() > 1);
+        contested.retain(|variable| of_inventory.contains(variable) || setters.0[variable].len() > 1);
         if !contested.is_empty() {
             let names = listed(contested);
             notes.push(format!("these vars of the role {name} win only in templates below {name}/: {names}"));
-        }
-        let is_foreign = |word: &&String| setters.get(word.as_str()).is_some_and(|set| !set.contains(name.as_str()));
-        let foreign = listed(role.words.iter().filter(is_foreign));
-        if !foreign.is_empty() {
-            notes.push(format!(
-                "the templates of the role {name} see these variables of other roles, as if all ran in one play: {foreign}"
-            ));
         }
     }
     notes
 }
 
-fn differing_defaults(roles: &[Role]) -> Option<String> {
+fn differing_defaults(roles: &[Role], setters: &Setters<'_>) -> Option<String> {
     let mut values: BTreeMap<&str, BTreeSet<Option<String>>> = BTreeMap::new();
     for (name, winner) in roles.iter().flat_map(Role::default_values) {
         values.entry(name).or_default().insert(write_variables([(name.to_owned(), winner.value.clone())]).ok());
     }
     values.retain(|_, written| written.len() > 1);
+    let with_winner = |name: &str| format!("{name} ({})", setters.foreign(name, None).unwrap_or_default());
     (!values.is_empty()).then(|| {
         format!(
-            "several roles have a default for {}; a template gets that of the role with its directory's name, or else \
-             that of the last role",
-            listed(values.keys())
+            "several roles have a default for {}; a template gets the value of the role with its directory's name, or \
+             else that of the role in parentheses",
+            listed(values.keys().copied().map(with_winner))
         )
     })
 }

@@ -1,17 +1,17 @@
 //! Reads the places that set variables. Each file is read once, and its vault values become secrets at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use cluster_documents::Finding;
 use cluster_plan::templates::yaml::{Vault, read_value, template_text};
 use minijinja::Value;
 use minijinja::value::ValueKind;
 
 use super::Result;
 use super::files::{canonical, extension_of, files_in, may_be_yaml, read, refused};
-use super::values::{Variables, is_login, map_leaves, parse_variables};
+use super::magic::is_overridden;
+use super::values::{Variables, is_login, map_leaves, parse_variables, words_in_tags};
 use super::vault::Vaults;
 
 /// Templates have values of their own under these names.
@@ -25,6 +25,8 @@ pub(super) struct Source {
     pub variables: Variables,
     /// The names of the secrets in each variable.
     pub secrets: BTreeMap<String, Vec<String>>,
+    /// The words in the templates of each variable, apart from those that stand for secrets.
+    pub words: BTreeMap<String, BTreeSet<String>>,
     /// It is a vault file, and there is no password.
     pub is_locked: bool,
 }
@@ -104,6 +106,10 @@ impl Loader {
                 self.note(format!("{}: {variable} is a password of Ansible's own, and is left out", source.name));
                 continue;
             }
+            if is_overridden(variable) {
+                self.note(format!("{}: Ansible overrides {variable} in templates, so it is left out", source.name));
+                continue;
+            }
             if BUILT_IN.contains(&variable.as_str()) {
                 self.note(format!(
                     "{}: templates have a built-in {variable}; write vars.{variable} for yours",
@@ -116,25 +122,55 @@ impl Loader {
                     source.name
                 ));
             }
-            let value = map_leaves(value, &format!("{owner}.{variable}"), &mut |path, leaf| match self.classify(
-                &source.name,
-                leaf,
-                storage,
-            )? {
-                Leaf::Public(value) => Ok::<_, Box<Finding>>(value),
-                Leaf::Secret { value, is_json } => {
-                    let (secret, reference) = self.vaults.add(path, value, is_json);
-                    source.secrets.entry(variable.clone()).or_default().push(secret);
-                    Ok(reference)
-                }
-                Leaf::Refused { value, reason } => {
-                    self.note(format!("{}: {variable} {reason}; a template that uses it is refused", source.name));
-                    Ok(value)
-                }
-            })?;
-            source.variables.insert(variable.clone(), value);
+            let path = format!("{owner}.{variable}");
+            let imported =
+                map_leaves(value, &path, &mut |path, leaf| self.leaf(&mut source, variable, path, leaf, storage))?;
+            let is_collection = matches!(value.kind(), ValueKind::Map | ValueKind::Seq);
+            if storage == Storage::Plain && is_collection && source.secrets.contains_key(variable) {
+                self.note(format!(
+                    "{}: {variable} contains a !vault value; to_yaml and to_nice_yaml write it in clear text here, and \
+                     encrypted in Ansible",
+                    source.name
+                ));
+            }
+            source.variables.insert(variable.clone(), imported);
         }
         Ok(source)
+    }
+
+    /// Returns what stands for a part of a variable's value, and records its words or its secret in `source`.
+    fn leaf(
+        &mut self,
+        source: &mut Source,
+        variable: &str,
+        path: &str,
+        leaf: &Value,
+        storage: Storage,
+    ) -> Result<Value> {
+        match self.classify(&source.name, leaf, storage)? {
+            Leaf::Public(value) => {
+                if let Some(text) = template_text(&value) {
+                    source.words.entry(variable.to_owned()).or_default().extend(words_in_tags(text));
+                }
+                Ok(value)
+            }
+            Leaf::Secret { value, filter } => {
+                if filter.is_none() && looks_literal(&value) {
+                    self.note(format!(
+                        "{}: {variable} has text that Ansible turns into a list, a table or a boolean when another \
+                         variable reads it; here it stays text, so add `| from_yaml` in that other variable",
+                        source.name
+                    ));
+                }
+                let (secret, reference) = self.vaults.add(path, value, filter);
+                source.secrets.entry(variable.to_owned()).or_default().push(secret);
+                Ok(reference)
+            }
+            Leaf::Refused { value, reason } => {
+                self.note(format!("{}: {variable} {reason}; a template that uses it is refused", source.name));
+                Ok(value)
+            }
+        }
     }
 
     fn classify(&self, file: &str, leaf: &Value, storage: Storage) -> Result<Leaf> {
@@ -149,9 +185,9 @@ impl Loader {
         }
         Ok(match leaf.kind() {
             ValueKind::String => Leaf::text(leaf.to_string().into_bytes()),
-            ValueKind::Bool | ValueKind::Number => {
-                Leaf::Secret { value: serde_json::json!(leaf).to_string().into_bytes(), is_json: true }
-            }
+            ValueKind::Bool => Leaf::typed(leaf.is_true().to_string(), "bool"),
+            ValueKind::Number if leaf.is_integer() => Leaf::typed(leaf.to_string(), "int"),
+            ValueKind::Number => Leaf::typed(leaf.to_string(), "float"),
             _ => Leaf::Refused {
                 value: read_value(file, "!vault not imported")?,
                 reason: "has a template or a date, which cannot be a secret",
@@ -165,7 +201,7 @@ enum Leaf {
     Public(Value),
     Secret {
         value: Vec<u8>,
-        is_json: bool,
+        filter: Option<&'static str>,
     },
     /// The value refuses every use.
     Refused {
@@ -177,8 +213,17 @@ enum Leaf {
 impl Leaf {
     /// No secret is empty.
     fn text(value: Vec<u8>) -> Self {
-        if value.is_empty() { Self::Public("".into()) } else { Self::Secret { value, is_json: false } }
+        if value.is_empty() { Self::Public("".into()) } else { Self::Secret { value, filter: None } }
     }
+
+    fn typed(text: String, filter: &'static str) -> Self {
+        Self::Secret { value: text.into_bytes(), filter: Some(filter) }
+    }
+}
+
+/// Whether Ansible may convert this text if it is the result of a variable.
+fn looks_literal(text: &[u8]) -> bool {
+    matches!(text.trim_ascii_end(), [b'[', .., b']'] | [b'{', .., b'}'] | b"True" | b"False")
 }
 
 /// Whether a template is only the name of another variable.

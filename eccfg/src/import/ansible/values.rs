@@ -1,7 +1,8 @@
 //! The values of variables, before they are evaluated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::path::{Path, PathBuf};
 
 use cluster_documents::Position;
 use cluster_plan::templates::yaml::{read_variables, template_text, text_value};
@@ -10,8 +11,11 @@ use minijinja::Value;
 use minijinja::value::{Serde, ValueKind};
 
 use super::Result;
+use super::files::files_in;
 
 pub(super) type Variables = IndexMap<String, Value>;
+/// Files, each with the words in its tags.
+pub(super) type Templates = BTreeMap<PathBuf, BTreeSet<String>>;
 
 /// Ansible tries JSON first, in which `1e3` is a number.
 pub(super) fn parse_variables(file: &str, text: &str) -> Result<Variables> {
@@ -73,13 +77,27 @@ pub(super) fn text_of(value: &Value) -> Option<&str> {
 
 /// Returns the words between the braces of a template. The variables that it uses are among them.
 pub(super) fn words_in_tags(text: &str) -> BTreeSet<String> {
+    // Only an attribute of `vars` or `hostvars` can be a variable.
+    let parts = if text.contains("vars") { usize::MAX } else { 1 };
     let mut words = BTreeSet::new();
     for (open, close) in [("{{", "}}"), ("{%", "%}")] {
         for tag in text.split(open).skip(1).filter_map(|rest| rest.split(close).next()) {
-            words.extend(tag.split(|c: char| !c.is_alphanumeric() && c != '_').map(str::to_owned));
+            for dotted in tag.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '.') {
+                words.extend(dotted.split('.').take(parts).map(str::to_owned));
+            }
         }
     }
     words
+}
+
+/// Reads a template, or the templates below a directory.
+pub(super) fn templates_in(path: &Path) -> Result<Templates> {
+    let mut templates = Templates::new();
+    for file in files_in(path, &|_| true)? {
+        let words = words_in_tags(&String::from_utf8_lossy(&std::fs::read(&file).unwrap_or_default()));
+        templates.insert(file, words);
+    }
+    Ok(templates)
 }
 
 /// Whether a variable has a password with which Ansible logs in. No template needs those.

@@ -22,8 +22,8 @@ const MAX_NAME: usize = 90;
 pub struct Secret {
     pub name: String,
     pub value: SecretBytes,
-    /// The value is a number or a boolean, written as JSON.
-    pub(super) is_json: bool,
+    /// For a number or a boolean, the filter that restores its type. The value is then written as JSON.
+    pub(super) filter: Option<&'static str>,
     /// The nodes that had its variable.
     pub nodes: BTreeSet<String>,
 }
@@ -31,7 +31,8 @@ pub struct Secret {
 impl Secret {
     /// The template that stands for it in a `vars.yml`.
     pub(super) fn expression(&self) -> String {
-        format!("{{{{ secret('{}'){} }}}}", self.name, if self.is_json { " | from_json" } else { "" })
+        let filter = self.filter.map(|filter| format!(" | {filter}")).unwrap_or_default();
+        format!("{{{{ secret('{}'){filter} }}}}", self.name)
     }
 }
 
@@ -64,7 +65,7 @@ impl Vaults {
     }
 
     /// Adds a secret whose name resembles `wanted`. Returns that name, and the value that stands for the secret.
-    pub fn add(&mut self, wanted: &str, value: Vec<u8>, is_json: bool) -> (String, Value) {
+    pub fn add(&mut self, wanted: &str, value: Vec<u8>, filter: Option<&'static str>) -> (String, Value) {
         let plain = wanted.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_'), "-");
         let stem: String = plain.trim_start_matches(['-', '.', '_']).chars().take(MAX_NAME).collect();
         let mut name = stem.clone();
@@ -74,7 +75,7 @@ impl Vaults {
             }
             name = format!("{number}-{stem}");
         }
-        let secret = Secret { name: name.clone(), value: SecretBytes(value), is_json, nodes: BTreeSet::new() };
+        let secret = Secret { name: name.clone(), value: SecretBytes(value), filter, nodes: BTreeSet::new() };
         let reference = text_value("", Position::START, secret.expression());
         self.secrets.insert(name.clone(), secret);
         (name, reference)

@@ -18,6 +18,7 @@ use serde_json::Value as Json;
 
 use super::files::{read, refused};
 use super::inventory::{ALL, Inventory, UNGROUPED};
+use super::magic::is_overridden;
 use super::values::{Variables, is_login, items_of, listed, pairs_of, parse_variables};
 use super::vault::{Secret, output_of, with_password};
 use super::{Layers, Project, Result};
@@ -89,7 +90,7 @@ impl Listing {
         let mut names: BTreeSet<&String> = ours.keys().collect();
         names.extend(theirs.as_object().into_iter().flatten().map(|(name, _)| name));
         let mut differences = Vec::new();
-        for name in names.into_iter().filter(|name| *name != ROLES_KEY && !is_login(name)) {
+        for name in names.into_iter().filter(|name| *name != ROLES_KEY && !is_login(name) && !is_overridden(name)) {
             let verdict = match (ours.get(name), theirs.get(name)) {
                 (Some(ours), Some(theirs)) if is_same(ours, theirs, secrets) => continue,
                 (Some(_), Some(_)) => "has another value in Ansible",
@@ -169,7 +170,7 @@ fn is_same(ours: &Value, theirs: &Json, secrets: &Secrets<'_>) -> bool {
     let literal = theirs.get("__ansible_unsafe").unwrap_or(theirs);
     if let Some(secret) = secret {
         let text = secret.value.as_text().unwrap_or_default();
-        return if secret.is_json {
+        return if secret.filter.is_some() {
             text.parse::<Json>().is_ok_and(|value| value == *literal)
         } else {
             literal == text
@@ -186,10 +187,14 @@ fn is_same(ours: &Value, theirs: &Json, secrets: &Secrets<'_>) -> bool {
         (ValueKind::Map, Json::Object(entries)) => {
             let ours = pairs_of(ours);
             let matches = |(key, value): &(Value, Value)| {
-                let key = key.as_str().map_or_else(|| serde_json::json!(key).to_string(), str::to_owned);
+                let key = key.as_str().map_or_else(|| serde_json::to_string(key).unwrap_or_default(), str::to_owned);
                 entries.get(&key).is_some_and(|theirs| is_same(value, theirs, secrets))
             };
             ours.len() == entries.len() && ours.iter().all(matches)
+        }
+        // The listing's parser rounds an integer beyond 64 bits, so it has to read ours too.
+        (ValueKind::Number, _) if ours.is_integer() => {
+            ours.to_string().parse::<Json>().is_ok_and(|ours| ours == *literal)
         }
         // A date.
         (ValueKind::Plain, Json::String(text)) => ours.to_string().replace(' ', "T") == *text,
