@@ -182,6 +182,12 @@ impl ConfigClient {
         self.client.get_json(&format!("/api/v1/repos/{}/head", escape(repo))).await
     }
 
+    /// The same as the base of a commit, which would conflict with revisions that a lagging server lacks.
+    pub async fn base(&self, repo: &str) -> Result<Head, ClientError> {
+        let call = Call::get(&format!("/api/v1/repos/{}/head", escape(repo))).header("cache-control", "no-cache");
+        self.client.send(call).await?.json().await
+    }
+
     /// Whether the cluster has a revision, also if the server that answers has not applied it yet.
     pub async fn has_revision(&self, repo: &str, revision: u64) -> Result<bool, ClientError> {
         let call = Call::get(&format!("/api/v1/repos/{}/watch", escape(repo))).query("after", revision);

@@ -52,7 +52,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let outer = cx.repo_or_outer(None, wc);
     let destination = cx.subject(typed, wc, &outer)?;
     let client = cx.connect(wc, Access::User).await?;
-    let base = RevisionSpec::Number(client.head(&destination.repo).await?.revision);
+    let base = RevisionSpec::Number(client.base(&destination.repo).await?.revision);
     let existing = stored::files_at(&client, &destination, &base).await?;
     let path = path_of(&source, typed, &destination, &existing)?;
     let old = existing.iter().find(|file| file.path == path);

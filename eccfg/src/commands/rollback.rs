@@ -77,7 +77,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let wc = wc.as_ref();
     let (repo, subjects) = subjects(&args.paths, args.repo.as_deref(), wc, cx)?;
     let client = cx.connect(wc, Access::User).await?;
-    let newest = client.head(&repo).await?.revision;
+    let newest = client.base(&repo).await?.revision;
     let head = RevisionSpec::Number(newest);
     let paths = paths_of(&subjects);
     // A hold of the cluster version must not end in passing: the version cannot be lowered again.

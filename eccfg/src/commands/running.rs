@@ -31,7 +31,7 @@ pub(super) async fn save(message: Option<&str>, delivery: &Delivery, cx: &mut Co
     let directory = RepoPath::new(format!("{DIRECTORY}/{node}")).map_err(bad_name)?;
     let place = Subject { repo: cx.repo_or_outer(None, wc), path: Some(directory.clone()) };
     let client = cx.connect(wc, Access::User).await?;
-    let base = RevisionSpec::Number(client.head(&place.repo).await?.revision);
+    let base = RevisionSpec::Number(client.base(&place.repo).await?.revision);
     let existing = stored::files_at(&client, &place, &base).await?;
     let mut part = RepoPart { base, changes: Vec::new(), lines: Vec::new() };
     for (file, text) in documents {

@@ -278,11 +278,11 @@ pub async fn copy(
         ));
     }
     let client = cx.connect(wc, crate::connect::Access::User).await?;
-    let base = RevisionSpec::Number(client.head(&destination.repo).await?.revision);
+    let base = RevisionSpec::Number(client.base(&destination.repo).await?.revision);
     let read_at = if source.repo == destination.repo {
         base.clone()
     } else {
-        RevisionSpec::Number(client.head(&source.repo).await?.revision)
+        RevisionSpec::Number(client.base(&source.repo).await?.revision)
     };
     let files = files_at(&client, &source, &read_at).await?;
     if files.is_empty() {

@@ -104,7 +104,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
 
 /// Returns the changes that turn the repository's newest tree into that of the checkout.
 async fn changes(client: &ConfigClient, repo: &str, checkout: &Arc<Checkout>) -> Result<RepoPart, CommandError> {
-    let head = client.head(repo).await?;
+    let head = client.base(repo).await?;
     let mut part = RepoPart { base: RevisionSpec::Number(0), changes: Vec::new(), lines: Vec::new() };
     let mut existing = Vec::new();
     if head.revision > 0 {

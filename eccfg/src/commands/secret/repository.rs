@@ -39,7 +39,7 @@ impl Repository {
         let name = cx.repo_or_outer(named, wc.as_ref());
         let client = cx.connect(wc.as_ref(), Access::User).await?;
         super::require_secrets(&client).await?;
-        let base = client.head(&name).await?.revision;
+        let base = client.base(&name).await?.revision;
         Ok(Self { name, client, wc, base })
     }
 

@@ -106,7 +106,8 @@ async fn create(
     Ok(with_revision(head, body))
 }
 
-/// Returns the revision and commit of `main`.
+/// Returns the revision and commit of `main`. With `Cache-Control: no-cache`, the server first tries to catch up with
+/// the leader.
 #[utoipa::path(get, path = "/api/v1/repos/{repo}/head", tag = "repositories", operation_id = "getHead",
     params(("repo" = String, Path, description = "The repository"), MinRevision), responses(
     (status = 200, description = "Revision and commit", body = Head,
@@ -118,8 +119,13 @@ async fn head(
     caller: Caller,
     Path(repo): Path<RepoName>,
     Query(min): Query<MinRevision>,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     app.authorize_read(&caller, &repo, min.min_revision).await?;
+    if headers.get(header::CACHE_CONTROL).is_some_and(|value| value == "no-cache") {
+        // Without a leader, the commit that follows says what is wrong.
+        drop(app.core.catch_up().await);
+    }
     let head = app.core.repos().head(&repo)?;
     Ok(with_revision(head, JsonBody(Head::from(head))))
 }
