@@ -24,7 +24,7 @@ use crate::memtable::{self, Memtable};
 use crate::object::{self, CommitLinks};
 use crate::pack;
 use crate::path::join_bytes;
-use crate::steps::Revisions;
+use crate::revisions::Revisions;
 use crate::tree;
 use crate::{Error, Oid, RepoPath, Result};
 

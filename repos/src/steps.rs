@@ -5,22 +5,10 @@
 //! the merge. So the predecessor of a revision's commit is the commit of the revision before. Logs, blame and
 //! all callers that show, filter or revert a commit use [`Reader::predecessor`], and never the first parent.
 //!
-//! Revisions are stored outside of this crate. A reader without [`Revisions`] answers as git does.
+//! A reader without [`Revisions`](crate::Revisions) answers as git does.
 
 use crate::reader::Reader;
 use crate::{Error, Oid, Result};
-
-/// Why the revisions cannot be read.
-pub type RevisionsError = Box<dyn std::error::Error + Send + Sync>;
-
-/// The revisions of a repository.
-pub trait Revisions: Send + Sync {
-    /// The revision that moved `main` to this commit, if there is one.
-    fn number(&self, commit: Oid) -> Result<Option<u64>, RevisionsError>;
-
-    /// The commit from which this revision moved `main`. `None` for the first revision.
-    fn commit_before(&self, number: u64) -> Result<Option<Oid>, RevisionsError>;
-}
 
 impl Reader {
     /// The commit that `commit` is compared with. `None` if all its files are new.

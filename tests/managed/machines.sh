@@ -49,6 +49,8 @@ node_enrolled_elsewhere_keeps_its_working_copy() {
   token=$(eccfg node token --client --node a --subcluster east)
   ECCLUSTER_CONFIG=$D/a/etc eccfg node enroll --replace --managed --token "$token" --node a
   agent a
+  # The copy does not know with which rights its history was committed.
+  eventually 'eccfg service accept a | grep a/services.toml'
   eventually 'has east < a/web/conf'
   is a healthy
 }

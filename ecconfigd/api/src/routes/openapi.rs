@@ -76,7 +76,10 @@ fn texts() -> Vec<(&'static [&'static str], Value)> {
     let pattern = |pattern: &str| json!({ "pattern": pattern });
     vec![
         (&["CopyRepo.from", "RepoInfo.name", "WatchEvent.repo"], pattern(REPO)),
-        (&["CommandRequest.subcluster", "CreateRepo.name", "NodeTokenRequest.subcluster"], pattern(SUBCLUSTER)),
+        (
+            &["CommandRequest.subcluster", "CreateRepo.name", "MoveRequest.subcluster", "NodeTokenRequest.subcluster"],
+            pattern(SUBCLUSTER),
+        ),
         (
             &["EnrollRequest.node", "JoinRequest.node", "NodeInfo.name", "NodeTokenRequest.node", "PinRequest.node"],
             pattern(NODE),
