@@ -21,6 +21,7 @@
 //!   which use the daemon's control socket.
 
 mod alarms;
+mod arrivals;
 mod block_lists;
 mod cli;
 mod clock;

@@ -71,6 +71,25 @@ fn daemon_that_starts_on_a_full_disk_blocks() {
 }
 
 #[test]
+#[ignore = "system tier"]
+fn query_names_windows_that_a_full_store_refuses() {
+    let top = tempfile::tempdir().unwrap();
+    let disk = lab::Tmpfs::mount(&top.path().join("san"), 16 << 20);
+    let conf = write_conf(&top, &[("default/cidr.toml", &settings(&top.path().join("san/counts")))]);
+    let node = Node::start(top.path(), &conf, "n1");
+    node.add("spam 10.0.0.1 5\n");
+    node.wait_for_sum("spam", 5);
+    let notes = || node.cidr(&["query", "show count for 10.0.0.1 in spam"]).output().unwrap().stderr;
+    let has_note = || String::from_utf8_lossy(&notes()).contains("counts may be missing: those of n1 wait: the disk");
+    disk.fill();
+    node.add("spam 10.0.0.1 6\n");
+    eventually("the query has a note", || has_note().then_some(()));
+    disk.free();
+    node.wait_for_sum("spam", 11);
+    eventually("the note ends", || (!has_note()).then_some(()));
+}
+
+#[test]
 fn unmounted_store_is_awaited_not_replaced() {
     let top = tempfile::tempdir().unwrap();
     let (san, elsewhere) = (top.path().join("san"), top.path().join("elsewhere"));

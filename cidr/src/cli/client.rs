@@ -117,6 +117,12 @@ fn note_incomplete(since: Option<&str>) {
     }
 }
 
+fn note_lacks(why: Option<&str>) {
+    if let Some(why) = why {
+        let _ = writeln!(std::io::stderr(), "note: the newest counts may be missing: {why}");
+    }
+}
+
 impl Client {
     /// Runs a query and passes each part of the response to `write`. An error of `write` cancels the query.
     pub async fn query(
@@ -142,7 +148,9 @@ impl Client {
                     biased;
                     Ok(failure) = &mut cancelled => return Err(failure),
                     result = control::call_streaming(socket, "query", args, write_part) => {
-                        note_incomplete(result?["complete_since"].as_str());
+                        let notes = result?;
+                        note_incomplete(notes["complete_since"].as_str());
+                        note_lacks(notes["lacks"].as_str());
                     }
                 }
                 // The last part may have failed to be written.
@@ -156,6 +164,7 @@ impl Client {
                 let call = call.query("format", format).streaming(HEAD_TIMEOUT);
                 let mut reply = client.send(call).await.map_err(|error| failure(&error))?;
                 note_incomplete(reply.header(coverage::HEADER));
+                note_lacks(reply.header(crate::arrivals::HEADER));
                 let mut received = Vec::new();
                 while let Some(chunk) = reply.chunk().await.map_err(|error| failure(&error))? {
                     received.extend_from_slice(&chunk);

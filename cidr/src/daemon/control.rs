@@ -209,14 +209,21 @@ async fn query(service: Arc<Service>, args: Value, parts: Parts) -> Result<Value
     let QueryArgs { query, format } = parse_args(args)?;
     let response = queries::start(&service, query.clone(), parse_format(&format)?).await;
     let mut chunks = response.map_err(|failure| failure.failure())?;
-    let complete_since = queries::complete_since(&service, &query).await;
+    let mut notes = serde_json::Map::new();
+    if let Some(since) = queries::complete_since(&service, &query).await {
+        notes.insert("complete_since".into(), since.into());
+    }
+    if let Some(lacks) = queries::lacks(&service) {
+        notes.insert("lacks".into(), lacks.into());
+    }
     loop {
         let chunk = tokio::select! {
             chunk = chunks.recv() => chunk,
             () = parts.closed() => return Ok(Value::Null),
         };
         match chunk {
-            None => return Ok(complete_since.map_or(Value::Null, |since| json!({ "complete_since": since }))),
+            None if notes.is_empty() => return Ok(Value::Null),
+            None => return Ok(Value::Object(notes)),
             // A chunk consists of whole rows.
             Some(Ok(bytes)) => parts.send(String::from_utf8_lossy(&bytes)).await?,
             Some(Err(failure)) => return Err(failure.failure()),

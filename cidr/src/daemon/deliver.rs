@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
@@ -14,6 +14,7 @@ use logd_journal::{JournalError, Space};
 use tokio_util::sync::CancellationToken;
 
 use super::maintenance;
+use crate::arrivals::Arrival;
 use crate::coverage;
 use crate::delivery::{Delivery, Merged, merge, origin_name};
 use crate::metrics::ServerLabel;
@@ -194,6 +195,24 @@ async fn send(service: &Arc<Service>, server: &str, delivery: Delivery, acknowle
 /// Merges a delivery from `node` into this server's store, which should have the records below `acknowledged`.
 /// Blocks on the disk.
 pub fn receive(service: &Service, node: &str, delivery: &Delivery, acknowledged: u64) -> Result<Merged, ReceiveError> {
+    let merged = merge_into_store(service, node, delivery, acknowledged);
+    let arrival = match &merged {
+        Err(_) if delivery.records.is_empty() => Arrival::Irregular,
+        Err(error) => Arrival::Refused(Chain(error).to_string()),
+        // Former releases do not say what was acknowledged.
+        Ok(_) if acknowledged == 0 => Arrival::Irregular,
+        Ok(_) => Arrival::Merged(Instant::now()),
+    };
+    service.arrivals.record(node, arrival);
+    merged
+}
+
+fn merge_into_store(
+    service: &Service,
+    node: &str,
+    delivery: &Delivery,
+    acknowledged: u64,
+) -> Result<Merged, ReceiveError> {
     let store = service.require_store().map_err(|failure| ReceiveError::NoStore(failure.message))?;
     if let Some(version) = delivery.newer_version() {
         return Err(ReceiveError::NewerVersion { node: node.into(), version, server: service.node.clone() });

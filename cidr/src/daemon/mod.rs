@@ -67,7 +67,7 @@ pub struct RunOptions {
     /// The unix socket for events [default: cidr-events.sock beside the control socket]
     #[arg(long, value_name = "PATH")]
     events: Option<PathBuf>,
-    /// The directory of logd's journals, with a directory per log
+    /// The directory of logd's journals, with a directory per log [default: /var/lib/eccluster/logd/NODE/journal]
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     /// Write the bound addresses to this file, one per line, once the daemon listens

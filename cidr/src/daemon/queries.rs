@@ -120,6 +120,12 @@ pub async fn complete_since(service: &Service, text: &str) -> Option<String> {
     cluster_api::sync::blocking(move || crate::coverage::complete_since(&store, &text, now)).await.ok()?
 }
 
+/// Why this server may lack the newest counts.
+pub fn lacks(service: &Service) -> Option<String> {
+    let settings = service.settings();
+    service.arrivals.lacks(|node| node == service.node || settings.peers.contains_key(node), Instant::now())
+}
+
 /// How long a query waits for the first window of a new series.
 const NEW_SERIES_TIMEOUT: Duration = Duration::from_secs(3);
 

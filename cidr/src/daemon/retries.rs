@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster_api::sync::blocking;
 use tokio_util::sync::CancellationToken;
 
-use crate::service::Service;
+use crate::service::{Service, saved};
 use crate::working_copy;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -19,6 +19,7 @@ pub async fn run(service: Arc<Service>, conf: Option<PathBuf>, stop: Cancellatio
         let (service, conf, stop) = (service.clone(), conf.clone(), stop.clone());
         let _ = blocking(move || {
             service.retry_storage(&|| stop.is_cancelled());
+            saved::report_damaged_alarms(&service);
             // `git pull` writes the files first, then the index that confirms them.
             for (name, path, content) in service.settings().lists.rejected() {
                 if conf.as_deref().is_some_and(|conf| working_copy::is_committed(conf, path, content)) {

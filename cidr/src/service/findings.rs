@@ -16,9 +16,20 @@ use crate::settings::Settings;
 const OVERFLOW_S: i64 = 86_400;
 
 /// The kinds of findings.
-pub const CODES: [&str; 9] =
-    [REFUSED, BLOCKS_FULL, WATCHED_FULL, FIREWALL, NODE_SILENT, LOG_UNREADABLE, NEVER_MATCHED, LINES_OLD, UNDELIVERED];
+pub const CODES: [&str; 10] = [
+    REFUSED,
+    BLOCKS_FULL,
+    WATCHED_FULL,
+    FIREWALL,
+    NODE_SILENT,
+    LOG_UNREADABLE,
+    NEVER_MATCHED,
+    LINES_OLD,
+    UNDELIVERED,
+    BLOCKS_LOST,
+];
 pub(super) const BLOCKS_FULL: &str = "blocks-full";
+pub(super) const BLOCKS_LOST: &str = "blocks-lost";
 pub(super) const WATCHED_FULL: &str = "watched-full";
 pub const REFUSED: &str = "configuration-refused";
 pub const FIREWALL: &str = "firewall";

@@ -30,6 +30,7 @@ use self::blocks::Published;
 use self::findings::{Problems, UNDELIVERED};
 use self::store_dir::StoreDirError;
 use crate::alarms::Alarms;
+use crate::arrivals::Arrivals;
 use crate::clock::Clock;
 use crate::counters::{Counters, Now};
 use crate::finished::{FinishedWindows, Overloaded};
@@ -85,6 +86,7 @@ pub struct Service {
     pub log_reports: LogReports,
     /// The number of past windows from each node that is delivering a backlog.
     pub importing: Mutex<BTreeMap<String, u64>>,
+    pub arrivals: Arrivals,
     /// Notifies the maintenance that an import has ended.
     pub imported: Notify,
     /// The names of networks, for queries.
@@ -189,6 +191,7 @@ impl Service {
             finished: FinishedWindows::default(),
             log_reports: LogReports::default(),
             importing: Mutex::default(),
+            arrivals: Arrivals::default(),
             imported: Notify::new(),
             databases: Databases::default(),
             run,

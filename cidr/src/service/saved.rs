@@ -28,6 +28,7 @@ use cluster_daemon::os::files::{self, FileError};
 use tokio_util::sync::CancellationToken;
 
 use super::Service;
+use super::findings::BLOCKS_LOST;
 use crate::alarms::{Alarms, BlockedEntry, SavedAlarms};
 use crate::counters::Now;
 use crate::delivery::{Delivery, SeriesWindow};
@@ -39,6 +40,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Below the data directory.
 const MONITORS: &str = "recent-counts";
 const ALARMS: &str = "alarms.json";
+/// How the name of a file of alarms that could not be read begins. The time follows.
+const DAMAGED_ALARMS: &str = "alarms.json.damaged-";
 /// The directory of the first release.
 const OLD_MONITORS: &str = "monitors";
 /// The journal id of a file there that repeats what `recent-counts` has.
@@ -171,10 +174,11 @@ pub fn restore(service: &Service, settings: &Settings) {
                 locked(&service.saved_alarms).clone_from(&state.counted);
                 service.with_alarms(|alarms, now| alarms.restore(state, now));
             }
-            Err(error) => tracing::warn!(%error, "the saved alarms cannot be read; the list starts empty"),
+            Err(error) => quarantine_alarms(service, &error.to_string()),
         },
-        Err(error) => tracing::warn!(error = %Chain(&error), "the list of alarms starts empty"),
+        Err(error) => quarantine_alarms(service, &Chain(&error).to_string()),
     }
+    report_damaged_alarms(service);
     let read = |path: &str| read_monitors(&service.data.join(path));
     let own = read(MONITORS).or_else(|| read(MONITORS_AT_STOP));
     let has_own = own.is_some();
@@ -187,6 +191,31 @@ pub fn restore(service: &Service, settings: &Settings) {
         }
     }
     restore_monitors(service, monitors);
+}
+
+/// Renames a file that cannot be read, so that the next save does not overwrite the blocks made by hand.
+fn quarantine_alarms(service: &Service, reason: &str) {
+    tracing::warn!(reason, "the saved alarms cannot be read; the list starts empty");
+    let path = service.data.join(ALARMS);
+    let copy = service.data.join(format!("{DAMAGED_ALARMS}{}", cidr_engine::compact_timestamp(service.wall_clock())));
+    if let Err(error) = files::rename(&path, &copy) {
+        let message = format!("blocks may be lost: {} cannot be read or renamed: {}", path.display(), Chain(&error));
+        service.problems.set(BLOCKS_LOST, ALARMS, Some(message));
+    }
+}
+
+/// A quarantined file is a finding until the operator deletes it. Blocks on the disk.
+pub fn report_damaged_alarms(service: &Service) {
+    let entries = std::fs::read_dir(&service.data).into_iter().flatten().flatten();
+    let copies = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DAMAGED_ALARMS));
+    let message = copies.map(|entry| entry.path()).max().map(|copy| {
+        format!(
+            "blocks may be lost, because {ALARMS} was damaged: repeat the blocks made by hand that `cidr blocks` lacks, \
+             and delete the saved copy {}",
+            copy.display()
+        )
+    });
+    service.problems.set(BLOCKS_LOST, "", message);
 }
 
 fn restore_old_blocks(service: &Service) {
@@ -320,6 +349,23 @@ mod tests {
         let later = SeriesWindow { counts: Counts::from_rows(vec![(1, 8)], Vec::new()), ..window };
         std::fs::write(old.join("spam"), released_file(vec![later])).unwrap();
         assert_eq!(restart(), 8);
+    }
+
+    #[test]
+    fn damaged_alarms_are_kept_and_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(ALARMS), "{\"blo").unwrap();
+        let service = Service::for_test(dir.path());
+        let mut settings = Settings::none();
+        settings.version = "1".into();
+        service.apply(settings, &|| false).unwrap();
+        save_alarms(&service);
+        let symptom = service.symptoms().into_iter().find(|symptom| symptom.code == "blocks-not-in-firewall").unwrap();
+        let copy = symptom.message.split_once("saved copy ").unwrap().1;
+        assert_eq!(std::fs::read(copy).unwrap(), b"{\"blo");
+        std::fs::remove_file(copy).unwrap();
+        report_damaged_alarms(&service);
+        assert_eq!(service.problems.get(BLOCKS_LOST, ""), None);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use cluster_api::sync::locked;
 
 use super::Service;
 use super::findings::{
-    BLOCKS_FULL, FIREWALL, LINES_OLD, LOG_UNREADABLE, NODE_SILENT, REFUSED, UNDELIVERED, WATCHED_FULL,
+    BLOCKS_FULL, BLOCKS_LOST, FIREWALL, LINES_OLD, LOG_UNREADABLE, NODE_SILENT, REFUSED, UNDELIVERED, WATCHED_FULL,
 };
 
 /// How long a reload of the firewall may take.
@@ -22,6 +22,9 @@ impl Service {
         found.extend(self.symptoms_of_series());
         for (_, reason) in self.problems.lasting(REFUSED, Duration::ZERO) {
             found.push(Symptom::new(REFUSED, "cidr", format!("the configuration is refused: {reason}")));
+        }
+        for (_, message) in self.problems.lasting(BLOCKS_LOST, Duration::ZERO) {
+            found.push(Symptom::new("blocks-not-in-firewall", "alarms.json", message));
         }
         if let Some((_, reason)) = self.problems.lasting(FIREWALL, RELOAD).first() {
             found.push(Symptom::new(

@@ -86,7 +86,10 @@ async fn run(app: &App, query: String, format: Option<String>, headers: &HeaderM
     let rest = ReceiverStream::new(chunks).map(|chunk: Chunk| chunk.map_err(|failure| failure.failure()));
     let body = Body::from_stream(futures::stream::once(async { Ok(first) }).chain(rest));
     let coverage = complete_since.map(|since| [(crate::coverage::HEADER, since)]);
-    Ok(([(CONTENT_TYPE, media_type(format))], coverage, body).into_response())
+    // A header is ASCII, and a reason may name any path.
+    let lacks = queries::lacks(&app.service).map(|why| why.replace(|c: char| !c.is_ascii_graphic(), " "));
+    let lacks = lacks.map(|why| [(crate::arrivals::HEADER, why)]);
+    Ok(([(CONTENT_TYPE, media_type(format))], coverage, lacks, body).into_response())
 }
 
 fn accepted_format(headers: &HeaderMap) -> Format {
