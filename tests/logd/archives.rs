@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::process::Command;
 
 use lab::logs::{Client, Lab, check_exactly_once, text};
 use lab::{eventually, fails, ok};
@@ -72,6 +73,37 @@ fn deleting_files_by_hand_stops_nothing() {
     client.send_until(11);
     wait_until_delivered(&lab);
     assert_eq!(lab.lines("mail/n1"), ["one 11"]);
+    assert_eq!(text(&lab.run("m1", &["cat", "mail"])).trim(), "one 11");
+    assert!(!text(&lab.run("m1", &["logs"])).contains("aggregated files:"));
+}
+
+/// The copy lacks the whole file, as if the operator had deleted that.
+#[test]
+fn older_copy_of_the_archive_is_a_gap() {
+    let (mut lab, mut client) = lab_with_lines();
+    lab.stop("m1");
+    ok(Command::new("cp").arg("-a").arg(lab.path("out")).arg(lab.path("copy")));
+    fs::remove_dir_all(lab.path("copy/mail")).unwrap();
+    lab.start("m1");
+    client.send_until(20);
+    wait_until_delivered(&lab);
+    lab.stop("m1");
+    fs::remove_dir_all(lab.path("out")).unwrap();
+    fs::rename(lab.path("copy"), lab.path("out")).unwrap();
+    lab.start("m1");
+    lab.wait_for_symptoms("m1", &[("log-loses-lines", "")]);
+    wait_for_note(&lab, "has all lines of mail only since 2");
+}
+
+#[test]
+fn shortened_file_is_a_gap() {
+    let (lab, mut client) = lab_with_lines();
+    fs::OpenOptions::new().write(true).open(lab.path("out/mail/n1")).unwrap().set_len(9).unwrap();
+    client.send_until(11);
+    wait_until_delivered(&lab);
+    assert_eq!(lab.lines("mail/n1"), ["one 1", "one", "one 11"]);
+    lab.wait_for_symptoms("m1", &[("log-loses-lines", "")]);
+    wait_for_note(&lab, "has all lines of mail only since 2");
 }
 
 #[test]

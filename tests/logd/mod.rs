@@ -13,6 +13,7 @@ mod http;
 mod http_sinks;
 mod inputs;
 mod journald;
+mod late_mounts;
 mod logrotate;
 mod many_nodes;
 mod nats_client;

@@ -108,6 +108,21 @@ fn other_machines_search_with_a_login() {
         found.contains("asking the next manager").then_some(found)
     });
     assert!(found.contains("4AA11: removed"), "{found}");
+
+    // A manager without its archive is passed over. Here it is searched after all, because no other one answers.
+    server
+        .commit(
+            "default",
+            "Another name",
+            &[("default/logd.toml", &conf.replace("\"a1\"", "\"z1\"").replace("managers.a1", "managers.z1"))],
+        )
+        .unwrap();
+    fs::rename(lab.path("out"), lab.path("away")).unwrap();
+    let found = eventually("the manager without its archive is passed over", || {
+        let found = text(&logged_in().args(["grep", "removed", "mail"]).output().unwrap());
+        found.contains("lost for good; asking the next manager").then_some(found)
+    });
+    assert_eq!(found.matches("n1: lines may be missing").count(), 2, "{found}");
 }
 
 #[test]

@@ -19,8 +19,9 @@ use serde::Deserialize;
 
 use super::print_lines::{note, note_incomplete};
 use crate::control::messages::PROGRAM;
-use crate::path::rfc3339_local;
+use crate::path::{now_us, rfc3339_local};
 use crate::read::known::hint;
+use crate::read::lacks::STALLED;
 use crate::read::matcher::Matcher;
 use crate::read::page::PAGE_LINES;
 use crate::read::times::Moment;
@@ -76,28 +77,50 @@ impl Remote {
         Ok(Self { client: login().await?, manager: manager.into() })
     }
 
-    /// The first manager that answers.
+    /// The first manager that answers and can write its archive, else the first one that answers.
     pub(super) async fn first(logs: &[String], login: Login) -> Result<Self, Failure> {
         let client = login().await?;
         let mut others = managers_of(&client, logs).await?;
+        let mut first_stalled = None;
         while let Some(manager) = others.pop_first() {
             let remote = Self { client: client.clone(), manager };
-            if others.is_empty() {
+            if others.is_empty() && first_stalled.is_none() {
                 return Ok(remote);
             }
             if let Err(failure) = remote.ask(&["version"], PROBE_TIMEOUT).await {
                 note(&format!("{}; asking the next manager", failure.message));
                 continue;
             }
-            let others = Vec::from_iter(others).join(", ");
-            tracing::warn!(
-                "only the files of {} are searched; --manager chooses another one: {others}",
-                remote.manager
-            );
+            if let Some(why) = remote.stalled(logs).await {
+                if !others.is_empty() {
+                    note(&format!("{}: {why}; asking the next manager", remote.manager));
+                }
+                first_stalled = first_stalled.or(Some(remote));
+                continue;
+            }
+            if !others.is_empty() {
+                let others = Vec::from_iter(others).join(", ");
+                tracing::warn!(
+                    "only the files of {} are searched; --manager chooses another one: {others}",
+                    remote.manager
+                );
+            }
+            return Ok(remote);
+        }
+        if let Some(remote) = first_stalled {
             return Ok(remote);
         }
         Err(Failure::new("no logd.toml that you may read has a manager")
             .hint("if a commit has added one, `eccfg rollout` shows whether it has reached the nodes"))
+    }
+
+    /// Why the manager cannot write its archive. Every page says so, also one that has no lines to read.
+    async fn stalled(&self, logs: &[String]) -> Option<String> {
+        let since = format!("--since={}", rfc3339_local(now_us()));
+        let words = ["grep", "--json", "(?:)", logs.first()?.as_str(), "--lines=1", since.as_str()];
+        let answer = self.ask(&words, PROBE_TIMEOUT).await.ok()?;
+        let remainder = Remainder::deserialize(answer.ok?).ok()?;
+        remainder.lacks.into_iter().find(|lack| lack.starts_with(STALLED))
     }
 
     /// Passes the lines to `each` in time order until it returns false, with so many lines around each match. Returns

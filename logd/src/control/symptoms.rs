@@ -17,6 +17,7 @@ use super::messages::PROGRAM;
 use super::{Control, Current};
 use crate::log::Log;
 use crate::log::problems::Kind;
+use crate::manager::losses::LOST_LINES;
 use crate::manager::writer::{ARCHIVE, DISK};
 use crate::notes::{CONFIGURATION, SUBSCRIBER};
 use crate::subscriptions::unread::{COUNTS, unread};
@@ -140,6 +141,7 @@ impl Conditions {
             match about.as_str() {
                 CONFIGURATION => self.add(CONFIGURATION_REFUSED, PROGRAM, text),
                 ARCHIVE => self.add(ARCHIVE_MISSING, "", text),
+                LOST_LINES => self.add(LOSES_LINES, "", text),
                 DISK => self.add(DISK_FULL, "", format!("aggregated files: {text}")),
                 // A program may read as this subscriber now and then. If none does, the subscriber becomes late.
                 about if about.starts_with(SUBSCRIBER) => {}

@@ -14,7 +14,7 @@ use crate::path::{now_us, rfc3339_local};
 /// How long a possible loss is shown.
 const LOSS_SHOWN_US: u64 = 24 * 3_600 * 1_000_000;
 /// How long a log counts as losing lines after its last loss.
-const LOSING_FOR: Duration = Duration::from_secs(3_600);
+pub(crate) const LOSING_FOR: Duration = Duration::from_secs(3_600);
 /// The interval at which a loss that goes on is logged.
 const LOSS_LOGGED_US: u64 = 60 * 1_000_000;
 /// Possible losses that are shown; the daemon's log has all.
@@ -46,8 +46,18 @@ struct State {
     /// By what they concern.
     current: BTreeMap<String, (Kind, String)>,
     losses: VecDeque<Loss>,
-    /// Of successive losses, the message of the first and the time of the last.
-    losing: Option<(String, Instant)>,
+    losing: Option<Losing>,
+}
+
+/// Successive losses.
+#[derive(Debug)]
+struct Losing {
+    began_us: u64,
+    /// Identifies the first loss if it goes on; otherwise empty.
+    about: String,
+    /// The newest message of the first loss.
+    message: String,
+    last: Instant,
 }
 
 #[derive(Debug)]
@@ -109,20 +119,36 @@ impl Problems {
     /// The same for a loss that goes on, which `about` identifies. Its newest message replaces the former one.
     pub fn may_be_missing_of(&self, about: &str, message: impl Into<String>) {
         let message = message.into();
-        self.mark_losing(&message, Instant::now());
+        self.mark_losing_of(about, &message, Instant::now());
         self.list_loss(about, message);
     }
 
     /// Records a loss for the symptoms only.
     pub(crate) fn mark_losing(&self, message: &str, now: Instant) {
-        let first = self.losing(now).unwrap_or_else(|| format!("{}: {message}", &rfc3339_local(now_us())[..19]));
-        self.state().losing = Some((first, now));
+        self.mark_losing_of("", message, now);
+    }
+
+    fn mark_losing_of(&self, about: &str, message: &str, now: Instant) {
+        let mut state = self.state();
+        let recent = state.losing.take().filter(|losing| now.duration_since(losing.last) < LOSING_FOR);
+        let mut losing = recent.unwrap_or_else(|| Losing {
+            began_us: now_us(),
+            about: about.into(),
+            message: message.into(),
+            last: now,
+        });
+        if !about.is_empty() && losing.about == about {
+            losing.message = message.into();
+        }
+        losing.last = now;
+        state.losing = Some(losing);
     }
 
     /// How the losses began, if the last one is recent.
     pub(crate) fn losing(&self, now: Instant) -> Option<String> {
-        let (first, last) = self.state().losing.clone()?;
-        (now.duration_since(last) < LOSING_FOR).then_some(first)
+        let state = self.state();
+        let losing = state.losing.as_ref().filter(|losing| now.duration_since(losing.last) < LOSING_FOR)?;
+        Some(format!("{}: {}", &rfc3339_local(losing.began_us)[..19], losing.message))
     }
 
     /// Records a loss for the daemon's log and `logd logs` only.
@@ -175,6 +201,15 @@ mod tests {
         problems.mark_losing("2 lines are missing", start + LOSING_FOR / 2);
         assert!(problems.losing(start + LOSING_FOR).is_some_and(|first| first.ends_with(": 1 line is missing")));
         assert_eq!(problems.losing(start + LOSING_FOR * 3 / 2), None);
+    }
+
+    #[test]
+    fn loss_that_goes_on_shows_its_total() {
+        let problems = Problems::new("a");
+        problems.may_be_missing_of("refused", "5 lines are missing");
+        problems.may_be_missing_of("refused", "20 lines are missing");
+        problems.may_be_missing("another loss");
+        assert!(problems.losing(Instant::now()).is_some_and(|loss| loss.ends_with(": 20 lines are missing")));
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub fn find(pattern: &PathPattern) -> Vec<AggregatedFile> {
 /// The same within a scope. Directories outside of it are not listed.
 pub fn find_in(pattern: &PathPattern, scope: &Scope<'_>) -> Vec<AggregatedFile> {
     let mut found = Vec::new();
-    let _ = visit(pattern, scope, &mut |file| {
+    let _ = visit(pattern, &root(pattern), scope, &mut |file| {
         found.push(file);
         ControlFlow::Continue(())
     });
@@ -78,11 +78,17 @@ pub fn find_in(pattern: &PathPattern, scope: &Scope<'_>) -> Vec<AggregatedFile> 
 
 /// True if a scope has a file.
 pub fn has_any(pattern: &PathPattern, scope: &Scope<'_>) -> bool {
-    visit(pattern, scope, &mut |_| ControlFlow::Break(())).is_break()
+    visit(pattern, &root(pattern), scope, &mut |_| ControlFlow::Break(())).is_break()
+}
+
+/// True if a directory below the root has a file.
+pub(super) fn has_any_below(pattern: &PathPattern, dir: &Path) -> bool {
+    visit(pattern, dir, &Scope::default(), &mut |_| ControlFlow::Break(())).is_break()
 }
 
 fn visit(
     pattern: &PathPattern,
+    dir: &Path,
     scope: &Scope<'_>,
     each: &mut dyn FnMut(AggregatedFile) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
@@ -99,7 +105,7 @@ fn visit(
             Some((plain, Names { log: (*log).clone(), ..names }, compressed))
         })
     };
-    walk(&root(pattern), 0, &may_have, &mut |path| match of_known_log(path).or_else(|| parse(&regex, path)) {
+    walk(dir, 0, &may_have, &mut |path| match of_known_log(path).or_else(|| parse(&regex, path)) {
         Some((plain, names, compressed)) if scope.has(&names) && may_have(&plain) => {
             each(AggregatedFile { path: path.into(), plain, names, compressed })
         }

@@ -280,6 +280,11 @@ impl Files {
         }
     }
 
+    /// Closes a file, under its own name or as a `.late` file. Called between commits.
+    pub(super) fn close(&mut self, path: &Path) {
+        self.open.retain(|_, open| open.path != path);
+    }
+
     /// Closes deleted files that have no lines of this commit. That frees their space.
     pub fn close_deleted(&mut self) {
         let is_deleted = |open: &OpenFile| open.file.metadata().is_ok_and(|found| found.nlink() == 0);

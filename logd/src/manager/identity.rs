@@ -1,7 +1,7 @@
 //! The identity of a manager's archive, which is all of its aggregated files, and where these files are.
 //!
 //! ```text
-//! ROOT/.archive-ID      empty; shows that the directory is the one that the manager has written to
+//! ROOT/.archive-ID      shows that the manager has written to this directory; contains its generation
 //! STATE/archive.json    the pattern in use with its ID, and former patterns with their files
 //! ```
 //! ROOT is the directory above the first placeholder of `logfile`. Managers that share it have an ID each.
@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{AggregatedFile, find, find_in, has_any};
 use super::coverage;
 use super::files::FileError;
+use super::generation::Generation;
 use super::ownership::{Ownership, Stem};
 use super::scope::Scope;
 use super::state::State;
@@ -110,6 +111,12 @@ impl Identity {
 
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// The generation of the archive in use, if that has an identity.
+    pub(super) fn generation(&self) -> Option<Generation> {
+        let marker = locked(&self.record).as_ref()?.current.marker()?;
+        Some(Generation::new(marker, &self.dir))
     }
 
     /// Succeeds if files may be written. Follows a change of the pattern.

@@ -8,9 +8,12 @@ pub mod archive;
 pub mod catalog;
 pub mod coverage;
 pub mod files;
+mod generation;
 pub mod identity;
 pub mod index;
 pub mod janitor;
+pub(crate) mod losses;
+mod mounts;
 pub mod ownership;
 pub mod scope;
 pub mod source;
@@ -208,7 +211,9 @@ impl Manager {
         self.tasks.wait().await;
         self.stop_writer.cancel();
         let _ = blocking(move || self.thread.join()).await;
-        [MOUNT, UNLISTED, writer::ARCHIVE, writer::DISK].iter().for_each(|about| self.notes.clear(about));
+        [MOUNT, UNLISTED, writer::ARCHIVE, writer::DISK, losses::LOST_LINES]
+            .iter()
+            .for_each(|about| self.notes.clear(about));
     }
 }
 

@@ -24,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::files::{Claims, FileError, FileOptions, Files, truncate_uncommitted};
 use super::identity::{ArchiveError, Identity};
+use super::losses::{Losses, is_shortened};
+use super::mounts;
 use super::ownership::{Ownership, Stem, stem_of_file};
 use super::state::{Changes, SourceKey, State};
 use crate::notes::Notes;
@@ -162,6 +164,9 @@ pub struct Writer {
     is_recovered: bool,
     /// When the disk last refused a block.
     full_at: Option<Instant>,
+    /// The mount points below the root that lack their file system.
+    unmounted: Vec<PathBuf>,
+    losses: Losses,
 }
 
 /// The blocks of one commit, whose lines are buffered.
@@ -215,6 +220,8 @@ impl Writer {
             stop,
             closed_since: HashMap::new(),
             ownership,
+            losses: Losses::new(notes.clone()),
+            unmounted: Vec::new(),
             notes,
             released: None,
             identity,
@@ -242,6 +249,13 @@ impl Writer {
             self.leave_archive(&error);
             return None;
         }
+        let unmounted = mounts::unmounted(&output.pattern);
+        if unmounted != self.unmounted {
+            // The same paths name other files now.
+            self.files.close_surplus(0);
+            self.is_recovered = false;
+            self.unmounted = unmounted;
+        }
         // The same manager may still run on another machine, or the network file system may think so. The streams
         // report that.
         if !self.is_recovered && self.ownership.lock(&output.pattern).is_ok() {
@@ -250,13 +264,33 @@ impl Writer {
                 return None;
             }
             self.is_recovered = true;
+            self.check_losses(&output);
         }
-        self.notes.clear(ARCHIVE);
+        self.note_unmounted();
         if self.present.borrow().as_ref() != Some(&output.pattern) {
             self.paths.clear();
             self.present.send_replace(Some(output.pattern.clone()));
         }
         self.is_recovered.then_some(output)
+    }
+
+    fn note_unmounted(&self) {
+        let Some(mount) = self.unmounted.first() else { return self.notes.clear(ARCHIVE) };
+        let error = ArchiveError::NotMounted { mount: mount.clone() };
+        self.notes.set(ARCHIVE, &format!("lines wait at their nodes: {error}"));
+    }
+
+    fn is_unmounted(&self, path: &Path) -> bool {
+        self.unmounted.iter().any(|mount| path.starts_with(mount))
+    }
+
+    /// Looks for committed lines that the archive no longer has. Called between commits.
+    fn check_losses(&mut self, output: &Output) {
+        self.losses.check_files(&mut self.state, &mut self.files, &output.pattern, output.options.dir);
+        if let Some(generation) = self.identity.generation() {
+            self.losses.check_generation(&generation, &output.pattern, output.options.dir);
+        }
+        self.losses.expire();
     }
 
     /// Closes everything in an archive that cannot be used. It may return as another mount.
@@ -332,6 +366,7 @@ impl Writer {
             self.files.close_surplus(output.options.max_open);
             if checked.elapsed() >= CHECK_INTERVAL {
                 checked = Instant::now();
+                self.check_losses(&output);
                 self.files.close_idle(output.options);
                 self.release_closed()?;
                 self.release_unread();
@@ -365,6 +400,11 @@ impl Writer {
         let sources = accepted.blocks.iter().map(|work| (work.source.clone(), work.to)).collect();
         if !self.commit_state(&Changes { sources, files })? {
             return Ok(false);
+        }
+        if accepted.lines > 0
+            && let Some(generation) = self.identity.generation()
+        {
+            self.losses.committed(&generation, !new.files.is_empty());
         }
         self.metrics.late_lines.fetch_add(self.files.late_lines(), Ordering::Relaxed);
         self.files.committed();
@@ -471,6 +511,11 @@ impl Writer {
 
     /// Opens the files of a block. False if one cannot be opened.
     fn open_files(&mut self, source: &SourceKey, runs: &[(PathBuf, usize)], output: &Output) -> bool {
+        // A write behind the end of a shortened file would leave a hole, and hide the loss from the next check.
+        let mut paths = runs.chunk_by(|a, b| a.0 == b.0).map(|same| &same[0].0);
+        if paths.any(|path| self.is_unmounted(path) || is_shortened(&self.state, path)) {
+            return false;
+        }
         let opened = runs.iter().try_for_each(|(path, _)| self.files.open(path, &self.state, output.options));
         match &opened {
             Ok(()) => self.notes.clear(&about_files(source)),
@@ -514,8 +559,9 @@ impl Writer {
     /// Releases files that were closed a while ago: they have no uncommitted lines, so the janitor may
     /// process them.
     fn release_closed(&mut self) -> Result<(), WriterError> {
-        let files = &self.files;
-        let closed: Vec<PathBuf> = self.state.files().keys().filter(|path| !files.is_open(path)).cloned().collect();
+        // A file that is not mounted may still have uncommitted lines.
+        let closed = self.state.files().keys().filter(|path| !self.files.is_open(path) && !self.is_unmounted(path));
+        let closed: Vec<PathBuf> = closed.cloned().collect();
         let now = Instant::now();
         self.closed_since.retain(|path, _| closed.contains(path));
         for path in closed {

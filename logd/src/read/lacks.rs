@@ -7,6 +7,8 @@ use super::Filter;
 use crate::manager::coverage;
 use crate::path::{rfc3339_local, root};
 
+/// How a note begins if the manager cannot write. A client of another machine then prefers another manager.
+pub(crate) const STALLED: &str = "lines may be missing: ";
 /// The nodes that one note names. The others are counted.
 const NAMED_NODES: usize = 10;
 
@@ -52,7 +54,7 @@ pub fn complete_since(pattern: &PathPattern, filter: &Filter) -> Option<String> 
 /// A sentence for each other reason why lines of a search may be missing. Blocks on the disk.
 pub fn notes(filter: &Filter) -> Vec<String> {
     let Lacks { stalled, unreachable, behind } = &filter.lacks;
-    let mut notes: Vec<String> = stalled.iter().map(|why| format!("lines may be missing: {why}")).collect();
+    let mut notes: Vec<String> = stalled.iter().map(|why| format!("{STALLED}{why}")).collect();
     if let Some(nodes) = nodes_of(unreachable, filter) {
         notes.push(format!("the newest lines may be missing: the manager cannot reach {nodes}"));
     }

@@ -6,7 +6,7 @@
 //! of this text. A text that was read, or that is followed under another name, is recognized by its content and
 //! skipped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
@@ -245,7 +245,10 @@ impl Tailer {
         let journal = self.feed.log.journal();
         let oldest_s = (now_us() / 1_000_000).saturating_sub(SOURCE_EXPIRY.as_secs());
         let is_old = |value: &[u8]| SourcePosition::parse(value).is_none_or(|position| position.last_used_s < oldest_s);
-        let is_there = |inode: Inode| self.files.contains_key(&inode) || self.complete.contains_key(&inode);
+        let away: BTreeSet<Inode> = self.unmounted.values().flatten().map(|(inode, _)| *inode).collect();
+        let is_there = |inode: Inode| {
+            self.files.contains_key(&inode) || self.complete.contains_key(&inode) || away.contains(&inode)
+        };
         let is_followed = |key: &[u8]| inode_of(key).is_some_and(is_there);
         let stored = journal.all_metadata();
         let gone = stored.iter().filter(|(key, value)| key.starts_with(FILE_KEY) && !is_followed(key) && is_old(value));

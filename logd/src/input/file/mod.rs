@@ -25,6 +25,7 @@ mod position;
 mod recovery;
 mod rotated;
 mod tailed;
+mod unmounted;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,6 +107,8 @@ struct Tailer {
     complete: BTreeMap<Inode, (u64, i64, i64)>,
     /// Texts that were replaced, and whose rest is to be searched.
     lost: Vec<Generation>,
+    /// The stored positions of files that are away, by their mount point.
+    unmounted: BTreeMap<PathBuf, Vec<(Inode, Position)>>,
     /// Files that were renamed since the last search for later ones.
     rotated: Vec<Rotated>,
     /// The ends of rotated texts, by the name under which the next text will appear.
@@ -133,6 +136,7 @@ impl Tailer {
             archives: BTreeMap::new(),
             complete: BTreeMap::new(),
             lost: Vec::new(),
+            unmounted: BTreeMap::new(),
             rotated: Vec::new(),
             rests: BTreeMap::new(),
             matched_once: false,
@@ -148,6 +152,7 @@ impl Tailer {
         let stored = self.stored_positions();
         self.dates.continue_behind(&stored);
         self.load_rests();
+        let stored = self.defer_unmounted(stored);
         let created = self.find_files();
         self.resume(&stored)?;
         // Not before the missed texts are read: after a crash, they are searched behind the newest known one.
@@ -164,6 +169,7 @@ impl Tailer {
                 checked = Instant::now();
             }
             if is_due || std::mem::take(&mut names_changed) {
+                self.resume_mounted()?;
                 self.match_pattern()?;
                 self.recover_lost()?;
                 let rotated = std::mem::take(&mut self.rotated);
