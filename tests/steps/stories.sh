@@ -9,7 +9,7 @@ files() { pull; echo "<$(ls default/app | xargs)>"; }
 commands_show_and_revert_the_step() {
   server
   put default/app/a a
-  export GIT_SSL_CAINFO=$ECCFG_CA GIT_CONFIG_NOSYSTEM=1
+  export GIT_SSL_CAINFO=$ECCFG_CA GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG_GLOBAL=$D/gitconfig
   git config --global user.name Ann
   git config --global user.email ann@example.org
   git clone -q "https://token:$(eccfg token create git)@$LISTEN/default.git" clone
