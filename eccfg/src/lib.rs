@@ -38,6 +38,7 @@ mod overview;
 pub mod ownership;
 mod plain_tree;
 pub mod prompt;
+mod pulled;
 mod push;
 pub mod selinux;
 pub mod settings;

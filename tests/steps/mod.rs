@@ -20,6 +20,11 @@ fn commands_show_and_revert_the_step() {
 }
 
 #[test]
+fn eccfg_follows_git_pull_and_push() {
+    play("eccfg_follows_git_pull_and_push");
+}
+
+#[test]
 fn shell_stays_in_its_working_copy() {
     play("shell_stays_in_its_working_copy");
 }

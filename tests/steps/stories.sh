@@ -46,6 +46,53 @@ commands_show_and_revert_the_step() {
   files | has '<a late more one theirs>'
 }
 
+colleague() { (cd "$D"; put default/app/a "$1"); }
+served() { eccfg pull --wc "$D/other" > /dev/null; cat "$D/other/default/app/a"; }
+
+eccfg_follows_git_pull_and_push() {
+  server
+  put default/app/a four
+  for copy in me other; do eccfg bootstrap --clustername default --wc $copy; done
+  export GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG_GLOBAL=$D/gitconfig
+  git config --global user.name Ann
+  git config --global user.email ann@example.org
+  git config --global credential.helper "!printf 'username=token\npassword=%s\n' $(eccfg token create git); :"
+  cd me
+
+  # An edit leads back to the former base.
+  colleague eight; pull
+  eccfg status --local 2>&1 | has 'git has moved default'
+  echo four > default/app/a
+  eccfg commit -m Back
+  served | has four
+  colleague eight; pull
+  echo four > default/app/a
+  eccfg pull
+  has four < default/app/a
+
+  # A colleague undoes what git has pulled or pushed.
+  eccfg revert default/app/a
+  colleague wrong; pull; colleague eight
+  echo x > default/app/x
+  eccfg commit --add-all -m 'Only x'
+  served | has eight
+  echo wrong > default/app/a
+  git commit -qam Wrong; git push -q; colleague eight
+  echo y > default/app/y
+  eccfg commit --add-all -m 'Only y'
+  served | has eight
+
+  # The pulled line is neither a conflict nor an edit.
+  colleague sixty; pull
+  echo seventy > default/app/a
+  eccfg commit -m Seventy
+  served | has seventy
+  colleague fifty; pull
+  echo typo > default/app/a
+  eccfg revert default/app/a
+  has fifty < default/app/a
+}
+
 shell_stays_in_its_working_copy() {
   server
   put default/app/a one

@@ -22,7 +22,7 @@ use crate::error::CommandError;
 use crate::output::Style;
 use crate::prompt::yes_or_no;
 use crate::upload::Uploads;
-use crate::{local_agent, update, working_copy};
+use crate::{local_agent, pulled, update, working_copy};
 
 /// Commit local edits
 ///
@@ -125,6 +125,7 @@ pub(super) async fn local_edits(
     wc: &WorkingCopy,
     cx: &mut Context<'_>,
 ) -> Result<Request, CommandError> {
+    pulled::follow(wc, cx).await?;
     let status = update::status(wc).await?;
     refuse_conflicts(&status)?;
     let scope = cx.scope(wc)?;

@@ -273,6 +273,7 @@ async fn local_edits(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandErr
     // On a terminal, the content of binary files would only be in the way.
     let binary = !cx.ui.coloured();
     let options = PatchOptions { limit_bytes: PATCH_LIMIT_BYTES, binary, ..PatchOptions::default() };
+    crate::pulled::note(&wc, cx)?;
     let patch = blocking(move || wc.diff(&paths, &options)).await?;
     if cx.ui.json() {
         let text = String::from_utf8_lossy(&patch.text);

@@ -70,6 +70,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let mut reverted = revert_installed(&installed, cx).await?;
     if !own.is_empty() {
         let paths = working_copy::relative_paths(&wc, &cx.environment, &own)?;
+        crate::pulled::follow(&wc, cx).await?;
         let own: Vec<RepoPath> = blocking(move || wc.revert(&paths)).await?;
         reverted.extend(own.iter().map(ToString::to_string));
     }

@@ -84,6 +84,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     };
     let local = match &wc {
         Some(wc) => {
+            crate::pulled::note(wc, cx)?;
             let mut status = update::status(wc).await?;
             limit(&mut status, &args.files, wc, cx)?;
             Some(Local { working_copy: wc.root().display().to_string(), status })

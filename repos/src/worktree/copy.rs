@@ -141,6 +141,13 @@ impl WorkingCopy {
         self.inner.read_unlocked(|| Ok(self.inner.live()?.mounts[i].state()?.base))
     }
 
+    /// The upstream commit beyond the base that `git pull` or `git push` has brought the branch `main` to. An update
+    /// merges from that commit. Everything else counts its changes as local edits, until an update has moved the base.
+    pub fn pulled_commit(&self, mount: &str) -> Result<Option<Oid>> {
+        let i = self.inner.mount_index(mount)?;
+        self.inner.read_unlocked(|| self.inner.pulled_commit(i))
+    }
+
     /// Lists everything local. Checks every file.
     pub fn status(&self) -> Result<Status> {
         self.inner.read_unlocked(|| self.inner.status(ScanMode::ReadOnly))

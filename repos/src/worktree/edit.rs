@@ -43,6 +43,9 @@ impl Inner {
         let mut done = Vec::new();
         for mount in 0..self.mounts().len() {
             let chosen: Vec<_> = edit.chosen(mount, paths, |e, in_index| e.base.is_some() || in_index);
+            if !chosen.is_empty() {
+                edit.forget_pull(mount)?;
+            }
             for path in chosen {
                 let base = edit.survey.manifests[mount].base(&path);
                 if let Some(leaf) = base {
@@ -263,6 +266,18 @@ impl Edit<'_> {
     fn unstage(&mut self, mount: usize, path: &PathKey, base: Option<Leaf>) {
         let head = self.survey.branches[mount].head(&self.survey.manifests[mount], path);
         self.stage(mount, path, if self.survey.branches[mount].unchanged { head } else { base });
+    }
+
+    /// Files that return to the base stem from it again. The next update must not take them for edits of a pulled
+    /// commit.
+    fn forget_pull(&self, mount: usize) -> Result<()> {
+        let (Some(base), Some(_)) = (&self.survey.states[mount].base, self.survey.branches[mount].pulled) else {
+            return Ok(());
+        };
+        let tree = &self.survey.tree.mounts[mount];
+        let text = format!("{}\n", base.commit);
+        gitdir::write_file(&tree.git, gitdir::ORIGIN_MAIN.as_bytes(), text.as_bytes(), &self.inner.settings.ownership)
+            .at("write", &tree.path.join(".git").join(gitdir::ORIGIN_MAIN))
     }
 
     fn forget_conflicts(&mut self, mount: usize, paths: &[RepoPath]) -> Result<()> {

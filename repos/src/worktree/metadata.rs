@@ -33,7 +33,7 @@ impl Prepared {
             let manifest = rebase(&self.survey.manifests[i], plan);
             let prefix = mount_prefix(&inner, i);
             redo.add(format!("{prefix}.git/index"), &index_bytes(&manifest, plan))?;
-            for (name, value) in [(gitdir::MAIN, plan.branch.main), (gitdir::ORIGIN_MAIN, plan.commit())] {
+            for (name, value) in [(gitdir::MAIN, plan.branch.main), (gitdir::ORIGIN_MAIN, plan.origin_main)] {
                 if let Some(value) = value {
                     redo.add(format!("{prefix}.git/{name}"), format!("{value}\n").as_bytes())?;
                 }

@@ -31,6 +31,7 @@
 //!   that a process that has one open goes on writing to the file in the live tree.
 //! * A local edit is carried over by a three-way merge (base = upstream base, ours = local, theirs = the new
 //!   commit), refused before anything changes, or saved under `saved/`. It is never dropped silently.
+//!   If plain git has brought `main` to a later upstream commit, the merge has that commit as its base.
 //! * Nothing runs `git`, and no credential is ever written.
 //!
 //! # Local edits during an update

@@ -63,6 +63,8 @@ pub(crate) struct MountPlan {
     /// The local branch, merged with the new base.
     pub branch: LocalBranch,
     pub old_main: Option<Oid>,
+    /// The commit for `origin/main`. It keeps a pulled commit on record until the base moves.
+    pub origin_main: Option<Oid>,
     /// There are commits that upstream does not have, so `main` will be a merge commit, which is yet to be
     /// created.
     pub merges_branch: bool,
@@ -122,7 +124,17 @@ type Upstream = BTreeMap<PathKey, Side>;
 
 impl Planner<'_> {
     pub(crate) fn plan(mut self, old: Option<&Base>, new: Option<Base>) -> Result<MountPlan> {
-        let upstream = self.upstream(old, new.as_ref())?;
+        let mut upstream = self.upstream(old, new.as_ref())?;
+        let mut origin_main = new.as_ref().map(|b| b.commit);
+        if origin_main == old.map(|b| b.commit) {
+            // The base stays, so nothing is merged.
+            origin_main = self.branch.pulled.or(origin_main);
+            self.branch.pulled_diff.clear();
+        }
+        // The new upstream may have undone what plain git has pulled.
+        for path in self.branch.pulled_diff.keys() {
+            upstream.entry(PathKey::clone(path)).or_insert_with(|| self.live.base(path));
+        }
         let known = Known { reader: self.reader, local: RefCell::default() };
         let affected = self.affected(&upstream);
         self.read_edited(&upstream, &known)?;
@@ -133,6 +145,7 @@ impl Planner<'_> {
             is_partial: affected.is_some(),
             dirs: Vec::new(),
             old_main: self.branch.main,
+            origin_main,
             merges_branch: false,
             branch: LocalBranch { unchanged: true, ..LocalBranch::default() },
             staged: Vec::new(),
@@ -249,7 +262,7 @@ impl Planner<'_> {
         let mut changes = upstream.iter().peekable();
         for entry in self.live.entries.iter() {
             while let Some((path, theirs)) = changes.next_if(|(path, _)| **path < entry.path) {
-                plan.files.push(self.added(path, *theirs));
+                self.add(path, *theirs, known, plan)?;
             }
             match changes.next_if(|(path, _)| **path == entry.path) {
                 Some((_, theirs)) => self.merge(entry, *theirs, known, plan)?,
@@ -257,7 +270,7 @@ impl Planner<'_> {
             }
         }
         for (path, theirs) in changes {
-            plan.files.push(self.added(path, *theirs));
+            self.add(path, *theirs, known, plan)?;
         }
         Ok(())
     }
@@ -267,8 +280,20 @@ impl Planner<'_> {
         ours.filter(|leaf| theirs != base && self.committed.contains(&leaf.oid)).or(base)
     }
 
-    fn added(&self, path: &PathKey, theirs: Side) -> PlannedFile {
-        PlannedFile { path: PathKey::clone(path), base: theirs, want: theirs.map(|leaf| self.theirs(leaf, None)) }
+    /// The upstream version that the local one stems from: the one that plain git has pulled, or else `base`.
+    fn ancestor(&self, path: &[u8], base: Side) -> Side {
+        self.branch.pulled_diff.get(path).copied().unwrap_or(base)
+    }
+
+    /// Plans a path that neither the base nor the live tree has.
+    fn add(&self, path: &PathKey, theirs: Side, known: &Known<'_>, plan: &mut MountPlan) -> Result<()> {
+        if self.branch.pulled_diff.contains_key(path) {
+            // The user has deleted a file that git has pulled.
+            return self.merge(&Entry { path: PathKey::clone(path), base: None, on_disk: None }, theirs, known, plan);
+        }
+        let want = theirs.map(|leaf| self.theirs(leaf, None));
+        plan.files.push(PlannedFile { path: PathKey::clone(path), base: theirs, want });
+        Ok(())
     }
 
     fn merge(&self, entry: &Entry, theirs: Side, known: &Known<'_>, plan: &mut MountPlan) -> Result<()> {
@@ -281,7 +306,8 @@ impl Planner<'_> {
             },
             _ => {
                 let ours = on_disk.and_then(DiskFile::leaf);
-                threeway::merge(self.base_for(entry.base, ours, theirs), ours, theirs, self.on_overlap, known)?
+                let ancestor = self.ancestor(&entry.path, entry.base);
+                threeway::merge(self.base_for(ancestor, ours, theirs), ours, theirs, self.on_overlap, known)?
             }
         };
         if let Some(what) = merged.conflict {
@@ -298,9 +324,8 @@ impl Planner<'_> {
         }
         let want = match merged.outcome {
             Outcome::Ours => on_disk.map(|h| match (h.leaf(), theirs) {
-                // An untracked file equals the new upstream one: it is tracked now, and needs an inode of its
-                // own.
-                (Some(leaf), Some(theirs)) if leaf == theirs => {
+                // A file that the old base lacks is tracked now, and needs an inode of its own.
+                (Some(leaf), Some(theirs)) if leaf == theirs || self.branch.pulled_diff.contains_key(&entry.path) => {
                     WantedFile { source: Source::LiveCopy, ..ours(entry, h) }
                 }
                 _ => ours(entry, h),
@@ -321,7 +346,7 @@ impl Planner<'_> {
         ConflictRecord {
             path: hex::encode(&entry.path),
             what: what.into(),
-            sides: [side(entry.base), side(our_leaf), side(theirs)],
+            sides: [side(self.ancestor(&entry.path, entry.base)), side(our_leaf), side(theirs)],
         }
     }
 
@@ -402,11 +427,13 @@ impl Planner<'_> {
         if forward {
             return Ok(());
         }
-        for (path, ours) in &self.branch.diff {
+        let undone = self.branch.pulled_diff.keys().filter(|path| !self.branch.diff.contains_key(*path));
+        for path in self.branch.diff.keys().chain(undone) {
             let base = self.live.base(path);
+            let ours = self.branch.head(self.live, path);
             let theirs = upstream.get(path).copied().unwrap_or(base);
-            let base = self.base_for(base, *ours, theirs);
-            let merged = threeway::merge(base, *ours, theirs, self.on_overlap, known)?;
+            let base = self.base_for(self.ancestor(path, base), ours, theirs);
+            let merged = threeway::merge(base, ours, theirs, self.on_overlap, known)?;
             let conflict = merged.conflict.is_some();
             if conflict {
                 plan.overlap.push(PathKey::clone(path));
@@ -415,7 +442,7 @@ impl Planner<'_> {
                 // The conflict is in the working file. The branch takes the upstream side, which is its new
                 // base.
                 _ if conflict && self.on_overlap == OnOverlap::Manual => theirs,
-                Outcome::Ours => *ours,
+                Outcome::Ours => ours,
                 Outcome::Theirs => theirs,
                 Outcome::Content(mode, data) => {
                     let oid = blob_oid(&data);

@@ -333,7 +333,7 @@ impl Inner {
             manifest.index_stat = None;
         }
         fault::point("stage.index-written");
-        for (name, value) in [(gitdir::MAIN, main), (gitdir::ORIGIN_MAIN, plan.commit())] {
+        for (name, value) in [(gitdir::MAIN, main), (gitdir::ORIGIN_MAIN, plan.origin_main)] {
             if let Some(value) = value {
                 let text = format!("{value}\n");
                 gitdir::write_private(git, name.as_bytes(), text.as_bytes(), ownership, to_sync)

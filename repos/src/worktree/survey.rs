@@ -8,7 +8,7 @@ use super::objects::harvest;
 use super::tree::{LocalBranch, Tree};
 use super::types::{Scan, Settled};
 use super::watch::TouchedPaths;
-use crate::{Reader, Store};
+use crate::{Oid, Reader, Store};
 
 /// The state of the live tree. All lists have one element per mount.
 pub(crate) struct Survey {
@@ -107,6 +107,12 @@ impl Inner {
         if let Some(watch) = self.watch.get() {
             watch.end_scan(tree, id);
         }
+    }
+
+    pub(crate) fn pulled_commit(&self, mount: usize) -> Result<Option<Oid>> {
+        let tree = self.live()?;
+        let base = tree.mounts[mount].state()?.base.map(|base| base.commit);
+        tree.mounts[mount].pulled_commit(&self.reader(mount, &tree, ScanMode::ReadOnly)?, base)
     }
 
     fn reader(&self, mount: usize, tree: &Tree, mode: ScanMode) -> Result<Reader> {

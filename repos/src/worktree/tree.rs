@@ -185,9 +185,25 @@ impl TreeMount {
             return Ok(LocalBranch { main: base, unchanged: true, ..LocalBranch::default() });
         };
         let old = base.map(|commit| reader.tree_of(commit)).transpose()?;
-        let diff = reader.changes(old, reader.tree_of(main)?)?;
-        let diff = diff.into_iter().map(|c| (c.path.as_bytes().into(), leaf_of(c.new))).collect();
-        Ok(LocalBranch { main: Some(main), diff, ..LocalBranch::default() })
+        let diff = differences(reader, old, main)?;
+        let pulled = self.pulled_commit(reader, base)?;
+        let pulled_diff = pulled.map(|commit| differences(reader, old, commit)).transpose()?.unwrap_or_default();
+        Ok(LocalBranch { main: Some(main), diff, unchanged: false, pulled, pulled_diff })
+    }
+
+    /// The newest upstream commit that `main` contains, if plain git has brought it and it is later than the base.
+    pub(crate) fn pulled_commit(&self, reader: &Reader, base: Option<Oid>) -> Result<Option<Oid>> {
+        let read = |name: &str| gitdir::read_ref(&self.git, name).at("read", &self.path.join(".git").join(name));
+        let (Some(base), Some(main), Some(origin)) = (base, read(gitdir::MAIN)?, read(gitdir::ORIGIN_MAIN)?) else {
+            return Ok(None);
+        };
+        if main == base || origin == base || !reader.contains(origin) {
+            return Ok(None);
+        }
+        match reader.merge_base(main, origin)? {
+            Some(common) if common != base && reader.is_ancestor(base, common)? => Ok(Some(common)),
+            _ => Ok(None),
+        }
     }
 
     /// Fails unless `main` is checked out.
@@ -205,6 +221,12 @@ impl TreeMount {
         let state = gitdir::read_state(&self.git).at("read", &path)?;
         state.map_err(|err| WorktreeError::Damaged { path, reason: err.to_string() })
     }
+}
+
+/// The paths in which a commit differs from a tree, with their versions in the commit.
+fn differences(reader: &Reader, tree: Option<Oid>, commit: Oid) -> Result<BTreeMap<PathKey, Option<Leaf>>> {
+    let changes = reader.changes(tree, reader.tree_of(commit)?)?;
+    Ok(changes.into_iter().map(|c| (c.path.as_bytes().into(), leaf_of(c.new))).collect())
 }
 
 pub(crate) fn leaf_of(side: Option<(crate::Mode, Oid)>) -> Option<Leaf> {
@@ -238,6 +260,10 @@ pub(crate) struct LocalBranch {
     pub diff: BTreeMap<PathKey, Option<Leaf>>,
     /// True if `main` is the base.
     pub unchanged: bool,
+    /// See [`TreeMount::pulled_commit`].
+    pub pulled: Option<Oid>,
+    /// The paths in which the tree of `pulled` differs from the base. These changes are no local edits.
+    pub pulled_diff: BTreeMap<PathKey, Option<Leaf>>,
 }
 
 impl LocalBranch {

@@ -58,6 +58,49 @@ fn updates_keep_local_git_state() {
     assert_eq!(fixture.git(&["rev-parse", "HEAD"]).trim(), target.commit.to_string());
 }
 
+/// Does what `git pull` does, with the objects that the store has.
+fn git_pull(fixture: &Fixture) {
+    let tip = fixture.tips["default"].commit.to_string();
+    fixture.git(&["update-ref", "refs/remotes/origin/main", &tip]);
+    fixture.git(&["merge", "-q", "--ff-only", "origin/main"]);
+}
+
+/// An agent makes such updates.
+#[test]
+fn updates_merge_from_the_pulled_commit() {
+    let mut fixture = Fixture::filled();
+    let first = fixture.read("n1/x");
+    let mut targets = fixture.targets();
+    fixture.commit("default", &[put("n1/x", "pulled\n"), put("n1/edited", "1\n"), put("n1/deleted", "1\n")]);
+    git_pull(&fixture);
+    let pulled = fixture.tips["default"].commit;
+    fixture.write("n1/edited", "2\n");
+    std::fs::remove_file(fixture.file("n1/deleted")).unwrap();
+
+    // An update of the other repository does not forget the pull.
+    fixture.commit("global", &[put("g", "g\n")]);
+    targets.insert("global".to_owned(), fixture.tips["global"]);
+    fixture.wc.stage(&targets, &without_sync()).unwrap().exchange().unwrap().settle().unwrap();
+    assert_eq!(fixture.wc.pulled_commit("default").unwrap(), Some(pulled));
+
+    fixture.commit("default", &[put("n1/x", &first)]);
+    fixture.update().unwrap();
+    assert_eq!(fixture.read("n1/x"), first);
+    assert_eq!(fixture.git(&["status", "--porcelain"]), " D n1/deleted\n M n1/edited\n");
+    assert_eq!(fixture.wc.pulled_commit("default").unwrap(), None);
+}
+
+#[test]
+fn discarded_pull_leaves_no_edit() {
+    let mut fixture = Fixture::filled();
+    fixture.commit("default", &[put("n1/x", "pulled\n")]);
+    git_pull(&fixture);
+    fixture.wc.revert(&[]).unwrap();
+    fixture.commit("default", &[put("n1/x", "later\n")]);
+    fixture.update().unwrap();
+    assert_eq!(fixture.read("n1/x"), "later\n");
+}
+
 #[test]
 fn other_branches_are_refused() {
     let mut fixture = Fixture::filled();
