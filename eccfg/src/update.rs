@@ -27,7 +27,7 @@ pub use crate::error::UpdateError;
 use crate::working_copy::{self, CopyMetadata};
 
 /// The repository that every working copy shows below a directory of its name.
-const GLOBAL: &str = "global";
+pub(crate) const GLOBAL: &str = "global";
 
 /// What a working copy follows.
 #[derive(Clone, Debug, PartialEq, Eq)]

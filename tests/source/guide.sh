@@ -125,7 +125,17 @@ after_section() {
   esac
 }
 
+# deploy.sh meets an eccfg that fails for global.
+failed_global_spares_production() {
+  mkdir failing
+  printf '#!/bin/sh\necho "$4"\n[ "$4" != global ]\n' > failing/eccfg
+  chmod +x failing/eccfg
+  fails env PATH="$D/failing:$PATH" sh config/deploy.sh > tried
+  test "$(xargs < tried)" = 'global staging'
+}
+
 after_guide() {
+  failed_global_spares_production
   nodes_run_main
   eventually '! differs'
   cmp rotated-secret web3/shop/db.conf

@@ -58,6 +58,10 @@ macro_rules! stories {
 stories! {
     only_the_right_tree_is_deployed,
     source_has_one_writer,
+    withdrawn_commit_needs_force_to_return,
+    commit_reverted_by_hand_is_not_promoted,
+    returning_files_are_named,
+    preview_names_a_change_of_global,
     #[ignore = "release tier"]
     reverted_deployment_waits_for_its_correction,
     #[ignore = "release tier"]

@@ -64,6 +64,7 @@ only_the_right_tree_is_deployed() {
   eccfg deploy late/site --repo default --force 2> said || status=$?
   test $status = 3
   has 'is an ancestor' < said
+  has 'hint: a late job' < said
 
   save Third
   git clone --quiet --depth 1 "file://$D/project" shallow
@@ -88,7 +89,9 @@ source_has_one_writer() {
   deploy
   fails as_dev eccfg source set default --account dev | has 'may not set'
   eccfg source set default --account dev
-  fails put default/a two | has 'only dev deploys'
+  fails put default/a two > said
+  has 'only dev deploys' < said
+  has 'hint: make the change there' < said
   fails deploy | has 'only dev deploys'
   git clone --quiet https://admin@n1.example:2027/default.git clone
   echo two > clone/default/a
@@ -111,11 +114,85 @@ source_has_one_writer() {
   write default/b three
   save Three
   fails as_dev deploy | has 'default/a: the source lacks the change of the direct commit'
+  eventually "eccfg audit list --denied --action deploy | has 'lacks the change of the direct commit'"
   as_dev deploy --force
+  eccfg audit list --action deploy.override | has 'lacks the change of the direct commit'
   eventually '! differs'
 
   eccfg source unset default
   put default/a four
+}
+
+withdrawn_commit_needs_force_to_return() {
+  server
+  put default/a one
+  project
+  deploy
+  write default/a two
+  save Withdrawn
+  deploy
+  git clone --quiet project old
+  write default/a three
+  git -C project commit --quiet --all --amend -m Amended
+  deploy
+  fails eccfg deploy old --repo default | has '(Amended) has replaced it'
+  shows '(Amended) of its source'
+  eccfg deploy old --repo default --force | has Committed
+}
+
+commit_reverted_by_hand_is_not_promoted() {
+  server
+  eccfg subcluster create production
+  put default/a one
+  node a
+  project
+  deploy
+  write default/a harmful
+  save Harmful
+  deploy
+  harmful=$(revision)
+  promote() { eccfg deploy project --repo production --after default --force "$@"; }
+  eccfg secret set db --generate --service app --group all --repo default
+  promote --dry-run
+  revert "$harmful"
+  fails promote | has "the direct commit $(revision) by admin"
+  deploy --force
+  promote | has Committed
+}
+
+returning_files_are_named() {
+  server
+  put default/a one
+  project
+  deploy
+  write default/a mistake
+  write README.md one
+  save Mistake
+  deploy --confirm 1h
+  eccfg rollout abort "$(revision)" --repo default
+  is_reverted
+  write README.md two
+  save Typo
+  eccfg deploy project --repo default --dry-run --markdown > said
+  has 'default/a: it returns, unchanged since the cluster reverted' < said
+  fails grep 'README.md: it returns' said
+  deploy 2>&1 | has 'default/a: it returns'
+}
+
+preview_names_a_change_of_global() {
+  server
+  set_up_git
+  git init --quiet project
+  write global/vars.yml 'n: 3'
+  write site/default/a one
+  save First
+  eccfg deploy project/global --repo global --force
+  preview() { eccfg deploy project/site --repo default --dry-run --markdown; }
+  preview > said
+  fails grep 'also changes global' said
+  write global/vars.yml 'n: 4'
+  save Four
+  preview | has 'also changes global'
 }
 
 reverted_deployment_waits_for_its_correction() {
@@ -235,7 +312,9 @@ preview_runs_nothing_and_held_service_fails() {
 
   # Without rings nothing is reverted, and the node holds the service back.
   git -C project reset --quiet --hard HEAD~1
-  fails deploy | has 'verify of web failed'
+  fails deploy > said
+  has 'verify of web failed' < said
+  has 'revert the change in the source' < said
   write default/mail/conf two
   save Unrelated
   fails deploy | has 'verify of web failed'

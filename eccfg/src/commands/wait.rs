@@ -2,7 +2,7 @@
 
 use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
-use cluster_api::{ClientError, NodeHealth, RevisionSpec, Rollout, RolloutStage, RolloutState};
+use cluster_api::{ClientError, FailureCause, NodeHealth, RevisionSpec, Rollout, RolloutStage, RolloutState};
 use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
@@ -178,6 +178,22 @@ fn print_ended(known: Option<&Rollout>, now: &Rollout, cx: &mut Context<'_>) -> 
 
 /// Prints the result. An error names the nodes that are not healthy.
 pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> Result<(), CommandError> {
+    conclude_for(Origin::Cluster, rollouts, all_rings, cx)
+}
+
+/// Where a change was made, and so where it has to be corrected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Cluster,
+    Source,
+}
+
+pub(super) fn conclude_for(
+    origin: Origin,
+    rollouts: &[Rollout],
+    all_rings: bool,
+    cx: &mut Context<'_>,
+) -> Result<(), CommandError> {
     let (mut nodes, mut messages, mut first) = (Vec::new(), Vec::new(), None);
     for rollout in rollouts {
         let (repo, revision) = (&rollout.repo, rollout.revision);
@@ -224,13 +240,21 @@ pub fn conclude(rollouts: &[Rollout], all_rings: bool, cx: &mut Context<'_>) -> 
     };
     let in_rings = rollouts.iter().find(|rollout| rollout.subclusters.iter().any(|stage| stage.rings.len() > 1));
     let is_reverted = |rollout: &Rollout| rollout.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted);
+    let blames_change = node.failure.as_ref().is_some_and(|failure| matches!(failure.cause, FailureCause::Change));
     let hint = match in_rings {
+        None if origin == Origin::Source && rollouts.iter().all(is_reverted) => {
+            "it was reverted; correct it in the source, or deploy it again with --retry".to_owned()
+        }
         None if rollouts.iter().all(is_reverted) => "it was reverted, so commit it again if you need it".to_owned(),
         Some(Rollout { repo, revision, .. }) => {
             format!("`eccfg rollout {revision} --repo {repo}` shows whether the cluster reverts it")
         }
         None if rollouts.iter().any(|rollout| rollout.confirm_within.is_some()) => format!(
             "`eccfg status --node {first}` shows more; the change is not confirmed, and `eccfg rollout abort` reverts it now"
+        ),
+        None if origin == Origin::Source && blames_change => format!(
+            "`eccfg status --node {first}` shows more; correct or revert the change in the source; if the cause is on \
+             {first}, remove it and run `eccfg node retry {first}`"
         ),
         None => {
             let remedy = node.failure.as_ref().map(|failure| format!("; {}", failure.remedy(first)));

@@ -78,7 +78,7 @@ impl Events {
         self.add(&mut pending, event(client, "login", client.user.clone(), AuditOutcome::Done, detail.into()));
     }
 
-    /// Records a request that was refused. `action` is `login` or `request`.
+    /// Records a request that was refused. `action` is `login`, `request` or `deploy`.
     pub fn denied(&self, client: &ActorRecord, action: &str, on: String, why: String) {
         self.add(&mut locked(&self.pending), event(client, action, on, AuditOutcome::Denied, why));
     }

@@ -228,7 +228,7 @@ impl IntoResponse for ApiError {
 
 impl From<ecconfigd_replica::error::Error> for ApiError {
     fn from(error: ecconfigd_replica::error::Error) -> Self {
-        use ecconfigd_replica::error::{Error, KEY_REUSED};
+        use ecconfigd_replica::error::{Error, KEY_REUSED, OLDER_COMMIT, USE_THE_SOURCE};
         let message = error.to_string();
         match error {
             Error::Conflict { paths } => {
@@ -239,8 +239,14 @@ impl From<ecconfigd_replica::error::Error> for ApiError {
             Error::Exists { .. } => Self::new(Code::Exists, message),
             Error::Invalid(text) | Error::NotPossible(text) if text == KEY_REUSED => Self::new(Code::KeyReused, text),
             Error::Invalid(_) => Self::new(Code::BadRequest, message),
+            Error::NotPossible(text) if text.ends_with(OLDER_COMMIT) => Self::new(Code::NotPossible, message).hint(
+                "a late job needs no action; to go back, push a `git revert`, or a new commit after a reset of the branch",
+            ),
             Error::NotPossible(_) => Self::new(Code::NotPossible, message),
-            Error::Forbidden(_) => Self::new(Code::Forbidden, message),
+            Error::Forbidden(_) => match message.strip_suffix(USE_THE_SOURCE) {
+                Some(refusal) => Self::new(Code::Forbidden, refusal.trim_end_matches([';', ' '])).hint(USE_THE_SOURCE),
+                None => Self::new(Code::Forbidden, message),
+            },
             Error::TooLarge { .. } => Self::new(Code::TooLarge, message).hint(
                 "split it into several commits, or raise commit_size under [limits] in ecconfigd.toml on the servers",
             ),

@@ -64,6 +64,12 @@ pub enum Error {
 /// Recognised by its text, because errors travel between servers of different releases.
 pub const KEY_REUSED: &str = "this idempotency key was used for another request";
 
+/// Ends the text of an [`Error::NotPossible`] for an ancestor of the deployed commit. The API adds a hint.
+pub const OLDER_COMMIT: &str = "it is older, so nothing was changed";
+
+/// Ends the text of an [`Error::Forbidden`] for a direct commit to a repository with a source. The API makes it the hint.
+pub const USE_THE_SOURCE: &str = "make the change there, or use `eccfg commit --emergency REASON`";
+
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {

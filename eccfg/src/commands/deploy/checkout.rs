@@ -78,6 +78,15 @@ impl Checkout {
         ids.iter().map(|id| next_content(&mut rest).ok_or_else(|| missing(id))).collect()
     }
 
+    /// Whether a directory differs from that of another commit. False if the checkout lacks that commit.
+    pub(super) fn differs_from(&self, commit: Oid, directory: &str) -> bool {
+        let prefix = if directory == ROOT { "" } else { directory };
+        let mut command = git::command(&self.dir);
+        command.args(["diff-tree", "-r", "--name-only"]).arg(commit.to_string()).arg(&self.head.id);
+        command.arg("--").arg(format!(":(top,literal){prefix}"));
+        git::output(command, "the commits cannot be compared").is_ok_and(|listed| !listed.is_empty())
+    }
+
     /// A path of the repository, as the source names it.
     pub(super) fn shown(&self, path: &str) -> String {
         if self.directory == ROOT { path.to_owned() } else { format!("{}/{path}", self.directory) }

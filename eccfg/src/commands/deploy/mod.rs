@@ -18,7 +18,7 @@ use self::checkout::{Checkout, SourceCommit};
 use super::commit::{self, PendingChange, RepoPart};
 use super::served_addresses::ServedAddresses;
 use super::stored;
-use super::wait::{self, Until};
+use super::wait::{self, Origin, Until};
 use crate::client::ConfigClient;
 use crate::connect::Access;
 use crate::context::{Context, blocking};
@@ -170,7 +170,7 @@ async fn deploy(
     }
     let rollouts = [rollout?];
     served.verify(&rollouts, client, until.deadline, cx.ui).await?;
-    wait::conclude(&rollouts, true, cx)?;
+    wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
 
     let status = client.check_deployment(repo).await?;
     require_running(&status, &checkout.head)?;

@@ -1,16 +1,20 @@
 //! `eccfg deploy --dry-run`: prints what the servers say that a deployment would do.
 
-use cluster_api::EffectGroup;
-use cluster_api::source::{DeployRequest, DeploymentPreview};
+use std::sync::Arc;
+
+use cluster_api::source::{DeployRequest, DeployedCommit, DeploymentPreview};
 use cluster_api::text::names;
+use cluster_api::{EffectGroup, Finding};
+use repos::Oid;
 
 use super::checkout::Checkout;
 use super::{Args, note_line, refusal, shown_path};
 use crate::client::ConfigClient;
 use crate::commands::diff::print_patch;
-use crate::context::Context;
+use crate::context::{Context, blocking};
 use crate::error::{self, CommandError};
 use crate::output::Style;
+use crate::update::GLOBAL;
 
 /// A part of the preview. The heading has nothing that the author of the commit can choose freely.
 struct Section {
@@ -23,13 +27,14 @@ struct Section {
 
 pub(super) async fn run(
     args: &Args,
-    checkout: &Checkout,
+    checkout: &Arc<Checkout>,
     request: DeployRequest,
     client: &ConfigClient,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
     let preview = client.preview_deployment(&args.repo, &request).await;
-    let preview = preview.map_err(|error| refusal(args, checkout, error))?;
+    let mut preview = preview.map_err(|error| refusal(args, checkout, error))?;
+    preview.notes.extend(note_on_global(args, checkout, client).await?);
     let notes: Vec<String> = preview.notes.iter().map(|note| note_line(args, checkout, note)).collect();
     let shown = |repo: &str, path: &str| shown_path(args, checkout, repo, path);
     let refused = (!preview.findings.is_empty())
@@ -58,6 +63,32 @@ pub(super) async fn run(
         notes.iter().for_each(|note| cx.ui.note(note));
     }
     refused.map_or(Ok(()), Err)
+}
+
+/// The servers preview one repository at a time, so they know nothing of the commit's change of `global`.
+async fn note_on_global(
+    args: &Args,
+    checkout: &Arc<Checkout>,
+    client: &ConfigClient,
+) -> Result<Option<Finding>, CommandError> {
+    if args.repo == GLOBAL {
+        return Ok(None);
+    }
+    let global = client.sources().await?.into_iter().find(|source| source.repo == GLOBAL);
+    let Some(DeployedCommit { commit, directory, .. }) = global.and_then(|source| source.current) else {
+        return Ok(None);
+    };
+    let Ok(commit) = commit.parse::<Oid>() else { return Ok(None) };
+    let shared = checkout.clone();
+    let differs = blocking(move || Ok::<_, CommandError>(shared.differs_from(commit, &directory))).await?;
+    Ok(differs.then(|| Finding {
+        repo: args.repo.clone(),
+        file: String::new(),
+        line: 0,
+        column: 0,
+        message: "the commit also changes global, but this preview uses the files that global has now".to_owned(),
+        hint: Some("for an exact preview, merge the change of global first".to_owned()),
+    }))
 }
 
 /// The files, and then the groups of nodes.

@@ -2,7 +2,7 @@
 //!
 //! [`crate::source`] has the rules. They read the applied state, so a deployment has a batch to itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_api::{Finding, REVERTS_TRAILER};
@@ -16,7 +16,7 @@ use super::types::{CommitAnswer, CommitRequest, RepoChange};
 use super::verdict::Verdict;
 use crate::actor::Actor;
 use crate::entry::{ActorRecord, Author, DeploymentRecord, IdempotencyKey, Op, RepoName, SourceChange};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, USE_THE_SOURCE};
 use crate::request::{Deployment, Purpose};
 use crate::rollout;
 use crate::source::{self, Case, Judgement, KEPT_ANCESTORS, Standing};
@@ -60,9 +60,7 @@ impl BatchBuilder {
         match purpose {
             Purpose::Emergency { .. } => Ok(()),
             Purpose::Direct if !changes.is_empty() && changes.iter().all(is_owned) => Ok(()),
-            Purpose::Direct => Err(Error::Forbidden(format!(
-                "{refusal}; make the change there, or use `eccfg commit --emergency REASON`"
-            ))),
+            Purpose::Direct => Err(Error::Forbidden(format!("{refusal}; {USE_THE_SOURCE}"))),
             Purpose::Deployment(_) => Err(Error::Forbidden(refusal)),
         }
     }
@@ -93,7 +91,7 @@ impl BatchBuilder {
 
         let Prepared { standing, candidate, message, judgement } =
             self.prepare(repo, change, &request.author, deployment)?;
-        let Judgement { objections, mut notes } = judgement;
+        let Judgement { objections, mut notes, overridden } = judgement;
         if !objections.is_empty() {
             return Err(Error::Refused { findings: objections });
         }
@@ -109,6 +107,7 @@ impl BatchBuilder {
             let unchanged = BTreeMap::from([(repo.clone(), (record.head, false))]);
             return Ok(Decision::Answered(Ok(answer(unchanged, false, notes))));
         }
+        let commit = record.head.commit;
         let decision = self.accept(&request.author, &message, key, candidates);
         let ancestors = deployment.ancestors.iter().take(KEPT_ANCESTORS).copied().collect();
         let recording = self.push_source_change(SourceChange::Deployed {
@@ -117,6 +116,10 @@ impl BatchBuilder {
             ancestors,
             is_commit,
         });
+        if !overridden.is_empty() {
+            let objections = summary(deployment, &overridden);
+            self.push_source_change(SourceChange::Overridden { repo: repo.clone(), commit, objections });
+        }
         self.sealed = true;
         // Without a commit, the outcome of the record is the answer.
         let number = if let Decision::Proposed(commit) = decision { commit } else { recording };
@@ -243,6 +246,12 @@ pub(crate) fn try_deployment(
 fn only_part(request: &CommitRequest) -> Result<(&RepoName, &RepoChange)> {
     let only = request.repos.first_key_value().filter(|_| request.repos.len() == 1);
     only.ok_or_else(|| Error::Invalid("a deployment names one repository".into()))
+}
+
+/// Names each reason once, because the audit log truncates long texts.
+fn summary(deployment: &Deployment, overridden: &[Finding]) -> String {
+    let reasons: BTreeSet<&str> = overridden.iter().map(|finding| finding.message.as_str()).collect();
+    format!("source {}: {}", deployment.commit, Vec::from_iter(reasons).join("; "))
 }
 
 fn is_repeated(newest: &DeploymentRecord, record: &DeploymentRecord) -> bool {

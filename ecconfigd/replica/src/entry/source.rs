@@ -25,6 +25,8 @@ pub enum SourceChange {
     Healthy { repo: RepoName, number: u64 },
     /// Gives the reason of an emergency to the audit log. It is stale unless `commit` is the head.
     Emergency { repo: RepoName, commit: Oid, reason: String },
+    /// Gives the objections that a deployment has overridden to the audit log. It is stale unless `commit` is the head.
+    Overridden { repo: RepoName, commit: Oid, objections: String },
 }
 
 /// A repository has this record from its first deployment or from `source set` on, until `source unset`.
@@ -91,6 +93,10 @@ mod tests {
             (
                 SourceChange::Emergency { repo: repo(), commit: id(1), reason: "r".into() },
                 format!("040161{}0172", bytes_of(1)),
+            ),
+            (
+                SourceChange::Overridden { repo: repo(), commit: id(1), objections: "r".into() },
+                format!("050161{}0172", bytes_of(1)),
             ),
         ] {
             let golden: String = golden;

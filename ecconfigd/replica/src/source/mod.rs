@@ -11,6 +11,7 @@
 //!
 //! All of it blocks.
 
+mod history;
 mod lineage;
 mod objections;
 mod owned;

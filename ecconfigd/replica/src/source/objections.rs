@@ -7,17 +7,15 @@ use std::collections::BTreeSet;
 use cluster_api::Finding;
 use repos::{Draft, MergeMode, Oid};
 
+use super::history::History;
 use super::lineage::Lineage;
 use super::owned::{differences, is_owned};
 use super::standing::{Standing, deployed_commit};
 use crate::entry::{DeploymentRecord, RepoName, RevisionRecord};
-use crate::error::{Error, Result};
+use crate::error::{Error, OLDER_COMMIT, Result};
 use crate::request::Deployment;
 use crate::state::{State, View};
 use crate::{cluster_toml, rollout};
-
-/// A commit is looked for among so many deployments of the repository that `--after` names.
-const SEARCHED_DEPLOYMENTS: usize = 1000;
 
 /// A deployment, and the repository that it meets.
 pub(crate) struct Case<'a> {
@@ -40,12 +38,17 @@ pub(crate) struct Judgement {
     pub(crate) objections: Vec<Finding>,
     /// What the user should know. This includes the objections that were overridden.
     pub(crate) notes: Vec<Finding>,
+    /// The objections that were overridden, for the audit log.
+    pub(crate) overridden: Vec<Finding>,
 }
 
 impl Judgement {
     fn add(&mut self, objections: impl IntoIterator<Item = Finding>, is_overridden: bool) {
         if is_overridden {
-            self.notes.extend(objections.into_iter().map(|objection| Finding { hint: None, ..objection }));
+            for objection in objections {
+                self.notes.push(Finding { hint: None, ..objection.clone() });
+                self.overridden.push(objection);
+            }
         } else {
             self.objections.extend(objections);
         }
@@ -55,7 +58,7 @@ impl Judgement {
 impl Case<'_> {
     /// Fails for an ancestor of the deployed commit, which no option overrides.
     pub(crate) fn judge(&self, draft: &mut Draft) -> Result<Judgement> {
-        let Deployment { is_forced, retries, .. } = *self.deployment;
+        let is_forced = self.deployment.is_forced;
         let mut judgement = Judgement::default();
         match self.standing.newest() {
             None => judgement.add(self.first_deletions(draft)?, is_forced),
@@ -63,7 +66,7 @@ impl Case<'_> {
                 self.judge_lineage(newest, &mut judgement)?;
                 judgement.add(self.other_directory(newest), is_forced);
                 judgement.add(self.dropped_commits(draft)?, is_forced);
-                judgement.add(self.repeated_failure(draft, newest)?, retries);
+                self.judge_reverted_files(draft, newest, &mut judgement)?;
             }
         }
         judgement.add(self.empty_tree(draft)?, is_forced);
@@ -76,10 +79,11 @@ impl Case<'_> {
         let commit = self.commit();
         let deployed = deployed_commit(newest).name();
         let unknown = format!("whether {commit} is older than the deployed commit {deployed}");
-        match Lineage::of(self.deployment, newest.commit, &self.state.source_ancestors(self.repo)?) {
+        let lineage = Lineage::of(self.deployment, newest.commit, &self.state.source_ancestors(self.repo)?);
+        match lineage {
             Lineage::Contains => {}
             Lineage::Ancestor => {
-                let why = format!("{commit} is an ancestor of the deployed commit {deployed}; nothing was changed");
+                let why = format!("{commit} is an ancestor of the deployed commit {deployed}; {OLDER_COMMIT}");
                 return Err(Error::NotPossible(why));
             }
             Lineage::Diverged => {
@@ -99,7 +103,23 @@ impl Case<'_> {
                 judgement.add([self.objection("", message, hint)], self.deployment.is_forced);
             }
         }
+        judgement.add(self.superseded(lineage)?, self.deployment.is_forced);
         Ok(())
+    }
+
+    /// The job of a commit may run again after a forced push has withdrawn that commit. If the first job did not get as
+    /// far as this repository, the earlier one knows.
+    fn superseded(&self, lineage: Lineage) -> Result<Option<Finding>> {
+        let earlier = self.deployment.after.as_ref().filter(|_| lineage == Lineage::Diverged);
+        for repo in [self.repo].into_iter().chain(earlier) {
+            let history = History::read(self.state, self.view, repo)?;
+            let Some(successor) = history.successor_of(self.deployment.commit) else { continue };
+            let successor = deployed_commit(successor).name();
+            let message = format!("{} was deployed to {repo} before, and {successor} has replaced it", self.commit());
+            let hint = "run the job of the newest commit; if the branch has returned to this one, --force deploys it";
+            return Ok(Some(self.objection("", message, hint)));
+        }
+        Ok(None)
     }
 
     /// The first deployment may be that of the wrong project, or of an incomplete copy.
@@ -160,8 +180,9 @@ impl Case<'_> {
         Ok(objections)
     }
 
-    /// Without this rule, an unrelated commit would bring a reverted change back.
-    fn repeated_failure(&self, draft: &Draft, newest: &DeploymentRecord) -> Result<Vec<Finding>> {
+    /// Without this rule, an unrelated commit would bring a reverted change back. A change of any reverted file may be
+    /// the correction, so the others get only a note.
+    fn judge_reverted_files(&self, draft: &Draft, newest: &DeploymentRecord, judgement: &mut Judgement) -> Result<()> {
         let mut reverted_files = BTreeSet::new();
         for record in &self.standing.reverted {
             let Some(revision) = self.state.revision(self.repo, record.brought_by)? else { continue };
@@ -169,13 +190,17 @@ impl Case<'_> {
         }
         reverted_files.retain(|path| self.standing.differences.contains(path));
         let changed_since = differences(draft, self.repo, self.tree_at(draft, newest.head.revision)?, self.deployed)?;
-        if !reverted_files.is_disjoint(&changed_since) {
-            return Ok(Vec::new());
-        }
         let commits: Vec<String> = self.standing.reverted.iter().map(|record| deployed_commit(record).name()).collect();
-        let message = format!("it is unchanged since the cluster reverted {}", commits.join(" and "));
-        let hint = "correct or revert that commit in the source; if it was right, --retry deploys it again";
-        Ok(reverted_files.iter().map(|path| self.objection(path, message.clone(), hint)).collect())
+        let since = format!("unchanged since the cluster reverted {}", commits.join(" and "));
+        if reverted_files.is_disjoint(&changed_since) {
+            let hint = "correct or revert that commit in the source; if it was right, --retry deploys it again";
+            let objections = reverted_files.iter().map(|path| self.objection(path, format!("it is {since}"), hint));
+            judgement.add(objections, self.deployment.retries);
+        } else {
+            let returning = reverted_files.difference(&changed_since);
+            judgement.notes.extend(returning.map(|path| self.note(path, format!("it returns, {since}"))));
+        }
+        Ok(())
     }
 
     fn untested(&self) -> Result<Option<Finding>> {
@@ -183,21 +208,8 @@ impl Case<'_> {
         if !self.view.repos.contains_key(earlier) {
             return Err(Error::no_repo(earlier));
         }
-        let mut why = "it was not deployed there";
-        let mut next = self.state.newest_deployment(earlier)?;
-        for _ in 0..SEARCHED_DEPLOYMENTS {
-            let Some(record) = next else { break };
-            if record.commit == self.deployment.commit {
-                if rollout::is_taken_back(self.state, self.view, earlier, &record)? {
-                    why = "the cluster has reverted it there";
-                } else if record.was_healthy {
-                    return Ok(None);
-                } else {
-                    why = "not all of its nodes have accepted it, or it has none";
-                }
-            }
-            next = self.state.deployment_before(earlier, &record)?;
-        }
+        let history = History::read(self.state, self.view, earlier)?;
+        let Some(why) = history.why_unproven(self.deployment.commit)? else { return Ok(None) };
         let message = format!("{} has not been healthy in {earlier}: {why}", self.commit());
         Ok(Some(self.objection("", message, &format!("deploy this commit to {earlier} first"))))
     }

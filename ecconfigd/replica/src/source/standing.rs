@@ -57,9 +57,7 @@ impl Standing {
         let oldest = standing.current.as_ref().or(standing.reverted.last());
         let since = oldest.map_or(deployed, |record| record.head.revision);
         standing.direct_commits = rollout::changes_after(state, view, repo, since)?;
-        standing
-            .direct_commits
-            .retain(|record| record.paths_truncated || record.paths.iter().any(|path| !is_owned(repo, path)));
+        standing.direct_commits.retain(changes_source);
         Ok(standing)
     }
 
@@ -97,6 +95,11 @@ impl Standing {
             lagging_nodes: Vec::new(),
         }
     }
+}
+
+/// Whether a revision changes a file that the cluster does not own.
+pub(super) fn changes_source(record: &RevisionRecord) -> bool {
+    record.paths_truncated || record.paths.iter().any(|path| !is_owned(&record.repo, path))
 }
 
 pub(super) fn deployed_commit(record: &DeploymentRecord) -> DeployedCommit {

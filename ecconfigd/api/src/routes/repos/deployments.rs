@@ -74,11 +74,13 @@ async fn deploy(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Commit(&repo))?;
     authorize(&caller, Action::Read(&repo))?;
+    let source = request.commit.clone();
     let mut request = commit_request(&app, &caller, &repo, request).await?;
     request.idempotency_key = idempotency_key(&headers)?;
     // The job of the deployment before may have ended before its nodes were healthy.
     app.core.sources().check(&repo).await?;
-    let answer = deliver(&app, &caller, request, query.confirm).await?;
+    let answer = deliver(&app, &caller, request, query.confirm).await;
+    let answer = answer.inspect_err(|error| record_refusal(&app, &caller, &repo, &source, error))?;
     let committed = answer.repos.get(&repo).ok_or_else(|| ApiError::internal(&"a commit without its repository"))?;
     let status = if committed.changed { StatusCode::CREATED } else { StatusCode::OK };
     let body = response(&repo, *committed, &answer.notes);
@@ -124,6 +126,14 @@ async fn check_deployment(
     authorize(&caller, Action::Read(&repo))?;
     let status = app.core.sources().check(&repo).await?;
     status.map(JsonBody).ok_or_else(|| ApiError::not_found(format!("{repo} has no source")))
+}
+
+/// A request without the right is recorded like any other.
+fn record_refusal(app: &App, caller: &Caller, repo: &RepoName, source: &str, error: &ApiError) {
+    if matches!(error.code(), Code::Refused | Code::NotPossible) {
+        let why = format!("source {source}: {:.1000}", error.problem().detail);
+        app.events.denied(&caller.actor().record(), "deploy", repo.to_string(), why);
+    }
 }
 
 /// The gate and the plans may quote any file of the nodes that get the repository.

@@ -305,6 +305,7 @@ fn describe_source(change: &SourceChange) -> Option<Description> {
         SourceChange::Emergency { repo, commit, reason } => {
             ("commit.emergency", repo, format!("{reason} (commit {commit})"))
         }
+        SourceChange::Overridden { repo, objections, .. } => ("deploy.override", repo, objections.clone()),
         // The entry of the commit names its source.
         SourceChange::Deployed { .. } | SourceChange::Healthy { .. } => return None,
     };

@@ -23,7 +23,9 @@ impl Applying<'_, '_> {
                 Ok(Outcome::Changed([(repo.clone(), (record.head, *is_commit))].into()))
             }
             SourceChange::Healthy { repo, number } => self.record_health(repo, *number),
-            SourceChange::Emergency { repo, commit, .. } => Ok(self.unless_at(repo, *commit).unwrap_or(Outcome::Done)),
+            SourceChange::Emergency { repo, commit, .. } | SourceChange::Overridden { repo, commit, .. } => {
+                Ok(self.unless_at(repo, *commit).unwrap_or(Outcome::Done))
+            }
         }
     }
 
