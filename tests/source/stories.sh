@@ -187,7 +187,7 @@ preview_names_a_change_of_global() {
   write site/default/a one
   save First
   eccfg deploy project/global --repo global --force
-  preview() { eccfg deploy project/site --repo default --dry-run --markdown; }
+  preview() { eccfg deploy project/site --repo default --dry-run --markdown --force; }
   preview > said
   fails grep 'also changes global' said
   write global/vars.yml 'n: 4'

@@ -53,7 +53,7 @@ eccfg_follows_git_pull_and_push() {
   server
   put default/app/a four
   for copy in me other; do eccfg bootstrap --clustername default --wc $copy; done
-  export GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG_GLOBAL=$D/gitconfig
+  export GIT_SSL_CAINFO=$ECCFG_CA GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG_GLOBAL=$D/gitconfig
   git config --global user.name Ann
   git config --global user.email ann@example.org
   git config --global credential.helper "!printf 'username=token\npassword=%s\n' $(eccfg token create git); :"

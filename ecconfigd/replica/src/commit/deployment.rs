@@ -251,7 +251,7 @@ fn only_part(request: &CommitRequest) -> Result<(&RepoName, &RepoChange)> {
 /// Names each reason once, because the audit log truncates long texts.
 fn summary(deployment: &Deployment, overridden: &[Finding]) -> String {
     let reasons: BTreeSet<&str> = overridden.iter().map(|finding| finding.message.as_str()).collect();
-    format!("source {}: {}", deployment.commit, Vec::from_iter(reasons).join("; "))
+    format!("source {}: {}", deployment.commit, reasons.into_iter().collect::<Vec<_>>().join("; "))
 }
 
 fn is_repeated(newest: &DeploymentRecord, record: &DeploymentRecord) -> bool {
