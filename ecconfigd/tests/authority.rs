@@ -189,6 +189,9 @@ async fn old_key_forges_nothing_once_a_rotation_begins() {
     let finished: CaRotation = server.post(&finish, &json!({"cut_off": ["web2"]})).await.json().await.unwrap();
     assert_eq!((finished.step, &finished.accounts[..]), (RotationStep::Finished, &["admin".to_owned()][..]));
     assert!(!is_accepted(&server, &off).await);
+    let view = server.server.app().core.authority().view();
+    let cut_off = view.nodes.values().filter(|node| view.is_cut_off(node));
+    assert_eq!(cut_off.map(|node| node.name.as_str()).collect::<Vec<_>>(), ["web2"]);
     let has_new_files = async || Ca::load(&server.data()).is_ok_and(|ca| ca.certificate_pem() == finished.ca_pem);
     until("the new ca.pem and key", has_new_files).await;
     assert!(!server.data().join("ca-next-key.pem").exists());

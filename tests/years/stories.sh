@@ -165,7 +165,11 @@ cluster_lives_through_its_years() {
   fails eccfg cluster rotate-ca --finish < /dev/null | has 'would cut off a4'
   start agent a4
   eventually "eccfg cluster rotate-ca | has 'All nodes have it'"
-  eccfg cluster rotate-ca --finish | has 'default:password'
+  back_up middle.age
+  eccfg token create job
+  eccfg cluster rotate-ca --finish > desk/finished
+  has 'default:password' < desk/finished
+  has ' of admin' < desk/finished
   for name in $servers $clients; do eventually "[ \$(grep -c BEGIN $name/etc/identity/ca.pem) = 1 ]"; done
   eventually "cmp n1/server/ca.pem a1/etc/.conf.eccfg/ca.pem"
   fetches_secret a4
@@ -175,6 +179,14 @@ cluster_lives_through_its_years() {
   fails cat desk/failures
   works $clients
   fails grep ^Deleted desk/moves
+
+  echo '== A backup from the middle of the rotation'
+  power_off $servers
+  restore middle.age 2> desk/restored
+  has 'the backup is from a rotation' < desk/restored
+  SERVERS=$(url n1)
+  follow $clients
+  fetches_secret a1
 
   echo '== The old backup, which has the old CA'
   power_off $servers $clients

@@ -50,6 +50,8 @@ pub struct CaRotation {
     pub secrets: Vec<String>,
     /// The accounts whose password hashes the holder of the old key could read.
     pub accounts: Vec<String>,
+    /// All API tokens, each with its id and its owner. They outlast the rotation.
+    pub tokens: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -161,5 +161,9 @@ fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
         cx.ui.line(format!("  secrets:         {}", rotation.secrets.join(", ")))?;
     }
     cx.ui.line(format!("  password hashes: {}", rotation.accounts.join(", ")))?;
+    if !rotation.tokens.is_empty() {
+        cx.ui.line("These API tokens still work. Revoke those that such a person may have: one can admit a voter.")?;
+        cx.ui.line(format!("  {}", rotation.tokens.join(", ")))?;
+    }
     Ok(cx.ui.line("Next: take a backup. An older one restores the old CA, and all nodes would have to enrol again.")?)
 }

@@ -165,6 +165,11 @@ pub async fn restore_with(
     let settings = settings::restore(data, &settings, &options.node, &about.node)?;
     Core::finish_restore(data)?;
     let mut notes = notes_about(ca);
+    if ca_keys::next_key_file(data).exists() {
+        let rotation = "the backup is from a rotation of the CA, so the nodes trust the old CA again, and clients need \
+                        both: end it with `eccfg cluster rotate-ca --finish`";
+        notes.push(rotation.to_owned());
+    }
     notes.extend(about.notes());
     if let Some(config) = &options.config {
         let servers: Vec<String> = local_url(&options.listen).into_iter().collect();
@@ -214,7 +219,11 @@ fn install_ca(data: &Path, mut cas: Vec<Ca>, choice: RestoredCa, state: &mut Old
     }
     cas[0].store(data)?;
     match cas.get(1) {
-        Some(next) => ca_keys::store_next(data, next)?,
+        Some(next) => {
+            ca_keys::store_next(data, next)?;
+            let both = [cas[0].certificate_pem(), next.certificate_pem()].concat();
+            files::write_atomic(&data.join(CA_FILE), both.as_bytes(), 0o644)?;
+        }
         // An interrupted restore may have left one.
         None => files::remove(&ca_keys::next_key_file(data))?,
     }

@@ -27,7 +27,7 @@ use dir_lock::{DirLock, Owner};
 
 /// The longest sleep before the renewal date is checked again: changes of the clock and suspends do not
 /// affect a sleep.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_secs(10);
 /// Locked during a renewal: all programs of a node share its identity and need only one new certificate.
 const RENEWAL_LOCK: &str = ".renewal.lock";
 

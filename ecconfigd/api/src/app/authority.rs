@@ -42,6 +42,7 @@ impl App {
             made_meanwhile: MadeMeanwhile::default(),
             secrets: secrets.map(|secret| format!("{}:{}", secret.repo, secret.name)).collect(),
             accounts: self.core.accounts().users()?.into_iter().map(|user| user.name).collect(),
+            tokens: self.made_since(view, 0)?.tokens,
         };
         let Some(rotation) = view.rotation() else { return Ok(idle) };
         let lacking = lacking_nodes(view, rotation);

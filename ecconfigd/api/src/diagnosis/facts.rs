@@ -68,6 +68,10 @@ pub(super) struct AuthorityFacts {
     pub lacking: Option<Vec<String>>,
     /// When the last rotation was finished; 0 without one.
     pub rotated_ms: u64,
+    /// The nodes that it has left without a certificate.
+    pub cut_off: Vec<String>,
+    /// The names in each server's certificate, as far as they are on record.
+    pub server_names: BTreeMap<String, Vec<String>>,
 }
 
 pub(super) struct RepoFacts {
@@ -125,7 +129,7 @@ impl Facts {
             clones: core.continuity().clones(),
             scheduled_backup: app.backups.status(core),
             backup_taken_ms: core.diagnosis().backup_taken_ms()?,
-            authority: AuthorityFacts::read(app),
+            authority: AuthorityFacts::read(app)?,
             repos: core.repos().all().into_iter().map(repo).collect::<Result<_>>()?,
             recorded: core.diagnosis().findings()?,
             rollouts: core.rollouts().newest(),
@@ -141,14 +145,21 @@ impl Facts {
 }
 
 impl AuthorityFacts {
-    fn read(app: &App) -> Self {
+    fn read(app: &App) -> Result<Self> {
         let view = app.core.authority().view();
         let end = app.identity.current().ca_not_after();
-        Self {
+        let cut_off = view.nodes.values().filter(|node| view.is_cut_off(node));
+        let mut server_names = BTreeMap::new();
+        for server in view.members.keys() {
+            server_names.insert(server.to_string(), app.core.nodes().server_names(server)?);
+        }
+        Ok(Self {
             end_ms: end.map(|end| u64::try_from(end.unix_timestamp()).unwrap_or(0) * 1000),
             lacking: view.rotation().map(|rotation| lacking_nodes(&view, rotation)),
             rotated_ms: view.authority.as_ref().map_or(0, |authority| authority.finished_time_ms),
-        }
+            cut_off: cut_off.map(|node| node.name.to_string()).collect(),
+            server_names,
+        })
     }
 }
 

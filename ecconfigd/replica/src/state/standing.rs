@@ -79,6 +79,14 @@ impl View {
         has_moved || (is_renewing && self.is_ca_ending(&issuer)) || record.is_some_and(|record| record.is_reissued)
     }
 
+    /// Whether the end of a CA has left a node without a certificate.
+    pub fn is_cut_off(&self, node: &NodeRecord) -> bool {
+        let rotated_ms = self.authority.as_ref().map_or(0, |authority| authority.finished_time_ms);
+        let has_old_certificate = node.certificates.last().is_some_and(|newest| newest.issued_time_ms < rotated_ms);
+        let keys = self.keys_of(&node.name);
+        has_old_certificate && keys.iter().all(|record| self.has_ca_ended(&record.key.issuer))
+    }
+
     /// Whether a node will work without the old CA: it has used a key of the new one, and as a voter has its key.
     pub fn has_new_ca(&self, node: &NodeRecord, rotation: &RotationRecord) -> bool {
         let counts = |record: &KeyRecord| {

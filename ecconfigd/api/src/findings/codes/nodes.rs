@@ -46,6 +46,10 @@ kinds! {
         "A certificate has expired",
         "Start eccfg-agent or ecconfigd on {NODE}, which renew it for up to a year. After that, run `eccfg node \
          enroll --replace` there with a token for its name.");
+    NODE_CUT_OFF = bad("node-cut-off", topic::CERTIFICATE,
+        "The CA was replaced without a node",
+        "Run `eccfg node enroll --replace` on {NODE} with a token for its name. For a server, run `eccfg node replace \
+         {NODE}`.");
     UPDATE_FAILED = bad("update-failed", topic::TARGET,
         "A node could not apply a revision",
         "Commit a correction, or run `eccfg revert --commit {REV} --repo {REPO}`. If the cause is on the node, remove \

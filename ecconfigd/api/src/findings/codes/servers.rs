@@ -99,6 +99,10 @@ kinds! {
         "A rotation of the CA has begun, and the old CA is still trusted",
         "Start the machines that lack the new CA, and then run `eccfg cluster rotate-ca --finish`.")
         .sent_after(24 * 3600);
+    CERTIFICATE_NAME_MISSING = warn("certificate-name-missing", topic::CERTIFICATE,
+        "A server's certificate lacks a name that all other servers have",
+        "Add the name to `certificate_names` in `ecconfigd.toml` on {NODE}, and restart the server.")
+        .shown_after(30);
     CA_KEY_DAMAGED = bad("ca-key-damaged", topic::CERTIFICATE,
         "A voter's copy of the CA's key is damaged or missing",
         "Move `ca-key.pem` out of the data directory of {NODE}, which then fetches the key from another voter. \
