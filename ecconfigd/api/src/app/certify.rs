@@ -82,8 +82,8 @@ struct ValidToken<'a> {
 /// Which node has verified the claims in a request.
 enum VerifiedBy {
     ThisNode,
-    /// A member that forwards the request.
-    Member(Peer),
+    /// The member of this name, which forwards the request.
+    Member(String),
 }
 
 impl CertificateRequest {
@@ -281,7 +281,7 @@ impl App {
         if as_client || record.kind == NodeKind::Client {
             return self.client_certificate(&record).await;
         }
-        if matches!(verified_by, VerifiedBy::Member(peer) if peer.node != node.as_str()) {
+        if matches!(verified_by, VerifiedBy::Member(member) if member != node.as_str()) {
             let message =
                 format!("the certificate of {node}, which runs ecconfigd, cannot be renewed through another node");
             return Err(ApiError::new(Code::Unavailable, message).hint("send the request to that node or to a voter"));
@@ -357,7 +357,7 @@ impl Certifier for App {
                 self.ca().await.map_err(|_| unavailable("the CA's key cannot be read here, see this node's log"))?;
             let ca = ca.ok_or_else(|| unavailable("this node does not hold the CA's key"))?;
             // The request does not say which client has sent it to the other member.
-            let response = match self.issue(&Actor::Server, &ca, request, VerifiedBy::Member(requester)).await {
+            let response = match self.issue(&Actor::Server, &ca, request, VerifiedBy::Member(requester.node)).await {
                 Ok(issued) => CertifyResponse::Issued(issued),
                 Err(error) => CertifyResponse::Refused(Box::new(error.problem().clone())),
             };
