@@ -107,6 +107,19 @@ fn shortened_file_is_a_gap() {
 }
 
 #[test]
+fn moved_and_linked_directory_is_searched() {
+    let (mut lab, mut client) = lab_with_lines();
+    lab.stop("m1");
+    fs::rename(lab.path("out/mail"), lab.path("moved")).unwrap();
+    std::os::unix::fs::symlink(lab.path("moved"), lab.path("out/mail")).unwrap();
+    lab.start("m1");
+    client.send_until(20);
+    wait_until_delivered(&lab);
+    let found: Vec<String> = ok(lab.command("m1").args(["cat", "mail"])).lines().map(str::to_owned).collect();
+    check_exactly_once(&found, &BTreeMap::from([("one".to_owned(), 20)]));
+}
+
+#[test]
 fn searches_cover_a_former_logfile() {
     let (mut lab, mut client) = lab_with_lines();
     lab.configure(&CONF.replace("{out}", "{dir}/new"));

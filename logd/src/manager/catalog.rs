@@ -1,16 +1,22 @@
 //! The aggregated files on disk: found by the pattern of their names, and opened whether they are compressed
 //! or not.
+//!
+//! Invariant: a file that the writer reaches through symbolic links is found, and only once.
 
+use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use cluster_documents::schema::logd::PathPattern;
+use globset::Glob;
 use regex::Regex;
 
 use super::scope::{Layout, Scope};
-use crate::path::{Names, as_regex, as_regex_of_log, root};
+use crate::path::{Names, as_glob, as_regex, as_regex_of_log, root};
 
 /// The extensions of compressed files.
 pub const COMPRESSED_EXTENSIONS: [&str; 2] = [".gz", ".zst"];
@@ -37,6 +43,8 @@ pub struct AggregatedFile {
     pub names: Names,
     /// Its extension, if it is compressed.
     pub compressed: Option<&'static str>,
+    /// Its path has a symbolic link below the root of the archive.
+    pub is_linked: bool,
 }
 
 impl AggregatedFile {
@@ -73,7 +81,22 @@ pub fn find_in(pattern: &PathPattern, scope: &Scope<'_>) -> Vec<AggregatedFile> 
         ControlFlow::Continue(())
     });
     found.sort_by(|a, b| a.path.cmp(&b.path));
+    remove_aliases(&mut found);
     found
+}
+
+/// Removes the linked files that are in the list under another path too.
+pub(crate) fn remove_aliases(files: &mut Vec<AggregatedFile>) {
+    if !files.iter().any(|file| file.is_linked) {
+        return;
+    }
+    let mut seen: HashSet<(u64, u64)> = files.iter().filter(|file| !file.is_linked).filter_map(inode_of).collect();
+    files.retain(|file| !file.is_linked || inode_of(file).is_none_or(|inode| seen.insert(inode)));
+}
+
+fn inode_of(file: &AggregatedFile) -> Option<(u64, u64)> {
+    let found = std::fs::metadata(&file.path).ok()?;
+    Some((found.dev(), found.ino()))
 }
 
 /// True if a scope has a file.
@@ -84,6 +107,23 @@ pub fn has_any(pattern: &PathPattern, scope: &Scope<'_>) -> bool {
 /// True if a directory below the root has a file.
 pub(super) fn has_any_below(pattern: &PathPattern, dir: &Path) -> bool {
     visit(pattern, dir, &Scope::default(), &mut |_| ControlFlow::Break(())).is_break()
+}
+
+/// True if the pattern can produce a path below a directory.
+pub(super) fn is_needed(pattern: &PathPattern, dir: &Path) -> bool {
+    let glob = glob_of_all(pattern);
+    if glob.iter().count() <= dir.iter().count() {
+        return false;
+    }
+    let mut pairs = glob.iter().zip(dir).skip(root(pattern).iter().count());
+    pairs.all(|(part, name)| match Glob::new(&part.to_string_lossy()) {
+        Ok(part) => part.compile_matcher().is_match(name),
+        Err(_) => true,
+    })
+}
+
+fn glob_of_all(pattern: &PathPattern) -> PathBuf {
+    as_glob(pattern, &Names { log: "*".into(), node: "*".into(), subcluster: "*".into() })
 }
 
 fn visit(
@@ -105,9 +145,11 @@ fn visit(
             Some((plain, Names { log: (*log).clone(), ..names }, compressed))
         })
     };
-    walk(dir, 0, &may_have, &mut |path| match of_known_log(path).or_else(|| parse(&regex, path)) {
+    let walk =
+        Walk { pattern, root: root(pattern), components: glob_of_all(pattern).iter().count(), may_have: &may_have };
+    walk.list(dir, 0, false, &mut |path, is_linked| match of_known_log(path).or_else(|| parse(&regex, path)) {
         Some((plain, names, compressed)) if scope.has(&names) && may_have(&plain) => {
-            each(AggregatedFile { path: path.into(), plain, names, compressed })
+            each(AggregatedFile { path: path.into(), plain, names, compressed, is_linked })
         }
         _ => ControlFlow::Continue(()),
     })
@@ -128,23 +170,56 @@ fn parse(regex: &Regex, path: &Path) -> Option<(PathBuf, Names, Option<&'static 
     Some((plain.into(), Names { log: group("l"), node: group("n"), subcluster: group("s") }, compressed))
 }
 
-fn walk(
-    dir: &Path,
-    depth: usize,
-    may_have: &dyn Fn(&Path) -> bool,
-    each: &mut dyn FnMut(&Path) -> ControlFlow<()>,
-) -> ControlFlow<()> {
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        let hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
-        match entry.file_type() {
-            Ok(kind) if kind.is_dir() && depth < MAX_DEPTH && may_have(&entry.path()) => {
-                walk(&entry.path(), depth + 1, may_have, each)?;
+/// A walk through the directories of a pattern.
+struct Walk<'a> {
+    pattern: &'a PathPattern,
+    root: PathBuf,
+    /// The number of components in the path of a file. Behind a link the walk goes no deeper, which ends loops.
+    components: usize,
+    may_have: &'a dyn Fn(&Path) -> bool,
+}
+
+impl Walk<'_> {
+    /// Passes each file to `each`, and whether it is behind a link.
+    fn list(
+        &self,
+        dir: &Path,
+        depth: usize,
+        is_behind_link: bool,
+        each: &mut dyn FnMut(&Path, bool) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+            let Ok(mut kind) = entry.file_type() else { continue };
+            let path = entry.path();
+            let is_linked = is_behind_link || kind.is_symlink();
+            if kind.is_symlink() {
+                let Some(target) = self.follow(&path) else { continue };
+                kind = target.file_type();
             }
-            Ok(kind) if kind.is_file() && !hidden => each(&entry.path())?,
-            _ => {}
+            if kind.is_dir() {
+                let is_too_deep = depth >= MAX_DEPTH || (is_linked && path.iter().count() >= self.components);
+                if !is_too_deep && (self.may_have)(&path) {
+                    self.list(&path, depth + 1, is_linked, each)?;
+                }
+            } else if kind.is_file() && !is_hidden(&entry.file_name()) {
+                each(&path, is_linked)?;
+            }
         }
+        ControlFlow::Continue(())
     }
-    ControlFlow::Continue(())
+
+    /// The target of a link, unless the writer cannot have used the link. Hidden links record the owners of files.
+    fn follow(&self, link: &Path) -> Option<Metadata> {
+        if link.strip_prefix(&self.root).ok()?.iter().any(is_hidden) {
+            return None;
+        }
+        let target = std::fs::metadata(link).ok()?;
+        (target.is_file() || is_needed(self.pattern, link)).then_some(target)
+    }
+}
+
+fn is_hidden(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(b".")
 }
 
 /// Opens a file for reading and decompresses it if necessary.
@@ -165,6 +240,28 @@ pub(super) fn decompressed(file: File, path: &Path) -> io::Result<Box<dyn Read>>
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn linked_files_are_found_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        for file in ["archive/2025/mail/n1", "moved/mail/n1"] {
+            std::fs::create_dir_all(path(file).parent().unwrap()).unwrap();
+            std::fs::write(path(file), "line\n").unwrap();
+        }
+        // A moved directory, a second name, a loop and a dangling link.
+        for (link, target) in [
+            ("archive/2026", "moved"),
+            ("archive/2024", "archive/2025"),
+            ("moved/loop", "moved"),
+            ("archive/2023", "gone"),
+        ] {
+            std::os::unix::fs::symlink(path(target), path(link)).unwrap();
+        }
+        let pattern = format!("{}/archive/%Y/%{{l}}/%{{n}}", dir.path().display()).parse().unwrap();
+        let found: Vec<_> = find(&pattern).into_iter().map(|file| (file.path, file.is_linked)).collect();
+        assert_eq!(found, [(path("archive/2025/mail/n1"), false), (path("archive/2026/mail/n1"), true)]);
+    }
 
     #[test]
     fn configured_logs_show_where_a_name_ends() {

@@ -179,8 +179,9 @@ fn former_files(rules: &Rules, former: &Former, ownership: &Ownership) -> Vec<Ag
     maintained(former.pattern(), files, ownership)
 }
 
-/// Those of a pattern's files that no other manager maintains.
+/// Those of a pattern's files that no other manager maintains. Files behind links are never changed or removed.
 fn maintained(pattern: &PathPattern, mut files: Vec<AggregatedFile>, ownership: &Ownership) -> Vec<AggregatedFile> {
+    files.retain(|file| !file.is_linked);
     // The files of all days have one stem.
     let mut by_stem: HashMap<Stem, bool> = HashMap::new();
     files.retain(|file| {
@@ -307,6 +308,17 @@ mod tests {
         let rules = rules(&dir.path().join("new"), Compression::None, Some(Duration::from_secs(5 * 86_400)));
         run_on_former(&rules, &former, &Claims::default(), &Ownership::new("m1"), now_us(), &CancellationToken::new());
         assert_eq!(files.map(|path| path.exists()), [false, true, true]);
+    }
+
+    #[test]
+    fn files_behind_links_never_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["archive/1998/a.n1", "moved/a.n1"].map(|name| dir.path().join(name));
+        files.iter().for_each(|path| create(path, 1, 9));
+        std::os::unix::fs::symlink(dir.path().join("moved"), dir.path().join("archive/1999")).unwrap();
+        let rules = rules(&dir.path().join("archive"), Compression::None, Some(Duration::from_secs(86_400)));
+        run_once(&rules, &Claims::default(), &Ownership::new("m1"), now_us(), &CancellationToken::new());
+        assert_eq!(files.map(|path| path.exists()), [false, true]);
     }
 
     #[test]

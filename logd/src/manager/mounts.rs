@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 
 use cluster_daemon::os::{files, fstab, mounts};
 use cluster_documents::schema::logd::PathPattern;
-use globset::Glob;
 
-use super::catalog::has_any_below;
-use crate::path::{Names, as_glob, root};
+use super::catalog::{has_any_below, is_needed};
+use crate::path::root;
 
 /// The mount points below the root that the pattern needs and that are not mounted, as the pattern spells them. One
 /// that has aggregated files stays in use, because `/etc/fstab` may be outdated. Blocks on the disk.
@@ -34,20 +33,6 @@ fn listed_below(table: &str, root: &Path) -> Vec<PathBuf> {
         }
     }
     found
-}
-
-/// True if the pattern can produce a path below a directory.
-fn is_needed(pattern: &PathPattern, dir: &Path) -> bool {
-    let any = Names { log: "*".into(), node: "*".into(), subcluster: "*".into() };
-    let glob = as_glob(pattern, &any);
-    if glob.iter().count() <= dir.iter().count() {
-        return false;
-    }
-    let mut pairs = glob.iter().zip(dir).skip(root(pattern).iter().count());
-    pairs.all(|(part, name)| match Glob::new(&part.to_string_lossy()) {
-        Ok(part) => part.compile_matcher().is_match(name),
-        Err(_) => true,
-    })
 }
 
 #[cfg(test)]

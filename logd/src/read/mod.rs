@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use cluster_documents::schema::logd::{PathPattern, PathPiece};
 
-use crate::manager::catalog::{AggregatedFile, find_in};
+use crate::manager::catalog::{AggregatedFile, find_in, remove_aliases};
 use crate::manager::identity::Former;
 use crate::manager::index::timeline::Timeline;
 use crate::manager::scope::Scope;
@@ -123,6 +123,7 @@ pub fn files_of(pattern: &PathPattern, logs: &[String], filter: &Filter) -> Vec<
     let former = filter.former.iter().filter(|former| filter.applies_to(former.pattern()));
     let mut files: Vec<AggregatedFile> = former.flat_map(|former| former.find(&scope)).collect();
     files.extend(find_in(pattern, &scope));
+    remove_aliases(&mut files);
     // Compression must not change the order. While it ends, a file is there twice, with one time.
     files.sort_by(|a, b| (a.plain_name(), a.compressed).cmp(&(b.plain_name(), b.compressed)));
     let time = |file: &AggregatedFile| file.present().and_then(|(_, found)| found.modified()).ok();
