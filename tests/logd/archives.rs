@@ -120,6 +120,19 @@ fn moved_and_linked_directory_is_searched() {
 }
 
 #[test]
+fn lost_journal_of_a_node_is_a_gap() {
+    let (mut lab, mut client) = lab_with_lines();
+    lab.stop("m1");
+    client.send_until(20);
+    lab.stop("n1");
+    fs::remove_dir_all(lab.path("n1/data/journal")).unwrap();
+    lab.start("n1");
+    lab.start("m1");
+    lab.wait_for_symptoms("m1", &[("log-loses-lines", "")]);
+    wait_for_note(&lab, "has all lines of mail only since 2");
+}
+
+#[test]
 fn searches_cover_a_former_logfile() {
     let (mut lab, mut client) = lab_with_lines();
     lab.configure(&CONF.replace("{out}", "{dir}/new"));

@@ -1,4 +1,5 @@
 //! Committed lines that the archive no longer has: it was restored from an older copy, or a file was truncated.
+//! Lines that a node has lost with its journal are reported here too.
 //!
 //! Invariant: a loss is recorded for searches before its evidence is overwritten.
 //!
@@ -18,7 +19,7 @@ use super::coverage;
 use super::files::Files;
 use super::generation::Generation;
 use super::scope::Layout;
-use super::state::{Changes, FileState, State};
+use super::state::{Changes, FileState, SourceKey, State};
 use crate::log::problems::LOSING_FOR;
 use crate::notes::Notes;
 use crate::path::{as_regex, now_us, rfc3339_local, root};
@@ -85,6 +86,15 @@ impl Losses {
                 Err(error) => self.report_unrecorded(&path, &error),
             }
         }
+    }
+
+    /// Reports a journal that does not continue at the committed position. Its stream has recorded the gap.
+    pub(super) fn report_replaced(&mut self, source: &SourceKey) {
+        let SourceKey { node, log } = source;
+        self.report(&format!(
+            "the journal of {log} on {node} was lost or replaced: undelivered lines are missing, and followed files \
+             may be read again"
+        ));
     }
 
     /// Ends the note some time after the last loss.

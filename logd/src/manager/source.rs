@@ -304,11 +304,15 @@ impl Stream {
                 why,
                 "the journal was replaced: reading from the position of the subscriber"
             );
+            // The former journal may have had lines behind the committed position.
+            self.record_gap(false).await;
         }
         if committed.is_none() && position.next > 1 {
             self.record_gap(true).await;
         }
         let mut jump = moved.is_some();
+        // A new journal is committed even without lines, or each connection would report the same loss again.
+        let is_new_journal = committed.is_some_and(|committed| committed.uuid != position.uuid);
         let mut position = position;
         // The node may have missed the checkpoint of an earlier commit.
         let known = if committed.is_some() { 0 } else { position.next };
@@ -343,7 +347,7 @@ impl Stream {
                 self.record_gap(false).await;
             }
             let to = JournalPosition { next: block.next, segment_created_us: block.segment_created_us, ..position };
-            if block.records > 0 || to.next != position.next {
+            if block.records > 0 || to.next != position.next || (jump && is_new_journal) {
                 let Some(receipt) = self.submit(block, position, jump, permit).await? else { return Ok(()) };
                 position = to;
                 if !std::mem::take(&mut jump) {

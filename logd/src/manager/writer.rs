@@ -411,6 +411,9 @@ impl Writer {
         self.metrics.lines.fetch_add(accepted.lines, Ordering::Relaxed);
         self.metrics.bytes.fetch_add(accepted.bytes, Ordering::Relaxed);
         self.metrics.commits.fetch_add(1, Ordering::Relaxed);
+        for work in accepted.blocks.iter().filter(|work| work.jump) {
+            self.losses.report_replaced(&work.source);
+        }
         self.publish();
         accepted.blocks.into_iter().for_each(|work| self.acknowledge(work));
         Ok(true)
