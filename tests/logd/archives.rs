@@ -133,6 +133,19 @@ fn lost_journal_of_a_node_is_a_gap() {
 }
 
 #[test]
+fn emptied_segment_is_a_gap() {
+    let (mut lab, mut client) = lab_with_lines();
+    lab.stop("m1");
+    client.send_until(20);
+    lab.stop("n1");
+    fs::write(lab.path("n1/data/journal/mail/0000000000000001.seg"), "").unwrap();
+    lab.start("n1");
+    lab.start("m1");
+    lab.wait_for_symptoms("n1", &[("log-loses-lines", "mail")]);
+    wait_for_note(&lab, "has all lines of mail only since 2");
+}
+
+#[test]
 fn searches_cover_a_former_logfile() {
     let (mut lab, mut client) = lab_with_lines();
     lab.configure(&CONF.replace("{out}", "{dir}/new"));

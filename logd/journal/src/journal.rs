@@ -254,7 +254,7 @@ impl Drop for Journal {
 
 impl Inner {
     fn new(found: Recovered, options: Options) -> Result<Self> {
-        let Recovered { registry, end, next, last, cut_bytes, events, metadata } = found;
+        let Recovered { registry, end, synced_end, next, last, cut_bytes, events, metadata } = found;
         let sealed = layout::segments(&*registry.fs, &registry.dir)?;
         let (segment, offset) = last.unwrap_or((0, 0));
         let tail_file = open_tail_file(&registry)?;
@@ -269,7 +269,7 @@ impl Inner {
             synced_offset: 0,
             small_syncs: 0,
             next,
-            previous_end: end,
+            previous_end: synced_end,
             cut_bytes,
             marked_offset: 0,
             marked_synced: 0,
@@ -296,6 +296,9 @@ impl Inner {
             // Created immediately, so that a directory without segments can only be one whose segments were
             // deleted.
             inner.create_segment(&mut tail)?;
+        } else if synced_end > end {
+            // Its header makes the lost records a gap for readers. On a full disk, the next append tries again.
+            drop(inner.create_segment(&mut tail));
         }
         drop(tail);
         Ok(inner)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::error::{JournalError, Result};
 use crate::fs::Fs;
-use crate::layout::{self, BadHeader, IDENTITY_FILE, SEGMENT_HEADER_BYTES, Uuid};
+use crate::layout::{self, BadHeader, IDENTITY_FILE, SEGMENT_HEADER_BYTES, TAIL_FILE, Uuid};
 use crate::metadata::{self, Metadata};
 use crate::options::Event;
 use crate::recovery::{self, RecoveredSegment};
@@ -20,6 +20,8 @@ pub(crate) struct Recovered {
     pub(crate) registry: Registry,
     /// The number after the last record on disk.
     pub(crate) end: u64,
+    /// The number after the last record that was synced. Records from `end` up to it are lost.
+    pub(crate) synced_end: u64,
     /// The number that the next record gets.
     pub(crate) next: u64,
     /// The last segment and the end of its last record; `None` in a new journal.
@@ -78,9 +80,18 @@ pub(crate) fn open(fs: &Arc<dyn Fs>, dir: &Path) -> Result<Recovered> {
     let registry = Registry { fs: Arc::clone(fs), dir: dir.into(), uuid };
     let damaged = registry.load()?.into_iter().filter(|subscriber| !subscriber.intact);
     events.extend(damaged.map(|subscriber| Event::DamagedSubscriber { name: subscriber.name }));
-    let mut recovered =
-        Recovered { registry, end: 1, next: 1, last: None, cut_bytes: 0, events, metadata: Metadata::new() };
+    let mut recovered = Recovered {
+        registry,
+        end: 1,
+        synced_end: 1,
+        next: 1,
+        last: None,
+        cut_bytes: 0,
+        events,
+        metadata: Metadata::new(),
+    };
     recovered.recover_end(segments)?;
+    recovered.check_synced_end()?;
     Ok(recovered)
 }
 
@@ -122,6 +133,28 @@ impl Recovered {
             self.set_end(first, path, &segment);
             return Ok(());
         }
+        Ok(())
+    }
+
+    /// Reports damage if the journal ends before records that were synced. The file `tail` is written after each sync,
+    /// so it may be behind the disk, but never ahead.
+    fn check_synced_end(&mut self) -> Result<()> {
+        self.synced_end = self.end;
+        let Registry { fs, dir, uuid } = &self.registry;
+        let Some(header) = layout::read_header_file(&**fs, &dir.join(TAIL_FILE))? else { return Ok(()) };
+        let Ok((of_journal, synced, _)) = layout::parse_tail(&header) else { return Ok(()) };
+        // The end of a segment without records may be a skipped number.
+        let has_records = synced.next > synced.segment;
+        if of_journal != *uuid || !has_records || synced.next <= self.end {
+            return Ok(());
+        }
+        let path = layout::segment_path(dir, synced.segment);
+        let kept_bytes = self.last.filter(|(first, _)| *first == synced.segment).map_or(0, |(_, offset)| offset);
+        // These events say that nothing acknowledged is lost.
+        self.events.retain(|event| !matches!(event, Event::TornTail { .. } | Event::UnfinishedSegment { .. }));
+        self.events.push(Event::Corrupted { path, bytes: synced.offset.saturating_sub(kept_bytes) });
+        self.synced_end = synced.next;
+        self.next = self.next.max(synced.next + SEQUENCE_GAP);
         Ok(())
     }
 

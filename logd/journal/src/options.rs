@@ -99,7 +99,7 @@ pub enum Event {
     TornTail { path: PathBuf, offset: u64, bytes: u64, records: u64 },
     /// At open: the newest segment had not been created completely. It was empty and was removed.
     UnfinishedSegment { path: PathBuf },
-    /// At open: the newest segment has damaged bytes. Readers get a gap in their place.
+    /// At open: the newest segment has damaged bytes, or lacks synced ones. Readers get a gap in their place.
     Corrupted { path: PathBuf, bytes: u64 },
     /// At open: the segments of the journal are gone. It continues as a new journal with another UUID.
     SegmentsMissing { path: PathBuf },

@@ -106,6 +106,25 @@ proptest! {
     }
 }
 
+#[test]
+fn lost_synced_records_are_damage_and_a_gap() {
+    for kept_bytes in [0, SEGMENT_HEADER_BYTES + 5] {
+        let fs = SimulatedFs::new();
+        let journal = open(&fs, small());
+        journal.subscribe("a").unwrap();
+        journal.append(b"one").unwrap();
+        journal.append(b"two").unwrap();
+        journal.close().unwrap();
+        fs.corrupt(&layout::segment_path(dir(), 1), |bytes| bytes.truncate(kept_bytes));
+        let (options, events) = collecting_events(small());
+        let journal = open(&fs, options);
+        let events = events.lock().unwrap().clone();
+        assert!(matches!(events.as_slice(), [Event::Corrupted { .. }]), "{events:?}");
+        let read = read_all(&mut journal.subscriber_reader("a").unwrap());
+        assert!(read.len() == 1 && read[0].starts_with("records 1 to 2 are gone"), "{read:?}");
+    }
+}
+
 /// A record may contain a copy of the journal's own bytes. The search behind damage must not return it.
 #[test]
 fn embedded_copies_of_records_are_ignored() {
