@@ -146,6 +146,15 @@ fn emptied_segment_is_a_gap() {
 }
 
 #[test]
+fn lines_after_a_deletion_begin_a_new_file() {
+    let (lab, mut client) = lab_with_lines();
+    fs::remove_file(lab.path("out/mail/n1")).unwrap();
+    client.send_until(11);
+    wait_until_delivered(&lab);
+    assert_eq!(lab.lines("mail/n1"), ["one 11"]);
+}
+
+#[test]
 fn searches_cover_a_former_logfile() {
     let (mut lab, mut client) = lab_with_lines();
     lab.configure(&CONF.replace("{out}", "{dir}/new"));

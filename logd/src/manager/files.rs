@@ -133,6 +133,9 @@ impl Files {
 
     /// Opens a file, unless it is open. After an error the call can be repeated.
     pub fn open(&mut self, path: &Path, state: &State, options: FileOptions) -> Result<(), FileError> {
+        if self.open.get(path).is_some_and(|open| open.pending.is_empty() && open.is_deleted()) {
+            self.open.remove(path);
+        }
         if !self.open.contains_key(path) {
             let file = self.open_one(path, state, options)?;
             if file.path != path {
@@ -287,8 +290,12 @@ impl Files {
 
     /// Closes deleted files that have no lines of this commit. That frees their space.
     pub fn close_deleted(&mut self) {
-        let is_deleted = |open: &OpenFile| open.file.metadata().is_ok_and(|found| found.nlink() == 0);
-        self.open.retain(|_, open| !open.pending.is_empty() || !is_deleted(open));
+        self.open.retain(|_, open| !open.pending.is_empty() || !open.is_deleted());
+    }
+
+    /// True if a file with lines of this commit was deleted. Those lines must not be acknowledged.
+    pub(super) fn has_lines_in_deleted(&self) -> bool {
+        self.dirty.iter().filter_map(|path| self.open.get(path)).any(OpenFile::is_deleted)
     }
 
     /// Closes files that are idle, that were renamed or replaced, or that exceed the limit.
@@ -336,6 +343,15 @@ impl Files {
 }
 
 impl OpenFile {
+    /// The name counts first: on NFS, an open file keeps a hidden link when it is deleted.
+    fn is_deleted(&self) -> bool {
+        match std::fs::metadata(&self.path) {
+            Ok(named) if (named.dev(), named.ino()) == self.committed.inode => false,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            _ => self.file.metadata().is_ok_and(|found| found.nlink() == 0),
+        }
+    }
+
     fn add(&mut self, time_us: u64, line: &[u8]) {
         if let Some(times) = &mut self.times {
             times.add(self.committed.length + self.pending.len() as u64, time_us);
@@ -408,6 +424,24 @@ mod tests {
         files.open.get_mut(&dir.path().join("0")).unwrap().file = File::open("/dev/null").unwrap();
         let error = files.sync().unwrap_err();
         assert!(error.to_string().contains("fsync"), "{error}");
+    }
+
+    #[test]
+    fn deleted_file_is_noticed_and_begun_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = State::open(&dir.path().join("state"), "m").unwrap();
+        let mut files = Files::new(Claims::default());
+        let options = FileOptions { file: 0o640, dir: 0o750, max_open: 10, max_idle: Duration::from_secs(60) };
+        let path = dir.path().join("a");
+        files.open(&path, &state, options).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        files.open(&path, &state, options).unwrap();
+        files.add(&path, [(1, &b"line"[..])].into_iter());
+        files.write().unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), b"line\n");
+        assert!(!files.has_lines_in_deleted());
+        std::fs::remove_file(&path).unwrap();
+        assert!(files.has_lines_in_deleted());
     }
 
     #[test]

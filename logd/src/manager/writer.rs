@@ -397,6 +397,11 @@ impl Writer {
             }
             Err(error) => return Err(error.into()),
         };
+        // Checked after the write, so that no deletion before it is missed. The nodes send the lines again.
+        if self.files.has_lines_in_deleted() {
+            self.roll_back(accepted);
+            return Ok(true);
+        }
         let sources = accepted.blocks.iter().map(|work| (work.source.clone(), work.to)).collect();
         if !self.commit_state(&Changes { sources, files })? {
             return Ok(false);
