@@ -155,6 +155,15 @@ fn lines_after_a_deletion_begin_a_new_file() {
 }
 
 #[test]
+fn searches_name_a_damaged_state() {
+    let (mut lab, _) = lab_with_lines();
+    lab.stop("m1");
+    ok(Command::new("find").arg(lab.path("m1/data/manager")).args("-type f -exec truncate -s0 {} +".split(' ')));
+    lab.spawn("m1", &[]);
+    wait_for_note(&lab, "manager is not a journal");
+}
+
+#[test]
 fn searches_cover_a_former_logfile() {
     let (mut lab, mut client) = lab_with_lines();
     lab.configure(&CONF.replace("{out}", "{dir}/new"));

@@ -423,6 +423,12 @@ impl Control {
     pub fn files(&self) -> Result<Files, Failure> {
         // Under one lock, so that the pattern and the logs are of the same configuration.
         let current = self.current();
+        // Without a configuration in use, it is unknown whether this node is a manager.
+        if !current.applied
+            && let Some(refusal) = self.notes.text_about(CONFIGURATION)
+        {
+            return Err(Failure::new(refusal).code("no-manager"));
+        }
         let manager = current.logd.managers.get(&self.node);
         let manager = manager.ok_or_else(|| {
             let others: Vec<&str> = current.logd.managers.keys().map(String::as_str).collect();
