@@ -6,7 +6,8 @@ set_up_git() {
   git config --global user.email alice@example.com
   git config --global init.defaultBranch main
   git config --global "url.https://admin@$LISTEN/.insteadOf" https://admin@n1.example:2027/
-  printf '#!/bin/sh\ncat %s\n' "$D/n1/data/admin-password" > askpass
+  # Newer versions of git ask for the user, too.
+  printf '#!/bin/sh\ncase $1 in Username*) echo admin ;; *) cat %s ;; esac\n' "$D/n1/data/admin-password" > askpass
   chmod +x askpass
   export GIT_ASKPASS=$D/askpass GIT_SSL_CAINFO=$ECCFG_CA
 }
