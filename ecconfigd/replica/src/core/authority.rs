@@ -94,7 +94,8 @@ impl Authority<'_> {
         let (Some(rotation), Some(own)) = (view.rotation(), own) else { return Ok(Advanced::Done) };
         let data = self.core.data_dir().to_owned();
         let pem = rotation.next.pem.clone();
-        if blocking(move || ca_keys::find(&data, &pem)).await.map_err(Error::internal)?.is_err() {
+        let has_new_key = blocking(move || ca_keys::find(&data, &pem).is_ok()).await.map_err(Error::internal)?;
+        if !has_new_key {
             let may_replace = self.core.is_leader() && !rotation.is_renewing;
             return Ok(if may_replace { Advanced::LacksNewKey } else { Advanced::Done });
         }
