@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::sys::socket::SockProtocol;
@@ -18,6 +18,8 @@ use super::{address, route, spread};
 const CHUNK: usize = 8;
 /// Number of attempts to remove everything while another program changes addresses concurrently.
 const MAX_PASSES: usize = 200;
+/// How long the kernel may take to accept packets for a new IPv6 address. It usually needs microseconds.
+const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How an address is installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -279,6 +281,9 @@ impl AddressManager {
             if let Some(Err(error)) = self.add_once(&requested)?.pop() {
                 return Ok(Err(error));
             }
+            if address.is_ipv6() {
+                self.wait_until_local(address, installed.carrier);
+            }
             self.remove(&[(address, InstalledAddress { network: None, ..*from })])?;
         }
         if installed.network != from.network {
@@ -401,6 +406,18 @@ impl AddressManager {
     /// The connection, for occasional queries of other tables.
     pub fn socket(&mut self) -> &mut Socket {
         &mut self.socket
+    }
+
+    /// The kernel adds the local route of an IPv6 address in the background, after it has confirmed the address.
+    fn wait_until_local(&mut self, address: IpAddr, carrier: u32) {
+        let deadline = Instant::now() + LOCAL_ROUTE_TIMEOUT;
+        while !route::is_local(&mut self.socket, carrier, address) {
+            if Instant::now() >= deadline {
+                tracing::warn!(%address, "the kernel does not accept packets for the address on its new interface yet");
+                return;
+            }
+            std::thread::sleep(Duration::from_micros(100));
+        }
     }
 
     fn create_devices(&mut self, requested: &[(IpAddr, Attachment)]) -> io::Result<()> {

@@ -236,6 +236,22 @@ impl Socket {
         Ok(())
     }
 
+    /// Sends a request for one object, and returns the answer.
+    pub fn query(&mut self, mut request: Batch) -> io::Result<Received> {
+        let sent = self.send(&mut request)?;
+        loop {
+            for (number, message) in self.receive(MsgFlags::empty())? {
+                if number != sent {
+                    continue;
+                }
+                if message.kind == ERROR {
+                    error_of(&message.payload)?;
+                }
+                return Ok(message);
+            }
+        }
+    }
+
     /// Dumps all objects of a type, repeatedly if they change meanwhile. [`Socket::was_interrupted`] tells
     /// whether the last attempt was consistent.
     pub fn dump(&mut self, kind: u16, family_header: &[u8]) -> io::Result<Vec<Received>> {

@@ -7,7 +7,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use super::address::{METRIC, PROTOCOL, family, from_octets, octets};
+use super::address::{METRIC, PROTOCOL, family, from_octets, longest_prefix, octets};
 use super::interfaces::share_network;
 use super::netlink::{Batch, CREATE, EXCLUSIVE, REQUEST, Received, Socket, number};
 
@@ -18,6 +18,8 @@ const RTMSG_BYTES: usize = 12;
 const RTA_DST: u16 = 1;
 const RTA_OIF: u16 = 4;
 const RTA_PRIORITY: u16 = 6;
+/// Asks for the route that matches, not for the path of a packet.
+const RTM_F_FIB_MATCH: u32 = 0x2000;
 const TABLE_LOCAL: u8 = 255;
 const TABLE_MAIN: u8 = 254;
 const SCOPE_HOST: u8 = 254;
@@ -110,6 +112,16 @@ pub fn add(batch: &mut Batch, index: u32, address: IpAddr) {
 pub fn remove(batch: &mut Batch, index: u32, address: IpAddr) {
     let mut message = batch.message(RTM_DELROUTE, REQUEST, &header(address));
     message.put(RTA_DST, &octets(address)).number(RTA_OIF, index);
+}
+
+/// Whether the kernel has the local route of an address on this interface, and so accepts packets for it.
+pub fn is_local(socket: &mut Socket, index: u32, address: IpAddr) -> bool {
+    let mut header = vec![family(address), longest_prefix(address), 0, 0, 0, 0, 0, 0];
+    header.extend(RTM_F_FIB_MATCH.to_ne_bytes());
+    let mut request = Batch::default();
+    request.message(RTM_GETROUTE, REQUEST, &header).put(RTA_DST, &octets(address)).number(RTA_OIF, index);
+    // Without a matching route the answer is an error.
+    socket.query(request).is_ok_and(|route| route.payload.get(7) == Some(&TYPE_LOCAL))
 }
 
 /// Lists the routes added by this program.

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use lab::network::{in_own_network, ip};
@@ -110,6 +110,24 @@ fn addresses_answer_where_the_kernel_ignores_routes() {
             let installed = manager.add(&[attachment(V4, mode)]).unwrap().remove(0).unwrap();
             assert_eq!(answering(manager).len(), 2, "{mode:?}");
             manager.remove(&[(requested[0].0, installed)]).unwrap();
+        }
+    });
+}
+
+#[test]
+#[ignore = "system tier"]
+fn a_relocated_ipv6_address_always_accepts_packets() {
+    with_veth_pair(|manager| {
+        ip("link set lo up");
+        let (address, mut target) = attachment(V6, Mode::Address);
+        let mut installed = manager.add(&[(address, target.clone())]).unwrap().remove(0).unwrap();
+        // Connecting looks the route up, and sends nothing.
+        let has_route = || UdpSocket::bind("[::]:0").unwrap().connect((address, 7)).is_ok();
+        wait_for("the first route", has_route);
+        for interface in ["far", "lan"].repeat(500) {
+            target.interface = interface.into();
+            installed = manager.relocate(address, &installed, &target).unwrap().unwrap();
+            assert!(has_route(), "no route after the move to {interface}");
         }
     });
 }
