@@ -65,7 +65,7 @@ fn deep_nesting_is_refused() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn large_documents_take_bounded_time() {
     let one_line: String = format!("a = [{}]", "1,".repeat(MIB / 2));
     for (name, text) in [

@@ -31,13 +31,13 @@ fn refusal(lab: &Lab) -> String {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn servers_are_upgraded_from_version_1_and_back() {
     upgrade(&Former::Simulated(1), 1);
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn servers_are_upgraded_from_version_2_and_back() {
     upgrade(&Former::Simulated(2), 2);
 }

@@ -14,7 +14,7 @@ use crate::duravip::{SETTINGS, owned_by, vips};
 const TIMEOUT: Duration = Duration::from_secs(150);
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn an_external_witness_provides_the_quorum() {
     let mut lab = Lab::new(4, &format!("{SETTINGS}{}", vips(3, 1)));
     lab.external_witness("n3");

@@ -16,7 +16,7 @@ const MAX_IPV6_ADDRESSES: usize = 4096;
 const PROBE_STEP: usize = 320;
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn ten_thousand_routes_fail_over_without_lease_expiry() {
     fails_over(PATIENT, "route", MAX_ADDRESSES, v4_address);
 }

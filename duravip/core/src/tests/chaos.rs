@@ -531,7 +531,7 @@ fn first_seed_range_keeps_invariants() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn second_seed_range_keeps_invariants() {
     run_seeds(1_000_000, 1_000_000 + seeds(400), run);
 }

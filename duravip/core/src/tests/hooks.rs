@@ -78,7 +78,7 @@ fn the_provider_ends_up_at_the_owner() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn further_seeds_end_up_at_the_owner() {
     run_seeds(1_000, 1_000 + seeds(1_000), run);
 }

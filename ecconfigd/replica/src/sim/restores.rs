@@ -318,7 +318,7 @@ fn more_seeds_with_restores_pass() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn restores_on_slow_hardware_pass() {
     seeds_pass(0..6, progress::plan);
 }

@@ -72,7 +72,7 @@ fn further_seeds_pass() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn seeds_0() {
     seeds(0);
 }

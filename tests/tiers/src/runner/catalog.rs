@@ -12,7 +12,8 @@ const SIMULATED_CRATES: [&str; 3] = ["cidr/engine", "duravip/core", "logd/journa
 /// Modules whose tests only compute, in any crate.
 const SIMULATED_MODULES: [&str; 4] = ["sim", "simulation", "model", "fuzzing"];
 /// The longest tests start first, so that none of them runs alone at the end.
-const LONGEST_MODULES: [&str; 4] = ["sim", "first_steps", "long_runs", "external_witness"];
+const LONGEST_MODULES: [&str; 8] =
+    ["sim", "first_steps", "long_runs", "external_witness", "kernels", "secrets", "undo", "up"];
 
 /// Which tests run together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
