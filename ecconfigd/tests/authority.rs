@@ -9,6 +9,7 @@ use cluster_daemon::client::{ApiClient, node_connection};
 use cluster_daemon::enroll::reissue::reissue;
 use cluster_daemon::enroll::{fetch_trust, renew};
 use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use ecconfigd::server::renew_now;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::certificate_record;
 use futures::FutureExt as _;
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::join;
 use crate::support::{DEADLINE, TestServer, problem};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -152,6 +154,28 @@ async fn copy_of_a_former_key_renews_nothing() {
     use_key(&server, &identity).await;
     let refused = renew(&client(&server, &copied), &copied.current()).await.unwrap_err();
     assert!(Chain(&refused).to_string().contains("has used a newer key"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn learner_with_a_former_key_renews_nothing() {
+    let voter = start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let options = join::options(&voter, dir.path(), "n2", &join::token(&voter).await);
+    ecconfigd::join::join(&ecconfigd::join::Options { learner: true, ..options }).await.unwrap();
+    let learner = join::run(dir.path()).await;
+    let former = learner.app().identity.current();
+    // The learner's own task may hold the lock of renewals.
+    until("a renewal", async || renew_now(learner.app(), &[]).await.is_ok()).await;
+    let authority = voter.server.app().core.authority();
+    until("the use of the new key", async || authority.view().is_superseded(former.peer())).await;
+    let _ = learner.shutdown().await;
+
+    former.store(&dir.path().join("identity")).unwrap();
+    let copy = join::run(dir.path()).await;
+    let is_refused =
+        async || renew_now(copy.app(), &[]).await.unwrap_err().to_string().contains("has used a newer key");
+    until("the refusal", is_refused).await;
+    let _ = copy.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 //! Any node accepts these requests; one without the key forwards them to a voter (`core/certify.rs`). The
 //! voter trusts the forwarding node no more than necessary: tokens are part of the request and verified
 //! again, a member can renew its own certificate, and for other nodes only client certificates, which grant
-//! nothing that the forwarding node could not do itself.
+//! nothing that the forwarding node could not do itself. A member that connects with a superseded key renews nothing.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -127,6 +127,24 @@ impl App {
             Some(ca) => self.enroll(actor, &ca, &request, address).await.map(Issued::Enroll),
             None => self.certify(actor, CertificateRequest::Enroll(request)).await,
         }
+    }
+
+    async fn issue_forwarded(
+        &self,
+        ca: &CaKeys,
+        request: CertificateRequest,
+        member: Peer,
+    ) -> Result<Issued, ApiError> {
+        // The key of the connection counts, because the member can write any key into the request.
+        if matches!(request, CertificateRequest::Renew { .. }) && self.core.authority().view().is_superseded(&member) {
+            let node = &member.node;
+            let message = format!("server {node} has used a newer key than that of its certificate");
+            let hint = format!("if that machine went back to a snapshot, run `eccfg node replace {node}`");
+            // A client whose request it has forwarded can use another server.
+            return Err(ApiError::new(Code::Unavailable, message).hint(hint));
+        }
+        // The request does not say which client has sent it to the other member.
+        self.issue(&Actor::Server, ca, request, VerifiedBy::Member(member.node)).await
     }
 
     async fn issue(
@@ -356,8 +374,7 @@ impl Certifier for App {
             let ca =
                 self.ca().await.map_err(|_| unavailable("the CA's key cannot be read here, see this node's log"))?;
             let ca = ca.ok_or_else(|| unavailable("this node does not hold the CA's key"))?;
-            // The request does not say which client has sent it to the other member.
-            let response = match self.issue(&Actor::Server, &ca, request, VerifiedBy::Member(requester.node)).await {
+            let response = match self.issue_forwarded(&ca, request, requester).await {
                 Ok(issued) => CertifyResponse::Issued(issued),
                 Err(error) => CertifyResponse::Refused(Box::new(error.problem().clone())),
             };
