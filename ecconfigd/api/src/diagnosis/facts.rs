@@ -70,8 +70,14 @@ pub(super) struct AuthorityFacts {
     pub rotated_ms: u64,
     /// The nodes that it has left without a certificate.
     pub cut_off: Vec<String>,
-    /// The names in each server's certificate, as far as they are on record.
-    pub server_names: BTreeMap<String, Vec<String>>,
+    pub server_names: Vec<ServerNames>,
+}
+
+pub(super) struct ServerNames {
+    pub server: String,
+    pub is_voter: bool,
+    /// The names in its certificate. Empty if they are not on record.
+    pub names: Vec<String>,
 }
 
 pub(super) struct RepoFacts {
@@ -149,9 +155,10 @@ impl AuthorityFacts {
         let view = app.core.authority().view();
         let end = app.identity.current().ca_not_after();
         let cut_off = view.nodes.values().filter(|node| view.is_cut_off(node));
-        let mut server_names = BTreeMap::new();
-        for server in view.members.keys() {
-            server_names.insert(server.to_string(), app.core.nodes().server_names(server)?);
+        let mut server_names = Vec::new();
+        for member in view.members.values() {
+            let names = app.core.nodes().server_names(&member.node)?;
+            server_names.push(ServerNames { server: member.node.to_string(), is_voter: member.voter, names });
         }
         Ok(Self {
             end_ms: end.map(|end| u64::try_from(end.unix_timestamp()).unwrap_or(0) * 1000),

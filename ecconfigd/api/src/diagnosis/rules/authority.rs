@@ -1,12 +1,10 @@
 //! The cluster's CA: its end, its rotation, and the names that it certifies for the servers.
 
-use std::collections::BTreeMap;
-
 use cluster_api::clock::is_of_the_future;
 use ecconfigd_replica::entry::rfc3339;
 
 use super::DAY_MS;
-use crate::diagnosis::facts::Facts;
+use crate::diagnosis::facts::{Facts, ServerNames};
 use crate::findings::{Found, Verdicts, codes};
 
 /// A rotation waits for machines that are off, and for the users of git.
@@ -24,7 +22,7 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
         verdicts.add(Found::new(&codes::NODE_CUT_OFF, "it has no certificate of the new CA").on(node));
     }
     for (server, name) in missing_names(&facts.authority.server_names) {
-        let message = format!("its certificate lacks {name}, which all other servers have");
+        let message = format!("its certificate lacks {name}, which all other voters have");
         verdicts.add(Found::new(&codes::CERTIFICATE_NAME_MISSING, message).on(server));
     }
     let backups_ms = [facts.scheduled_backup.complete_time_ms, facts.backup_taken_ms.unwrap_or(0)];
@@ -35,16 +33,19 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     }
 }
 
-/// For each server, a name that all others share, such as that of a load balancer, and that it lacks.
-fn missing_names(names: &BTreeMap<String, Vec<String>>) -> Vec<(&str, &str)> {
-    let known: Vec<(&String, &Vec<String>)> = names.iter().filter(|(_, names)| !names.is_empty()).collect();
+/// For each voter, a name that all other voters share, such as that of a load balancer, and that it lacks.
+///
+/// Learners often serve another site, with a balancer of their own or none. So they neither need a name nor excuse one.
+fn missing_names(servers: &[ServerNames]) -> Vec<(&str, &str)> {
+    let voters: Vec<&ServerNames> = servers.iter().filter(|one| one.is_voter && !one.names.is_empty()).collect();
     let mut missing = Vec::new();
-    for (server, own) in &known {
-        let others: Vec<&Vec<String>> =
-            known.iter().filter(|(other, _)| other != server).map(|(_, names)| *names).collect();
+    for voter in &voters {
+        let others: Vec<&ServerNames> = voters.iter().copied().filter(|other| other.server != voter.server).collect();
         let [first, _, ..] = others[..] else { continue };
-        let is_missing = |name: &&String| !own.contains(name) && others.iter().all(|names| names.contains(name));
-        missing.extend(first.iter().find(is_missing).map(|name| (server.as_str(), name.as_str())));
+        let mut shared = first.names.iter().filter(|name| others.iter().all(|other| other.names.contains(name)));
+        if let Some(name) = shared.find(|name| !voter.names.contains(name)) {
+            missing.push((voter.server.as_str(), name.as_str()));
+        }
     }
     missing
 }
@@ -69,13 +70,26 @@ fn progress(lacking: &[String]) -> String {
 mod tests {
     use super::*;
 
+    /// A server with these names. The first is its own, and begins with `l` if it is a learner.
+    fn server(text: &str) -> ServerNames {
+        let names: Vec<String> = text.split(' ').map(str::to_owned).collect();
+        ServerNames { server: names[0].clone(), is_voter: !text.starts_with('l'), names }
+    }
+
+    fn missing(servers: &[&str]) -> String {
+        let servers: Vec<ServerNames> = servers.iter().copied().map(server).collect();
+        format!("{:?}", missing_names(&servers))
+    }
+
+    #[test]
+    fn learners_neither_need_nor_excuse_a_name() {
+        assert_eq!(missing(&["n1 lb", "n2 lb", "n3 lb", "l1"]), "[]");
+        assert_eq!(missing(&["n1", "l1 branch", "l2 branch"]), "[]");
+        assert_eq!(missing(&["n1 lb", "n2 lb", "n3", "l1"]), r#"[("n3", "lb")]"#);
+    }
+
     #[test]
     fn only_a_name_of_all_others_is_missed() {
-        let missing = |servers: &[&str]| {
-            let names = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-            let names = servers.iter().map(|text| (text[..2].to_owned(), names(text))).collect();
-            format!("{:?}", missing_names(&names))
-        };
         assert_eq!(missing(&["n1 lb", "n2 lb", "n3"]), r#"[("n3", "lb")]"#);
         assert_eq!(missing(&["n1 lb", "n2", "n3"]), "[]");
         assert_eq!(missing(&["n1 lb", "n2"]), "[]");

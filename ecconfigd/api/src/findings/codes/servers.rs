@@ -100,7 +100,7 @@ kinds! {
         "Start the machines that lack the new CA, and then run `eccfg cluster rotate-ca --finish`.")
         .sent_after(24 * 3600);
     CERTIFICATE_NAME_MISSING = warn("certificate-name-missing", topic::CERTIFICATE,
-        "A server's certificate lacks a name that all other servers have",
+        "A voter's certificate lacks a name that all other voters have",
         "Add the name to `certificate_names` in `ecconfigd.toml` on {NODE}, and restart the server.")
         .shown_after(30);
     CA_KEY_DAMAGED = bad("ca-key-damaged", topic::CERTIFICATE,
