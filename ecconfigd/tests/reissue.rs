@@ -80,7 +80,7 @@ async fn client_replaces_certificate_of_the_future() {
     let servers = || vec![server.url("").parse().unwrap()];
     let refused = cluster_daemon::identity::reissue::reissue(servers(), &identity.current()).await.unwrap_err();
     let refused = cluster_api::error::Chain(&refused).to_string();
-    assert!(refused.contains("is valid here since"), "{refused}");
+    assert!(refused.contains("is valid here since") && refused.contains("the clock of that machine"), "{refused}");
     // A removed node does not return this way.
     assert_eq!(server.request(Method::DELETE, "/api/v1/nodes/web1").send().await.unwrap().status(), 204);
     let refused = cluster_daemon::identity::reissue::reissue(servers(), &ahead).await.unwrap_err();

@@ -45,3 +45,9 @@ fn rotation_survives_the_loss_of_its_first_key() {
 fn cluster_lives_through_its_years() {
     play("cluster_lives_through_its_years");
 }
+
+#[test]
+#[ignore = "release tier"]
+fn learner_names_its_wrong_clock() {
+    play("learner_names_its_wrong_clock");
+}

@@ -199,3 +199,20 @@ cluster_lives_through_its_years() {
   works $clients
   fetches_secret a1
 }
+
+learner_names_its_wrong_clock() {
+  first_server
+  machines n2
+  join n2 --learner
+
+  # Each new certificate seems due.
+  clock +70d n2
+  eventually "grep 'already due: the clock of this server' n2/server.log"
+  # The voter's certificate seems expired, too.
+  clock +1826d n2
+  eventually "grep 'not valid by its clock.*clock of this machine or of the server is probably wrong' n2/server.log"
+  fails grep 'node replace\|enrol' n2/server.log
+
+  clock +0 n2
+  SERVERS=$(url n2) follow
+}

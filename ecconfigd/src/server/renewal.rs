@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_api::clock::WRONG_MS;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_daemon::enroll::lock_renewal;
@@ -73,6 +74,12 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
             changes.borrow_and_update();
             names_due = Instant::now() + NAMES_RETRY;
             match renewed {
+                Ok(()) if is_overdue(&app.identity.current()) => {
+                    tracing::warn!(
+                        "the new certificate is already due: the clock of this server or of a voter is wrong"
+                    );
+                    pause = RENEWAL_RETRY;
+                }
                 // Check again soon: the new certificate decides when the next renewal is due.
                 Ok(()) => pause = RENEWAL_PAUSE,
                 Err(error) => {
@@ -104,6 +111,11 @@ pub(super) async fn renew(app: Arc<App>, names: Vec<String>) {
 fn is_on_record(app: &App, identity: &Identity) -> bool {
     let record = app.core.nodes().get(app.core.node_name());
     record.map_or(true, |record| issued_to(&record, &identity.peer().fingerprint.to_string()))
+}
+
+/// Whether the renewal has been due for longer than correct clocks differ.
+fn is_overdue(identity: &Identity) -> bool {
+    identity.peer().renewal_due() + Duration::from_millis(WRONG_MS) < OffsetDateTime::now_utc()
 }
 
 fn until(moment: OffsetDateTime) -> Duration {

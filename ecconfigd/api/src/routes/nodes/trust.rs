@@ -293,8 +293,15 @@ async fn reissue(
     }
     let caller = app.accounts.node(&claim.peer, from).await?;
     if !claim.peer.is_of_the_future() {
-        let message = format!("the certificate of {} is valid here since {}", caller.name(), claim.peer.not_before);
-        return Err(ApiError::new(Code::Invalid, message).hint("is the clock of that machine behind?"));
+        // In the message, because the node logs no hint.
+        let message = format!(
+            "the certificate of {} is valid here since {} and until {}: the clock of that machine or of this server is \
+             wrong",
+            caller.name(),
+            claim.peer.not_before,
+            claim.peer.not_after
+        );
+        return Err(ApiError::new(Code::Invalid, message));
     }
     app.renew(&Actor::anonymous(from), &caller, request.csr_pem, claim.names).await
 }
