@@ -43,6 +43,7 @@ mod maintenance;
 mod maintenance_lock;
 mod members;
 mod metrics;
+mod node_notes;
 mod nodes;
 mod options;
 mod peers;

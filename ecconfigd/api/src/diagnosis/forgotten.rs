@@ -5,14 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_api::continuity::{FollowedTarget, TargetContinuity};
-use cluster_api::sync::blocking;
 use cluster_api::{Head, epoch};
 use ecconfigd_replica::ahead::AheadRecord;
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::core::Core;
-use ecconfigd_replica::entry::{NodeName, ReportRecord};
+use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::environment::now_ms;
-use ecconfigd_replica::error::{Error, Result};
+use ecconfigd_replica::error::Result;
 
 /// For so long, lost commits that are not pushed again are a finding.
 const SHOWN_MS: u64 = 7 * 24 * 3600 * 1000;
@@ -31,7 +30,7 @@ pub(super) struct Past {
 
 /// Blocks.
 fn read(core: &Core, node: &NodeName) -> Result<AheadRecord> {
-    Ok(AheadRecord::parse(core.diagnosis().condition(node, AheadRecord::NAME)?))
+    core.node_note(node, AheadRecord::NAME)
 }
 
 impl Past {
@@ -67,26 +66,24 @@ pub(crate) async fn record(
     followed: &FollowedTarget,
     found: &TargetContinuity,
 ) -> Result<()> {
-    let (reader, name) = (core.clone(), node.clone());
-    let before = blocking(move || read(&reader, &name)).await.map_err(Error::internal)??;
-    let mut after = before.clone();
-    after.held.remove(&followed.program);
+    let change = |record: &mut AheadRecord| update(record, followed, found, core.epoch());
+    core.change_node_note(node, AheadRecord::NAME, change).await
+}
+
+fn update(record: &mut AheadRecord, followed: &FollowedTarget, found: &TargetContinuity, cluster_epoch: u64) {
+    let was_held = record.is_held(cluster_epoch);
+    record.held.remove(&followed.program);
     if found.went_back {
-        after.held.insert(followed.program.clone(), epoch::of_serial(followed.serial));
-        if !before.is_held(core.epoch()) {
-            after.held_time_ms = now_ms();
+        record.held.insert(followed.program.clone(), epoch::of_serial(followed.serial));
+        if !was_held {
+            record.held_time_ms = now_ms();
         }
     }
     // Other programs have files, and no commits.
-    if followed.program == AGENT && !found.lost.is_empty() && found.lost != before.lost {
-        after.lost.clone_from(&found.lost);
-        after.lost_time_ms = now_ms();
+    if followed.program == AGENT && !found.lost.is_empty() && found.lost != record.lost {
+        record.lost.clone_from(&found.lost);
+        record.lost_time_ms = now_ms();
     }
-    if after == before {
-        return Ok(());
-    }
-    let json = serde_json::to_vec(&after).map_err(Error::internal)?;
-    core.reports().store(ReportRecord { node: node.clone(), program: AheadRecord::NAME.to_owned(), json }).await
 }
 
 /// The newest epoch in which a program waits. The servers may have forgotten that one, too. Blocks.

@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use cluster_api::sync::blocking;
 use cluster_api::version::{self, Feature};
 use cluster_api::{GLOBAL, NodeReport};
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::core::Core;
-use ecconfigd_replica::entry::{NodeName, RepoName, ReportRecord};
-use ecconfigd_replica::error::{Error, Result};
+use ecconfigd_replica::entry::{NodeName, RepoName};
+use ecconfigd_replica::error::Result;
 
 /// Among a node's reports: [`Formers`] as JSON.
 const NAME: &str = "+moved";
@@ -25,7 +24,7 @@ pub(super) type Formers = BTreeMap<String, String>;
 
 /// The programs that have not arrived in the node's subcluster, according to its reports. Blocks.
 pub(super) fn left_behind(core: &Core, node: &NodeName, reports: &[NodeReport]) -> Result<Formers> {
-    let mut formers = read(core, node)?;
+    let mut formers: Formers = core.node_note(node, NAME)?;
     formers.retain(|program, _| !reports.iter().any(|report| report.program == *program && proves_arrival(report)));
     Ok(formers)
 }
@@ -55,24 +54,12 @@ fn foreign(core: &Core, node: &NodeName, repos: &[&String]) -> Result<Option<Rep
 
 /// Records that a program has followed this subcluster, if that is new.
 pub(crate) async fn record(core: &Core, node: &NodeName, program: &str, former: &str) {
-    if let Err(error) = store(core, node, program, former).await {
+    let add = |formers: &mut Formers| {
+        if formers.len() < MAX_PROGRAMS && program.len() <= MAX_PROGRAM_BYTES {
+            formers.entry(program.to_owned()).or_insert_with(|| former.to_owned());
+        }
+    };
+    if let Err(error) = core.change_node_note(node, NAME, add).await {
         tracing::warn!(%node, %error, "the diagnosis does not know yet that a program has to follow a move");
     }
-}
-
-async fn store(core: &Core, node: &NodeName, program: &str, former: &str) -> Result<()> {
-    let (reader, name) = (core.clone(), node.clone());
-    let mut formers = blocking(move || read(&reader, &name)).await.map_err(Error::internal)??;
-    let is_known = formers.insert(program.to_owned(), former.to_owned()).is_some();
-    if is_known || formers.len() > MAX_PROGRAMS || program.len() > MAX_PROGRAM_BYTES {
-        return Ok(());
-    }
-    let json = serde_json::to_vec(&formers).map_err(Error::internal)?;
-    core.reports().store(ReportRecord { node: node.clone(), program: NAME.to_owned(), json }).await
-}
-
-/// Blocks.
-fn read(core: &Core, node: &NodeName) -> Result<Formers> {
-    let record = core.diagnosis().condition(node, NAME)?;
-    Ok(record.and_then(|record| serde_json::from_slice(&record.json).ok()).unwrap_or_default())
 }

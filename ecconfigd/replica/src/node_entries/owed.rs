@@ -18,8 +18,8 @@ use super::moves::move_entries;
 use super::{Document, NodeEntries, add_entries, in_time, reason};
 use crate::actor::Actor;
 use crate::core::Core;
-use crate::entry::{Head, NodeName, ReportRecord};
-use crate::error::{Error, Result};
+use crate::entry::{Head, NodeName};
+use crate::error::Result;
 
 /// Among a node's reports: an [`Owed`] as JSON, or `null`.
 const NAME: &str = "+entry";
@@ -49,7 +49,7 @@ pub(super) enum Change {
 impl Owed {
     /// Blocks.
     pub fn read(core: &Core, node: &NodeName) -> Result<Option<Self>> {
-        Ok(core.diagnosis().condition(node, NAME)?.and_then(|record| serde_json::from_slice(&record.json).ok()))
+        core.node_note(node, NAME)
     }
 }
 
@@ -140,7 +140,8 @@ pub(super) async fn failure(core: &Core, node: &NodeName, change: Change, commit
             Some(format!("global/cluster.toml has {node} in its former subcluster: {}", reason(&error)))
         }
         (Ok(()), Change::Add { .. }) => {
-            let (core, node) = (core.clone(), node.clone());
+            let core = core.clone();
+            let node = node.clone();
             blocking(move || other_subcluster(&core, &node)).await.ok()?
         }
         (Ok(()), Change::Move) => None,
@@ -156,20 +157,11 @@ fn other_subcluster(core: &Core, node: &NodeName) -> Option<String> {
 
 /// Records what is owed for a node from now on. Older clusters have no such records.
 pub(super) async fn record(core: &Core, node: &NodeName, owed: Option<Owed>) {
-    if core.supports(Feature::Diagnosis)
-        && let Err(error) = store(core, node, owed).await
-    {
+    if !core.supports(Feature::Diagnosis) {
+        return;
+    }
+    let stored = core.change_node_note(node, NAME, move |note: &mut Option<Owed>| *note = owed);
+    if let Err(error) = in_time(core, stored).await {
         tracing::warn!(%node, %error, "it is not on record whether the node has its entry in global/cluster.toml");
     }
-}
-
-async fn store(core: &Core, node: &NodeName, owed: Option<Owed>) -> Result<()> {
-    let (reader, name) = (core.clone(), node.clone());
-    let before = blocking(move || Owed::read(&reader, &name)).await.map_err(Error::internal)??;
-    if before == owed {
-        return Ok(());
-    }
-    let json = serde_json::to_vec(&owed).map_err(Error::internal)?;
-    let report = ReportRecord { node: node.clone(), program: NAME.to_owned(), json };
-    in_time(core, core.reports().store(report)).await
 }
