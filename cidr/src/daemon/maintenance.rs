@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use cidr_engine::{MaintenanceReport, RetentionPolicy, Store};
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
+use cluster_daemon::clock_leaps::pauses_retention;
 use tokio_util::sync::CancellationToken;
 
 use crate::service::{Service, default_retention};
@@ -47,13 +48,17 @@ pub async fn run(service: Arc<Service>, stop: CancellationToken) {
 /// Runs one round. Returns `None` if this node has no store.
 pub fn maintain(service: &Service, stop: &dyn Fn() -> bool) -> Result<Option<MaintenanceReport>, cidr_engine::Error> {
     let Some(store) = service.store() else { return Ok(None) };
-    let (settings, has_jumped) = (service.settings(), service.clock.has_jumped());
+    let settings = service.settings();
+    // The checks below hold only for this reading of the clock.
+    let now = service.wall_clock();
+    let has_jumped = service.clock.has_jumped();
     if has_jumped {
         tracing::warn!("the clock jumped ahead by more than a day: nothing is expired or condensed until a restart");
     }
-    let policy = |series: &str| if has_jumped { RetentionPolicy::default() } else { settings.retention_of(series) };
+    let is_paused = pauses_retention(&service.data, now) || has_jumped;
+    let policy = |series: &str| if is_paused { RetentionPolicy::default() } else { settings.retention_of(series) };
     let kept_through = default_retention::kept_through(service, &store, &settings);
-    store.maintain_keeping(service.wall_clock(), policy, kept_through, stop).map(Some)
+    store.maintain_keeping(now, policy, kept_through, stop).map(Some)
 }
 
 /// Builds what queries of an import need, before its last delivery is acknowledged: once no windows wait for

@@ -75,6 +75,7 @@ mod tests {
 
     use cidr_engine::{Counts, DAY_S, Window};
     use cluster_api::units::HumanDuration;
+    use cluster_daemon::clock_leaps::pauses_retention;
 
     use super::*;
     use crate::daemon::maintenance::maintain;
@@ -133,6 +134,18 @@ mod tests {
         drop(start(dir.path(), Retention::Default));
         store_counts(&start(dir.path(), Retention::Unlimited), &[200, 0]);
         assert_eq!(expired_days(&start(dir.path(), Retention::Default)), 0);
+    }
+
+    #[test]
+    fn start_with_clock_years_ahead_deletes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let service = start(dir.path(), Retention::Written);
+        store_counts(&service, &[1_826, 0]);
+        // The last round before the clock went wrong.
+        pauses_retention(&service.data, service.wall_clock() - 1_826 * DAY_S);
+        assert_eq!(expired_days(&service), 0);
+        std::fs::remove_file(service.data.join("retention-clock.json")).unwrap();
+        assert_eq!(expired_days(&service), 1);
     }
 
     #[test]

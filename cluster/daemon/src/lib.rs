@@ -2,7 +2,7 @@
 //!
 //! The modules form layers without import rings. From the bottom:
 //!
-//! * [`os`], [`own_address`], [`telemetry`]: the machine.
+//! * [`os`], [`clock_leaps`], [`own_address`], [`telemetry`]: the machine.
 //! * [`identity`], `backup`: keys, certificates and TLS; the file of a backup.
 //! * [`client`], [`enroll`]: requests to the servers.
 //! * [`control`], [`delegation`], [`command_line`]: commands for a program.
@@ -11,6 +11,7 @@
 #[cfg(feature = "backup")]
 pub mod backup;
 pub mod client;
+pub mod clock_leaps;
 pub mod command_line;
 pub mod continuity;
 pub mod control;

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_api::sync::blocking;
+use cluster_daemon::clock_leaps::pauses_retention;
 use cluster_documents::schema::logd::{Compression, PathPattern};
 use logd_journal::Space;
 use regex::Regex;
@@ -45,8 +46,17 @@ pub struct Rules {
     pub file_mode: u32,
 }
 
-/// Runs periodically until `stop` is cancelled.
+impl Rules {
+    /// The rules at this time: without any retention after a leap of the clock. Blocks.
+    fn in_force(self, data: &Path, now_us: u64) -> Self {
+        let now_s = i64::try_from(now_us / 1_000_000).unwrap_or_default();
+        if pauses_retention(data, now_s) { Self { retention: None, logs: BTreeMap::new(), ..self } } else { self }
+    }
+}
+
+/// Runs periodically until `stop` is cancelled. `data` is the daemon's data directory.
 pub async fn run(
+    data: PathBuf,
     rules: tokio::sync::watch::Receiver<Rules>,
     claims: Claims,
     ownership: Ownership,
@@ -58,12 +68,16 @@ pub async fn run(
         let (rules, claims, stop) = (rules.borrow().clone(), claims.clone(), stop.clone());
         let (ownership, is_first) = (ownership.clone(), std::mem::replace(&mut pause, INTERVAL) == FIRST_INDEXES);
         let identity = identity.clone();
+        let data = data.clone();
         let run = blocking(move || {
+            // The rules hold only for this reading of the clock.
+            let now_us = now_us();
+            let rules = rules.in_force(&data, now_us);
             if !is_first {
                 let former = identity.remaining_former();
-                run_once(&rules, &claims, &ownership, now_us(), &stop);
-                run_on_former(&rules, &former, &claims, &ownership, now_us(), &stop);
-                limit_size(&rules, &former, &claims, &ownership, now_us());
+                run_once(&rules, &claims, &ownership, now_us, &stop);
+                run_on_former(&rules, &former, &claims, &ownership, now_us, &stop);
+                limit_size(&rules, &former, &claims, &ownership, now_us);
             }
             add_indexes(&rules, &ownership, &mut failed, &stop);
             failed
@@ -266,7 +280,6 @@ fn process(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use std::fs::File;
-    use std::path::Path;
 
     use super::*;
 
@@ -308,6 +321,21 @@ mod tests {
         let rules = rules(&dir.path().join("new"), Compression::None, Some(Duration::from_secs(5 * 86_400)));
         run_on_former(&rules, &former, &Claims::default(), &Ownership::new("m1"), now_us(), &CancellationToken::new());
         assert_eq!(files.map(|path| path.exists()), [false, true, true]);
+    }
+
+    #[test]
+    fn clock_years_ahead_removes_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("1999/a.n1");
+        create(&file, 1, 9);
+        let month = Some(Duration::from_secs(30 * 86_400));
+        let rules = Rules { logs: [("a".to_owned(), month)].into(), ..rules(dir.path(), Compression::None, month) };
+        for (ahead_days, is_kept) in [(0, true), (1_826, true), (1, true), (22, false)] {
+            let now_us = now_us() + ahead_days * 86_400_000_000;
+            let rules = rules.clone().in_force(dir.path(), now_us);
+            run_once(&rules, &Claims::default(), &Ownership::new("m1"), now_us, &CancellationToken::new());
+            assert_eq!(file.exists(), is_kept, "{ahead_days} days ahead");
+        }
     }
 
     #[test]

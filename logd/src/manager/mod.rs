@@ -107,7 +107,8 @@ impl Manager {
         };
         let (writer, thread) = Writer::start(&dir, &home.node, context)?;
         let tasks = TaskTracker::new();
-        tasks.spawn(janitor::run(rules_changes, claims, ownership.clone(), writer.identity.clone(), stop.clone()));
+        let identity = writer.identity.clone();
+        tasks.spawn(janitor::run(home.data.clone(), rules_changes, claims, ownership.clone(), identity, stop.clone()));
         let blocks = Arc::new(Semaphore::new(MAX_BLOCKS));
         let begun_us = writer.positions.borrow().is_empty().then(path::now_us);
         let shared =
