@@ -90,6 +90,12 @@ pub fn now_us() -> u64 {
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// Whether a wrong clock has given this time. Smaller errors are common among senders and file servers.
+pub(crate) fn is_days_ahead(time_us: u64) -> bool {
+    const DAY_US: u64 = 86_400_000_000;
+    time_us.saturating_sub(now_us()) > DAY_US
+}
+
 /// A regular expression for the paths of a pattern, with the names as groups `l`, `n` and `s`.
 pub fn as_regex(pattern: &PathPattern) -> Option<regex::Regex> {
     as_regex_of_log(pattern, None)

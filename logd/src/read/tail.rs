@@ -5,17 +5,19 @@ use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 
 use super::{Filter, Line, OwnedLine, merge};
 use crate::manager::catalog::AggregatedFile;
 use crate::manager::time_index;
+use crate::path::is_days_ahead;
 
 /// The newest lines of all files, in time order, and the current end of each file: the start of a `tail`.
 ///
-/// Each origin's files are read from the newest one back, until they have enough lines.
+/// Each origin's files are read from the newest one back, until they have enough lines. What a wrong clock has dated
+/// in the future does not count as the newest, or it would hide the present lines for years.
 pub fn newest(files: Vec<AggregatedFile>, lines: usize) -> io::Result<(Vec<OwnedLine>, TailPositions)> {
-    let mut by_origin: BTreeMap<(String, String, String), Vec<(SystemTime, AggregatedFile)>> = BTreeMap::new();
+    let mut by_origin: BTreeMap<(String, String, String), Vec<(u64, AggregatedFile)>> = BTreeMap::new();
     let mut positions = TailPositions::default();
     for file in files {
         let Ok(metadata) = std::fs::metadata(&file.path) else { continue };
@@ -23,13 +25,14 @@ pub fn newest(files: Vec<AggregatedFile>, lines: usize) -> io::Result<(Vec<Owned
             positions.ends.insert(file.path.clone(), metadata.len());
         }
         let key = (file.names.log.clone(), file.names.node.clone(), file.names.subcluster.clone());
-        by_origin.entry(key).or_default().push((metadata.modified()?, file));
+        let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        by_origin.entry(key).or_default().push((u64::try_from(modified.as_micros()).unwrap_or(u64::MAX), file));
     }
     let mut out = Vec::new();
     for mut files in by_origin.into_values() {
         files.sort_by(|(a, x), (b, y)| (b, &y.path).cmp(&(a, &x.path)));
         let mut missing = lines;
-        for (_, file) in files {
+        for (modified_us, file) in files {
             if missing == 0 {
                 break;
             }
@@ -37,15 +40,31 @@ pub fn newest(files: Vec<AggregatedFile>, lines: usize) -> io::Result<(Vec<Owned
                 Some(end) => last_lines(&file, *end, missing)?,
                 None => newest_until(vec![file], &Filter::default(), missing)?,
             };
-            // A line that is being written has no line break, and may be one more.
-            missing = missing.saturating_sub(found.len());
-            out.extend(found);
+            if !is_days_ahead(modified_us) {
+                // A line that is being written has no line break, and may be one more.
+                missing = missing.saturating_sub(found.len());
+            }
+            out.extend(plausible_times(&found, modified_us).into_iter().zip(found));
         }
     }
-    out.sort_by_key(|line| line.time_us);
+    out.sort_by_key(|(time_us, _)| *time_us);
     let surplus = out.len().saturating_sub(lines);
-    out.drain(..surplus);
-    Ok((out, positions))
+    Ok((out.into_iter().skip(surplus).map(|(_, line)| line).collect(), positions))
+}
+
+/// The times by which the last lines of a file are sorted. A line of the future gets the time of the next line, or that
+/// of the file. If the file is of the future too, the line counts as the oldest.
+fn plausible_times(lines: &[OwnedLine], modified_us: u64) -> Vec<u64> {
+    let mut next_us = if is_days_ahead(modified_us) { 0 } else { modified_us };
+    let mut times = Vec::with_capacity(lines.len());
+    for line in lines.iter().rev() {
+        if !is_days_ahead(line.time_us) {
+            next_us = line.time_us;
+        }
+        times.push(next_us);
+    }
+    times.reverse();
+    times
 }
 
 /// The newest lines of a range of time that has an end. Files are read from their start, because only the times

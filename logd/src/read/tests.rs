@@ -75,6 +75,31 @@ fn lines_of_many_nodes_are_merged_by_time() {
     assert_eq!(new_lines.iter().map(|line| &line.text[..]).collect::<Vec<_>>(), [b"c6", b"b7"]);
 }
 
+#[test]
+fn lines_of_the_future_hide_no_newer_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let pattern: PathPattern = format!("{}/%Y/%{{l}}/%{{n}}", dir.path().display()).parse().unwrap();
+    let now_s = crate::path::now_us() / 1_000_000;
+    let ahead_s = now_s + 1_826 * DAY_S;
+    let write_at = |name: &str, modified_s: u64, lines: &[(u64, &str)]| {
+        let path = dir.path().join(name);
+        write(&path, lines);
+        let modified = std::time::UNIX_EPOCH + std::time::Duration::from_secs(modified_s);
+        std::fs::File::options().write(true).open(path).unwrap().set_modified(modified).unwrap();
+    };
+    write_at("2031/main/a", ahead_s, &[(ahead_s, "both clocks"), (ahead_s, "were ahead")]);
+    write_at("2031/main/b", now_s - 20, &[(ahead_s, "the node was ahead")]);
+    write_at("2026/main/c", ahead_s, &[(now_s - 10, "the manager was ahead")]);
+    write_at("2026/main/a", now_s, &[(now_s, "today")]);
+    let all = Filter { log: "main".into(), ..Filter::default() };
+    let tail = |lines: usize| -> Vec<String> {
+        let (last, _) = newest(files(&pattern, &all), lines).unwrap();
+        last.into_iter().map(|line| String::from_utf8(line.text).unwrap()).collect()
+    };
+    assert_eq!(tail(1), ["today"]);
+    assert_eq!(tail(4), ["were ahead", "the node was ahead", "the manager was ahead", "today"]);
+}
+
 const DAY_S: u64 = 86_400;
 
 /// What became of a file after its last line.

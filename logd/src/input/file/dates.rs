@@ -13,7 +13,7 @@ use cluster_documents::schema::logd::{FilePattern, PathPattern};
 use super::pattern::Pattern;
 use super::position::{Inode, Position, key_of};
 use crate::log::Log;
-use crate::path::{Names, as_glob, has_time, now_us, render_now};
+use crate::path::{Names, as_glob, has_time, is_days_ahead, now_us, render_now};
 
 /// A file may have changed before the last change that was read, and not have been noticed yet.
 const MARGIN_S: i64 = 60;
@@ -43,7 +43,7 @@ impl Dates {
 
     /// Continues behind what was read earlier.
     pub(super) fn continue_behind(&mut self, stored: &[(Inode, Position)]) {
-        let newest = stored.iter().map(|(_, position)| position.modified_s).max();
+        let newest = last_change_s(stored.iter().map(|(_, position)| position.modified_s));
         self.since_s = newest.map_or(self.since_s, |newest| newest - MARGIN_S);
     }
 
@@ -84,5 +84,23 @@ impl Past {
     pub(super) fn has(&self, path: &Path, found: &Metadata, log: &Log) -> bool {
         let is_known = || log.journal().metadata(&key_of((found.dev(), found.ino()))).is_some();
         found.mtime() < self.since_s && !self.present.matches(path) && !is_known()
+    }
+}
+
+/// The last of these changes, without those that a wrong clock has dated. All files would seem older than such a change.
+fn last_change_s(changes_s: impl Iterator<Item = i64>) -> Option<i64> {
+    let micros = |time_s: i64| u64::try_from(time_s).unwrap_or_default().saturating_mul(1_000_000);
+    changes_s.filter(|time_s| !is_days_ahead(micros(*time_s))).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_of_the_future_skips_no_files() {
+        let now_s = i64::try_from(now_us() / 1_000_000).unwrap_or_default();
+        let changes_s = [now_s - 9 * DAY_S, now_s + 1_826 * DAY_S, now_s - 2 * DAY_S];
+        assert_eq!(last_change_s(changes_s.into_iter()), Some(now_s - 2 * DAY_S));
     }
 }
