@@ -9,10 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cidr_engine::{Block, Timestamp};
+use cluster_daemon::clock_leaps::LEAP_S;
 use serde::{Deserialize, Serialize};
 
 /// How long a block is remembered at least after its end, so that other nodes learn of a removal.
-const MEMORY_S: i64 = 86_400;
+pub(super) const MEMORY_S: i64 = 86_400;
 /// Ended blocks that are remembered even if `max_blocks` is lower.
 const MIN_ENDED: usize = 1_000;
 
@@ -45,6 +46,17 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 impl BlockedEntry {
     pub fn is_removal(&self) -> bool {
         self.until <= self.changed
+    }
+
+    fn is_of_the_future(&self, now: Timestamp) -> bool {
+        self.changed > now + MEMORY_S
+    }
+
+    /// Entries are forgotten within minutes of their time. One that is months late shows a clock that has leapt ahead,
+    /// and may return. No alarm would repeat a block made by hand then.
+    fn can_be_forgotten(&self, now: Timestamp) -> bool {
+        let overdue_s = now.saturating_sub(self.remembered_until());
+        overdue_s >= 0 && !(self.by_hand && overdue_s > LEAP_S)
     }
 
     /// An offender is known for as long as its block lasted.
@@ -119,6 +131,28 @@ impl BlockList {
         }
     }
 
+    /// Follows a clock that was set back from `before`. Blocks that it had ended run again. Those that it has dated
+    /// keep the time that they had left.
+    pub fn set_back(&mut self, before: Timestamp, now: Timestamp) {
+        let mut renewed: BTreeMap<Key, BlockedEntry> = BTreeMap::new();
+        for (key, slot) in &self.slots {
+            let entry = &slot.entry;
+            let is_running = self.is_running(key, slot);
+            if entry.is_of_the_future(now) {
+                if is_running {
+                    let until = now + (entry.until - before).max(1);
+                    renewed.insert(*key, BlockedEntry { changed: now, until, ..entry.clone() });
+                }
+            } else if !is_running && entry.until > now && !entry.is_removal() && !slot.is_displaced {
+                renewed.insert(*key, entry.clone());
+            }
+        }
+        self.forget(|key, entry| entry.is_of_the_future(now) || renewed.contains_key(key));
+        for ((block, _), entry) in &renewed {
+            self.merge(*block, entry, true, now);
+        }
+    }
+
     /// The last entry of an alarm for a block, and whether it is running.
     pub fn of_alarm(&self, block: Block, now: Timestamp) -> Option<(&BlockedEntry, bool)> {
         let slot = self.slots.get(&(block, false)).filter(|slot| slot.entry.remembered_until() > now)?;
@@ -136,7 +170,7 @@ impl BlockList {
     pub fn merge(&mut self, block: Block, entry: &BlockedEntry, is_own: bool, now: Timestamp) -> bool {
         let key = (block, entry.by_hand);
         let is_newer = |known: &Slot| (known.entry.changed, known.entry.until) < (entry.changed, entry.until);
-        if entry.changed > now + MEMORY_S || !self.slots.get(&key).is_none_or(is_newer) {
+        if entry.is_of_the_future(now) || !self.slots.get(&key).is_none_or(is_newer) {
             return false;
         }
         self.expire(now);
@@ -209,7 +243,7 @@ impl BlockList {
 
     /// Everything that other nodes should know.
     pub fn all(&mut self, now: Timestamp) -> Vec<BlockedEntry> {
-        self.forget(|_, entry| entry.remembered_until() <= now);
+        self.forget(|_, entry| entry.can_be_forgotten(now));
         self.slots.values().filter(|slot| !slot.is_displaced).map(|slot| slot.entry.clone()).collect()
     }
 

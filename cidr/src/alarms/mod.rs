@@ -26,7 +26,7 @@ use cluster_api::units::HumanDuration;
 use cluster_documents::schema::cidr::{Across, Alarm, Blocked};
 use serde::{Deserialize, Serialize};
 
-use self::blocks::BlockList;
+use self::blocks::{BlockList, MEMORY_S};
 pub use self::blocks::{BlockedEntry, Overflow};
 pub use self::tally::{Cursor, Page};
 use self::tally::{Key, Reached, Row, Tally};
@@ -89,6 +89,8 @@ pub struct Alarms {
     reported: BlockList,
     /// How far the log of each series with an alarm is counted.
     counted: LogPositions,
+    /// The time of the last [`Alarms::follow_clock`].
+    last_now: Timestamp,
 }
 
 /// What alarms keep over a restart. The events of other nodes are read from them again.
@@ -129,6 +131,16 @@ impl Alarms {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Notices a clock that was set back by more than a day. Its blocks and events would count until their dates.
+    pub fn follow_clock(&mut self, now: Timestamp) {
+        let before = std::mem::replace(&mut self.last_now, now);
+        if before - now > MEMORY_S {
+            self.blocked.set_back(before, now);
+            self.reported.set_back(before, now);
+            self.tally.forget(|_| Timestamp::MAX);
         }
     }
 

@@ -188,3 +188,24 @@ fn flood_neither_grows_memory_nor_hides_an_offender() {
     assert_eq!(raised.len(), 1, "the next page has it, although thousands wait");
     assert_eq!(raised[0].entry.nodes, ["n1", "n2"]);
 }
+
+#[test]
+fn blocks_keep_their_time_when_the_clock_returns() {
+    const AHEAD: Timestamp = 1_826 * 86_400;
+    let mut alarms = alarms(32, 100);
+    by_hand(&mut alarms, "10.0.0.1", 86_400, 1_000).unwrap();
+
+    alarms.follow_clock(AHEAD);
+    by_hand(&mut alarms, "10.0.0.2", 600, AHEAD).unwrap();
+    assert!(count(&mut alarms, "10.0.0.3", 9, AHEAD).is_some());
+    assert_eq!(count(&mut alarms, "10.0.0.4", 4, AHEAD), None);
+    alarms.saved(AHEAD);
+    assert_eq!(running(&alarms, AHEAD), ["10.0.0.2/32", "10.0.0.3/32"]);
+
+    alarms.follow_clock(2_000);
+    let ends: Vec<Timestamp> = alarms.running(2_000).map(|(_, entry)| entry.until).collect();
+    assert_eq!(ends, [87_400, 2_600, 5_600]);
+    assert_eq!(count(&mut alarms, "10.0.0.4", 1, 2_001), None, "events of the future would count for years");
+    alarms.unblock(&"10.0.0.3".parse().unwrap(), 2_001);
+    assert_eq!(running(&alarms, 2_601), ["10.0.0.1/32"]);
+}

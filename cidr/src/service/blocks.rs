@@ -52,6 +52,7 @@ impl Service {
     /// Runs `work` with the alarms locked, and wakes the tasks that its changes concern. Blocks.
     pub fn with_alarms<T>(&self, work: impl FnOnce(&mut Alarms, Timestamp) -> T) -> T {
         let (mut alarms, now) = (locked(&self.alarms), self.wall_clock());
+        alarms.follow_clock(now);
         let result = work(&mut alarms, now);
         for (sender, value) in
             [(&self.blocks_changed, alarms.version(now)), (&self.events_changed, alarms.last_event())]
