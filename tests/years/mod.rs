@@ -1,5 +1,5 @@
 //! Months and years of one cluster: certificates that expire, wrong clocks, and a CA that is replaced. Each test is a
-//! function of `stories.sh`, on machines that `site.sh` makes.
+//! function of `stories.sh` or `servers.sh`, on machines that `site.sh` makes.
 
 use std::process::Command;
 
@@ -9,7 +9,8 @@ fn play(story: &str) {
     lab::needs(&[Root, Tool("ip"), Tool("curl"), Tool("openssl")]);
     let dir = tempfile::tempdir().unwrap();
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
-    let script = format!("for file in first_steps/helpers years/{{site,stories}}; do . \"$0/$file.sh\"; done; {story}");
+    let script =
+        format!("for file in first_steps/helpers years/{{site,stories,servers}}; do . \"$0/$file.sh\"; done; {story}");
     let mut bash = Command::new("unshare");
     bash.args(["--net", "--mount", "bash", "-ec", &script, tests]).current_dir(dir.path());
     bash.env("NEWEST", cluster_api::version::NEWEST.to_string());
@@ -50,4 +51,23 @@ fn cluster_lives_through_its_years() {
 #[ignore = "release tier"]
 fn learner_names_its_wrong_clock() {
     play("learner_names_its_wrong_clock");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn servers_work_behind_haproxy() {
+    lab::needs(&[Tool("haproxy")]);
+    play("servers_work_behind_haproxy");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn daemon_and_watch_leave_a_frozen_server() {
+    play("daemon_and_watch_leave_a_frozen_server");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn daemons_follow_their_node_to_another_subcluster() {
+    play("daemons_follow_their_node_to_another_subcluster");
 }
