@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::daemons::duravip::{AddressState, Overview, Vip};
+use cluster_api::daemons::duravip::{AddressState, Overview, Ownership, Vip};
 use cluster_api::{ClientError, CommandEvent, CommandRequest, DiffEntry, NodeHealth, Rollout};
 use cluster_daemon::client::Incoming;
 use serde::Deserialize;
@@ -253,9 +253,13 @@ fn unserved(answers: &Answers) -> Option<String> {
     ))
 }
 
-/// The addresses whose clients get an answer.
+/// The addresses that are served according to any of these answers.
 fn served<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
-    let vips = answers.flat_map(|answer| &answer.overview.ownership.vips);
+    answers.flat_map(|answer| served_in(&answer.overview.ownership)).collect()
+}
+
+/// The addresses whose clients get an answer.
+pub(super) fn served_in(ownership: &Ownership) -> BTreeSet<&str> {
     let is_served = |vip: &&Vip| {
         let is_doubtful = matches!(
             vip.state,
@@ -263,7 +267,7 @@ fn served<'a>(answers: impl Iterator<Item = &'a Answer>) -> BTreeSet<&'a str> {
         );
         vip.owner.is_some() && !is_doubtful
     };
-    vips.filter(is_served).map(|vip| vip.address.as_str()).collect()
+    ownership.vips.iter().filter(is_served).map(|vip| vip.address.as_str()).collect()
 }
 
 fn failure(what: &str, mut lines: Vec<String>, hint: &str) -> CommandError {

@@ -16,6 +16,7 @@ use cluster_daemon::control::{Router, programs};
 use cluster_daemon::os::files;
 use cluster_documents::schema::prerequisites::Package;
 use cluster_documents::services::MaintenanceCommand;
+use dir_lock::boot_id;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -233,10 +234,6 @@ fn set_held(names: &[String], is_held: bool) -> Result<(), Failure> {
     command.extend(names.iter().map(String::as_str));
     let failed = |error| Failure::new(format!("`{}` has failed: {error}", command.join(" ")));
     run_program(&command).map(drop).map_err(failed)
-}
-
-fn boot_id() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
 fn text(arguments: &Value, name: &str) -> String {

@@ -14,6 +14,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dir_lock::boot_id;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -101,11 +102,6 @@ impl Process {
         let process = Process { pid, start: fields.get(19)?.parse().ok()?, leads_only_group: is_own(2) && !is_own(3) };
         (fields[0] != "Z").then_some(process)
     }
-}
-
-fn boot_id() -> String {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| "unknown".into());
-    id.trim().to_owned()
 }
 
 /// The time in hundredths of a second since the machine has booted, which is also the unit of the start times of

@@ -34,6 +34,13 @@ impl Access {
     }
 }
 
+/// An account's entry in the shadow database.
+pub(super) struct Shadow {
+    /// As in [`Access`].
+    expiry: String,
+    must_change_password: bool,
+}
+
 pub(super) struct Account(User);
 
 impl Account {
@@ -56,36 +63,42 @@ impl Account {
         Self::find(name)?.map_or_else(|| fail(format!("useradd has not created {name}")), Ok)
     }
 
-    pub(super) fn access(&self) -> Result<Access> {
+    pub(super) fn shadow(&self) -> Result<Shadow> {
+        let entry = run(&["getent", "shadow", &self.0.name])?.stdout;
+        Ok(Shadow {
+            expiry: entry.split(':').nth(7).unwrap_or_default().to_owned(),
+            must_change_password: entry.split(':').nth(2) == Some("0"),
+        })
+    }
+
+    pub(super) fn access(&self, shadow: &Shadow) -> Result<Access> {
         let name = &self.0.name;
-        let shadow = run(&["getent", "shadow", name])?.stdout;
         let is_member =
             |group: &&str| Group::from_name(group).ok().flatten().is_some_and(|group| group.mem.contains(name));
         Ok(Access {
             keys: attempt(&self.as_owner(READ_KEYS).each_ref().map(String::as_str))?.stdout,
-            expiry: shadow.split(':').nth(7).unwrap_or_default().to_owned(),
+            expiry: shadow.expiry.clone(),
             admin_groups: ADMIN_GROUPS.into_iter().filter(is_member).map(str::to_owned).collect(),
         })
     }
 
     /// Says what else keeps sshd from letting the person in.
-    pub(super) fn obstacle(&self) -> Result<Option<&'static str>> {
-        let shadow = run(&["getent", "shadow", &self.0.name])?.stdout;
+    pub(super) fn obstacle(&self, shadow: &Shadow) -> Option<&'static str> {
         let is_open = |path: &Path| path.metadata().is_ok_and(|found| found.mode() & 0o002 != 0);
-        Ok(if self.0.shell.ends_with("nologin") || self.0.shell.ends_with("false") {
+        if self.0.shell.ends_with("nologin") || self.0.shell.ends_with("false") {
             Some("has no shell")
-        } else if shadow.split(':').nth(2) == Some("0") {
+        } else if shadow.must_change_password {
             Some("has to change the password first")
         } else if is_open(&self.0.dir) || is_open(&self.0.dir.join(".ssh")) {
             Some("has a home that everybody may write")
         } else {
             None
-        })
+        }
     }
 
     pub(super) fn set_access(&self, wanted: &Access) -> Result {
         let name = &self.0.name;
-        let present = self.access()?;
+        let present = self.access(&self.shadow()?)?;
         if present.expiry != wanted.expiry {
             run(&["chage", "--expiredate", if wanted.expiry.is_empty() { "-1" } else { &wanted.expiry }, "--", name])?;
         }

@@ -70,25 +70,29 @@ pub(super) fn probe(step: &Step) -> Result {
     let people = list::read(Path::new(list::DIRECTORY))?;
     let mut differences = Vec::new();
     for (name, given) in read_record()? {
-        let account = Account::find(&name)?;
-        if let Some(account) = account.as_ref().filter(|_| step.kind == Kind::Health && people.contains_key(&name)) {
-            differences.extend(account.obstacle()?.map(|obstacle| format!("{name} {obstacle}")));
-        }
-        let access = account.map(|account| account.access()).transpose()?;
-        match (people.get(&name), access) {
-            (Some(_), None) => differences.push(format!("{name} has no account")),
-            (Some(person), Some(access)) => {
-                let wanted = access_of(person, &given);
-                if access.expiry != wanted.expiry || access.admin_groups != wanted.admin_groups {
-                    differences.push(format!("the expiry or the groups of {name} differ from the list"));
-                } else if access.keys != wanted.keys && step.kind == Kind::Health {
-                    differences.push(format!("the keys in the home of {name} differ from the list"));
-                }
+        let person = people.get(&name);
+        let Some(account) = Account::find(&name)? else {
+            if person.is_some() {
+                differences.push(format!("{name} has no account"));
             }
-            (None, Some(access)) if access.expiry != Access::none().expiry => {
+            continue;
+        };
+        let shadow = account.shadow()?;
+        let access = account.access(&shadow)?;
+        let Some(person) = person else {
+            if access.expiry != Access::none().expiry {
                 differences.push(format!("{name} has left the list, and is not locked"));
             }
-            _ => {}
+            continue;
+        };
+        if step.kind == Kind::Health {
+            differences.extend(account.obstacle(&shadow).map(|obstacle| format!("{name} {obstacle}")));
+        }
+        let wanted = access_of(person, &given);
+        if access.expiry != wanted.expiry || access.admin_groups != wanted.admin_groups {
+            differences.push(format!("the expiry or the groups of {name} differ from the list"));
+        } else if access.keys != wanted.keys && step.kind == Kind::Health {
+            differences.push(format!("the keys in the home of {name} differ from the list"));
         }
     }
     fail_on(differences)
@@ -99,7 +103,10 @@ fn admit(name: &str, person: &Person, record: &mut Record, step: &Step) -> Resul
     // Undoing a departure lists nobody anew.
     let is_known = record.get(name).is_some_and(|given| !given.has_left || step.undoes.is_some());
     if !is_known {
-        let former = account.as_ref().map_or_else(|| Ok(Access::none()), Account::access)?;
+        let former = match &account {
+            Some(account) => account.access(&account.shadow()?)?,
+            None => Access::none(),
+        };
         record.insert(name.to_owned(), Given { former, since: step.revision, has_left: false });
     }
     record.entry(name.to_owned()).and_modify(|given| given.has_left = false);

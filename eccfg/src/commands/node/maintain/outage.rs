@@ -1,6 +1,6 @@
 //! What the absence of one machine would cost.
 
-use cluster_api::daemons::duravip::{AddressState, Ownership};
+use cluster_api::daemons::duravip::Ownership;
 
 /// A member of a group that decides by majority.
 pub(super) struct Voter {
@@ -28,13 +28,6 @@ pub(super) fn lost_address(ownership: &Ownership, node: &str) -> Option<String> 
     let mut owned = ownership.vips.iter().filter(|vip| vip.owner.as_deref() == Some(node));
     let last = owned.find(|vip| !vip.candidates.iter().any(is_available))?;
     Some(format!("no other node can serve the address {}", last.address))
-}
-
-/// Returns the addresses whose clients get an answer.
-pub(super) fn served(ownership: &Ownership) -> Vec<&str> {
-    let doubtful = [AddressState::Pending, AddressState::Failing, AddressState::Unreachable, AddressState::Unknown];
-    let vips = ownership.vips.iter().filter(|vip| vip.owner.is_some() && !doubtful.contains(&vip.state));
-    vips.map(|vip| vip.address.as_str()).collect()
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use serde_json::Value;
 
 use super::ask::{Setback, ask, within};
 use super::lock::Lock;
-use super::outage::{Voter, lost_address, lost_majority, served};
+use super::outage::{Voter, lost_address, lost_majority};
 use crate::client::{ConfigClient, random_key};
+use crate::commands::served_addresses::served_in;
 use crate::error::CommandError;
 use crate::fleet;
 use crate::output::Ui;
@@ -256,8 +257,8 @@ impl Turn<'_> {
         if self.member(&now).is_some_and(|member| member.addresses > 0) {
             return Err(Setback::NotYet("it still has virtual addresses".to_owned()));
         }
-        let served_now = served(&now);
-        match served(before).into_iter().find(|address| !served_now.contains(address) && !self.accepts_outage) {
+        let served_now = served_in(&now);
+        match served_in(before).into_iter().find(|address| !served_now.contains(address) && !self.accepts_outage) {
             Some(address) => Err(Setback::NotYet(format!("no other node serves {address}"))),
             None => Ok(()),
         }
