@@ -36,6 +36,12 @@ fn absent_mirror_is_waited_for() {
 
 #[test]
 #[ignore = "release tier"]
+fn named_versions_are_held_during_a_maintenance() {
+    play("named_versions_are_held_during_a_maintenance", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn dnf_works_like_apt() {
     play("dnf_works_like_apt", &["createrepo-c", "dnf", "rpm"]);
 }

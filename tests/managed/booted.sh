@@ -188,6 +188,26 @@ END
   eventually "state shop | has '<active enabled>'"
 }
 
+# The command line dies, and the operator holds another package.
+named_versions_are_held_during_a_maintenance() {
+  : > /etc/apt/sources.list
+  for version in 1 2; do deb shop $version '' shop.service; done
+  apt-mark hold bash
+  start
+  file shop/conf one
+  file shop-sources/shop.list 'deb [trusted=yes] file:/srv/own ./'
+  local upgrade='apt-get --yes upgrade && touch /root/upgraded; until test -e /root/go; do sleep 0.1; done'
+  shop 1 "[maintenance]\nrun = ['sh', '-c', '$upgrade']"
+  commit
+  eccfg node maintain n1 & local driver=$!
+  eventually 'test -e /root/upgraded'
+  kill -9 $driver
+  apt-mark showhold | xargs | grep -x 'bash shop'
+  touch /root/go
+  eventually 'apt-mark showhold | xargs | grep -x bash'
+  dpkg-query --show --showformat '${Version}' shop | grep -x 1
+}
+
 # package_for_dnf NAME VERSION [TAGS]: a package in /srv/own, with a unit.
 package_for_dnf() {
   unit /root/units "$1.service"

@@ -33,6 +33,8 @@ const SCRIPT: &str = "run.sh";
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 /// The answer has to leave the machine first.
 const REBOOT_DELAY: Duration = Duration::from_secs(1);
+/// Between two checks whether a run has ended.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The last run.
 #[derive(Serialize, Deserialize)]
@@ -55,9 +57,8 @@ struct Machine {
 /// Adds the commands.
 pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectations, prober: Prober) -> Router {
     let machine = Machine { runs: Arc::new(Mutex::new(Runs(data.join(DIRECTORY)))), expectations };
-    // A power cut may have left packages held.
-    let runs = Arc::clone(&machine.runs);
-    tokio::spawn(blocking(move || locked(&runs).last()));
+    // The last run may have outlived the last agent, or have been cut off with packages held.
+    tokio::spawn(follow_run(Arc::clone(&machine.runs)));
 
     let [shown, started, rebooted, probed] = std::array::from_fn(|_| machine.clone());
     router
@@ -65,6 +66,18 @@ pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectatio
         .declare(&programs::agent::MAINTAIN, move |arguments, _| started.clone().start(text(&arguments, "run")))
         .declare(&programs::agent::REBOOT, move |arguments, _| rebooted.clone().reboot(text(&arguments, "boot")))
         .declare(&programs::agent::PROBE, move |_, _| probed.clone().probe(prober.clone()))
+}
+
+/// Waits for the end of the last run, so that its packages are released even if no client asks for it.
+async fn follow_run(runs: Arc<Mutex<Runs>>) {
+    loop {
+        let runs = Arc::clone(&runs);
+        match blocking(move || locked(&runs).last()).await {
+            Ok(Some(run)) if run.state == RunState::Running => {}
+            _ => return,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 impl Machine {
@@ -81,7 +94,13 @@ impl Machine {
             return Err(Failure::new("the name of a run has only letters and digits").code("usage"));
         }
         let pinned: Vec<String> = versions.iter().map(|entry| Package::of(entry).name.to_owned()).collect();
-        let started = blocking(move || locked(&self.runs).start(&id, &command, pinned)).await;
+        let start = move || {
+            let started = locked(&self.runs).start(&id, &command, pinned);
+            // On this thread, because the request may be dropped meanwhile.
+            tokio::spawn(follow_run(self.runs));
+            started
+        };
+        let started = blocking(start).await;
         started.map_err(|error| Failure::of(&error))?.map(|()| Value::Null)
     }
 
@@ -116,7 +135,7 @@ impl Machine {
 }
 
 impl Runs {
-    /// Returns the last run, and releases its packages in case it could not do that itself.
+    /// Returns the last run, and releases its packages if it has ended.
     fn last(&self) -> Option<MaintenanceRun> {
         let mut record: Record = serde_json::from_slice(&std::fs::read(self.0.join(RECORD)).ok()?).ok()?;
         // In this order: the script writes its status before it ends.
@@ -154,7 +173,7 @@ impl Runs {
         for name in [RECORD, "status", "pid", "output"] {
             files::remove(&self.0.join(name)).map_err(|error| Failure::of(&error))?;
         }
-        let script = self.script(command, &pinned);
+        let script = self.script(command);
         files::write_atomic(&self.0.join(SCRIPT), script.as_bytes(), 0o600).map_err(|error| Failure::of(&error))?;
         let record = Record { id: id.to_owned(), boot: boot_id(), held: pinned };
         self.store(&record)?;
@@ -162,26 +181,20 @@ impl Runs {
         self.launch(id)
     }
 
-    fn script(&self, command: &MaintenanceCommand, held: &[String]) -> String {
+    fn script(&self, command: &MaintenanceCommand) -> String {
         let directory = shell_word(&self.0.to_string_lossy());
         let words: Vec<String> = command.run.iter().map(|word| shell_word(word)).collect();
-        let seconds = command.timeout.get().as_secs();
-        let release = if held.is_empty() {
-            ":".to_owned()
-        } else {
-            format!("{} {}", packages::manager().holding(false), held.join(" "))
-        };
-        // A power cut during the last run would make each further one fail.
-        let repairs = packages::manager().repairing(&packages::manager().database());
-        let repairs: String = repairs.iter().map(|line| format!("{line} </dev/null >/dev/null 2>&1\n")).collect();
+        let timeout = format!("timeout --verbose --kill-after=60 {}", command.timeout.get().as_secs());
+        // A power cut during the last run would make each further one fail. The repairs may restart the agent, too.
+        let repairs: String =
+            packages::repairs().iter().map(|line| format!("{timeout} {line} </dev/null >/dev/null 2>&1\n")).collect();
         format!(
             "cd {directory} || exit\n\
              echo $$ >pid\n\
              export DEBIAN_FRONTEND=noninteractive\n\
              {repairs}\
-             (cd / && exec timeout --verbose --kill-after=60 {seconds} {}) </dev/null >output 2>&1\n\
+             (cd / && exec {timeout} {}) </dev/null >output 2>&1\n\
              echo $? >status.new\n\
-             {release} </dev/null >/dev/null 2>&1\n\
              mv status.new status\n",
             words.join(" ")
         )

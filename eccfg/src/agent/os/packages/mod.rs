@@ -121,12 +121,17 @@ pub(crate) fn must_be_idle(timeout: Duration) -> Result<(), Obstacle> {
     run_unless_busy(manager(), &manager().installing(&[], Mode::Install), timeout).map(drop)
 }
 
-/// Completes what a power cut or another program has left. A package that cannot be completed stays as it is.
-pub(crate) fn repair(timeout: Duration) -> Result<(), Obstacle> {
+/// Returns the command lines that complete what a power cut or another program has left.
+pub(crate) fn repairs() -> Vec<String> {
     let manager = manager();
-    for line in manager.repairing(&manager.database()) {
+    manager.repairing(&manager.database())
+}
+
+/// Runs the [`repairs`]. A package that cannot be completed stays as it is.
+pub(crate) fn repair(timeout: Duration) -> Result<(), Obstacle> {
+    for line in repairs() {
         tracing::info!(line, "completing an installation of packages");
-        run_unless_busy(manager, &line, timeout)?;
+        run_unless_busy(manager(), &line, timeout)?;
     }
     Ok(())
 }
