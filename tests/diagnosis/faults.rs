@@ -68,6 +68,8 @@ pub const OF_CHANGES: &[Fault] = &[
     fault("change-reverted", sh!("eccfg rollout abort"), |f| { f.commit(CONF, "better"); f.sh("eccfg rollout promote"); }, "commit it again"),
     fault("revert-blocked", |f| { f.commit_with(CONF, "one", "--wait"); f.commit(CONF, "two"); f.sh("eccfg rollout abort || true"); },
         |f| f.commit(CONF, "mended"), "eccfg rollout resume"),
+    fault("maintenance-stopped", |f| leave_maintenance(f, Some("web has stopped")), NOTHING, "eccfg node maintain --abort"),
+    fault("maintenance-abandoned", |f| leave_maintenance(f, None), NOTHING, "eccfg node maintain --abort"),
 ];
 
 #[rustfmt::skip]
@@ -187,6 +189,14 @@ fn enroll_for_a_day(fleet: &mut Fleet) {
 fn hold(fleet: &Fleet, text: &str) {
     fleet.commit_with(".rollout.toml", "[[ring]]\nnodes = ['web']\nhold = '1h'", "--wait");
     fleet.commit_with(CONF, text, "--wait");
+}
+
+/// Writes the lock as `eccfg node maintain` does, and never renews it.
+fn leave_maintenance(fleet: &Fleet, failure: Option<&str>) {
+    let mut lock: serde_json::Value = serde_json::from_str(&fleet.get("/api/v1/maintenance")).unwrap();
+    lock["maintenance"] = serde_json::json!({ "nodes": [{ "name": "web" }], "failure": failure });
+    let options = "-sf --cacert $ECCFG_CA -u admin:$ECCFG_PASSWORD -H content-type:application/json";
+    fleet.sh(&format!("curl {options} -X PUT -d '{lock}' $ECCFG_SERVER/api/v1/maintenance"));
 }
 
 /// Adds a line to the entry of `web` in `cluster.toml`.

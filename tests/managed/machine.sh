@@ -106,11 +106,14 @@ maintenance_stops_at_a_failure_and_resumes() {
   echo 'no space left' > a/broken
   fails eccfg node maintain --all | has 'no space left'
   eccfg node maintain --status | has 'a has stopped at the step running'
+  { eccfg doctor --json || :; } | grep maintenance-stopped | has 'a has stopped at the step running'
   fails eccfg node maintain b | has 'another maintenance'
   rm a/broken
   eccfg node maintain --resume
   echo "<$(xargs < runs)>" | has '<a a b>'
   eccfg node maintain --status | has 'No maintenance'
+  eccfg doctor --json > findings || :
+  fails grep '"maintenance-' findings
 }
 
 maintenance_runs_once_although_its_drivers_die() {

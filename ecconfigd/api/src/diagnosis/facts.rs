@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::source::SourceStatus;
 use cluster_api::sync::locked;
 use cluster_api::version::{Feature, Reached};
@@ -55,6 +56,7 @@ pub(super) struct Facts {
     pub owed_reverts: Vec<RevertRecord>,
     pub confirmations: Vec<ConfirmationRecord>,
     pub review: std::result::Result<Arc<Review>, String>,
+    pub maintenance: MaintenanceLock,
     pub nodes: Vec<NodeFacts>,
     pub address_groups: std::result::Result<Arc<Vec<AddressGroup>>, String>,
     /// The findings that have not ended.
@@ -144,6 +146,7 @@ impl Facts {
             owed_reverts: core.rollouts().owed_reverts(),
             confirmations: core.rollouts().confirmations(),
             review: core.review().map_err(|error| error.to_string()),
+            maintenance: maintenance_lock(core)?,
             address_groups: app.address_groups().map_err(|error| error.problem().detail.clone()),
             nodes: core.nodes().all().into_iter().map(node).collect::<Result<_>>()?,
         })
@@ -168,6 +171,11 @@ impl AuthorityFacts {
             server_names,
         })
     }
+}
+
+/// The lock is free in a cluster whose version has none.
+fn maintenance_lock(core: &Core) -> Result<MaintenanceLock> {
+    if core.supports(Feature::Maintenance) { core.maintenance_lock() } else { Ok(MaintenanceLock::default()) }
 }
 
 fn lacks_template_rules(app: &App, repo: &RepoName) -> bool {

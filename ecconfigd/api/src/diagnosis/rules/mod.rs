@@ -8,6 +8,7 @@ mod continuity;
 mod daemons;
 mod files;
 mod hardware;
+mod maintenance;
 mod nodes;
 mod secrets;
 mod servers;
@@ -32,6 +33,7 @@ pub(super) fn judge(facts: &Facts) -> Verdicts {
     secrets::judge(facts, &mut verdicts);
     changes::judge(facts, &mut verdicts);
     files::judge(facts, &mut verdicts);
+    maintenance::judge(facts, &mut verdicts);
     facts.nodes.iter().for_each(|node| nodes::judge(facts, node, &mut verdicts));
     daemons::judge(facts, &mut verdicts);
     clocks::correct_remedies(facts, &mut verdicts);

@@ -82,6 +82,16 @@ kinds! {
         "`eccfg service list --node {NODE}` shows its services. To give it addresses all the same, run `duravip undrain \
          {NODE}`.")
         .reported();
+    MAINTENANCE_STOPPED = warn("maintenance-stopped", topic::SERVICES,
+        "A maintenance has stopped at a failure, and blocks further ones",
+        "Remove the cause, and run `eccfg node maintain --resume`. Or give up with `eccfg node maintain --abort`, \
+         which says how to undrain the node.")
+        .sent_after(5);
+    MAINTENANCE_ABANDONED = warn("maintenance-abandoned", topic::SERVICES,
+        "The command that drove a maintenance has ended before it",
+        "Run `eccfg node maintain --resume`. Or give up with `eccfg node maintain --abort`, which says how to undrain \
+         the node.")
+        .shown_after(20);
     SERVICE_FAILING = bad("service-failing", topic::SERVICES,
         "A service fails its health check",
         "Read the log of {SUBJECT} on {NODE}, and start or mend the service. The agent does not restart it.");
