@@ -42,6 +42,12 @@ fn named_versions_are_held_during_a_maintenance() {
 
 #[test]
 #[ignore = "release tier"]
+fn misspelt_source_is_named_during_its_rollout() {
+    play("misspelt_source_is_named_during_its_rollout", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn dnf_works_like_apt() {
     play("dnf_works_like_apt", &["createrepo-c", "dnf", "rpm"]);
 }

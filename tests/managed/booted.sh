@@ -3,7 +3,8 @@ set -E
 trap 'echo "${BASH_SOURCE##*/}:$LINENO failed: $BASH_COMMAND" >&2' ERR
 
 has() { local all; all=$(cat); [[ $all == *"$1"* ]] || { echo "expected '$1' in: $all" >&2; return 1; }; }
-has_finding() { eventually "{ eccfg doctor --json || :; } | grep -F '\"$1\"'"; }
+finding() { { eccfg doctor --json || :; } | grep -F "\"$1\""; }
+has_finding() { eventually "finding $1"; }
 # file PATH TEXT: in the layer `default`.
 file() { mkdir -p "$(dirname ~/conf/default/"$1")"; printf '%b\n' "$2" > ~/conf/default/"$1"; }
 commit() { (cd ~/conf; eccfg commit --add-all --delete-all -m Change --wait 2>&1); }
@@ -176,6 +177,8 @@ absent_mirror_is_waited_for() {
   shop 1
   (cd ~/conf; eccfg commit --add-all -m Shop)
   eventually "eccfg node list | has 'the agent tries again'"
+  has_finding package-source-failing
+  finding package-source-failing | has 'Failed to fetch http://127.0.0.1:8080/'
   cat > serve <<'END'
 read -r _ path _
 while read -r line && [ "$line" != $'\r' ]; do :; done
@@ -186,6 +189,24 @@ cat "$file"
 END
   systemd-run --quiet systemd-socket-activate --accept --inetd --listen 127.0.0.1:8080 bash /root/serve
   eventually "state shop | has '<active enabled>'"
+  eventually '! finding package-source-failing'
+}
+
+misspelt_source_is_named_during_its_rollout() {
+  : > /etc/apt/sources.list
+  deb shop 1 '' shop.service
+  start
+  printf '[[ring]]\nnodes = ["n1"]\n' > ~/conf/.rollout.toml
+  commit
+  file shop/conf one
+  file shop-sources/shop.list 'deb [trusted=yes] file:/srv/onw ./'
+  shop 1
+  (cd ~/conf; eccfg commit --add-all -m Shop)
+  has_finding package-source-failing
+  finding package-source-failing | has 'Failed to fetch file:/srv/onw/'
+  (cd ~/conf; eccfg rollout abort)
+  eventually '! finding package-source-failing'
+  eventually 'test ! -e /etc/apt/sources.list.d/shop.list'
 }
 
 # The command line dies, and the operator holds another package.

@@ -28,6 +28,8 @@ pub(crate) struct Expected {
     pub(crate) owed: BTreeSet<String>,
     /// The packages that the last installation has left unfinished.
     pub(crate) broken: BTreeSet<String>,
+    /// The services whose update waits for a source of packages, each with the package manager's message.
+    pub(crate) failing_sources: BTreeMap<String, String>,
     /// The units of the removed services that have lost files with secrets.
     pub(crate) abandoned: BTreeMap<String, Vec<String>>,
     /// The installed files in `/etc/sysctl.d`.
@@ -53,6 +55,9 @@ impl Expected {
     /// Blocks.
     fn symptoms(&self) -> Vec<Symptom> {
         let mut found = self.of_packages();
+        for (service, why) in &self.failing_sources {
+            found.push(Symptom::new("package-source-failing", service, format!("{service} waits: {why}")));
+        }
         for (service, units) in &self.abandoned {
             let is_enabled = |unit: &&String| {
                 run_program(&["systemctl", "is-enabled", "--", unit])

@@ -23,7 +23,10 @@ use super::recipe_steps::StepError;
 pub(crate) enum Obstacle {
     #[error("another program uses the package manager")]
     Busy,
-    /// No fault of a commit, such as a mirror that does not answer.
+    /// A source of packages does not answer. Its address may be wrong, or its mirror may be down.
+    #[error("{0}")]
+    Unreachable(String),
+    /// No fault of a commit, such as a broken package that is in the way.
     #[error("{0}")]
     Temporary(String),
     /// With the output of the tool that has failed, if one has.

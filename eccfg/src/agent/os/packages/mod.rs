@@ -16,6 +16,9 @@ use cluster_documents::schema::prerequisites::Package;
 use self::run::Ran;
 use super::{Obstacle, has_program};
 
+/// The lines about sources that a message quotes. The first one may be about a source that does not matter.
+const QUOTED_LINES: usize = 3;
+
 /// What differs between apt and dnf.
 pub(crate) trait Manager: Sync {
     fn database(&self) -> Database;
@@ -217,12 +220,13 @@ impl Order {
             return Obstacle::refused(format!("this system has neither apt nor dnf; install {names} on it"));
         }
         let mut why = self.reason(ran);
-        if let Some(line) = unreachable(manager, ran) {
-            return Obstacle::Temporary(format!("a source of packages does not answer: {line}"));
+        if let Some(lines) = unreachable(manager, ran) {
+            return Obstacle::Unreachable(format!("a source of packages does not answer: {lines}"));
         }
         if let Some(refreshed) = refreshed {
-            if let Some(line) = unreachable(manager, refreshed).or(refreshed.has_timed_out().then_some("timed out")) {
-                return Obstacle::Temporary(format!("{why}, and a source of packages does not answer: {line}"));
+            let timeout = refreshed.has_timed_out().then(|| "timed out".to_owned());
+            if let Some(lines) = unreachable(manager, refreshed).or(timeout) {
+                return Obstacle::Unreachable(format!("{why}, and a source of packages does not answer: {lines}"));
             }
             if !refreshed.is_success() && self.reason(refreshed) != why {
                 why = format!("{why}; {}", self.reason(refreshed));
@@ -262,6 +266,24 @@ fn run_unless_busy(manager: &dyn Manager, line: &str, timeout: Duration) -> Resu
     }
 }
 
-fn unreachable<'r>(manager: &dyn Manager, ran: &'r Ran) -> Option<&'r str> {
-    ran.output.lines().find(|line| manager.is_unreachable(line)).map(str::trim)
+/// Returns what a command has printed about the sources that it cannot reach, if anything.
+fn unreachable(manager: &dyn Manager, ran: &Ran) -> Option<String> {
+    let lines = ran.output.lines().filter(|line| manager.is_unreachable(line));
+    let quoted: Vec<&str> = lines.map(str::trim).take(QUOTED_LINES).collect();
+    (!quoted.is_empty()).then(|| run::masked(&quoted.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failing_sources_are_found_in_long_output() {
+        let progress = "Hit:1 http://mirror.example stable InRelease\n".repeat(1000);
+        let old = "W: Failed to fetch http://old.example/InRelease  Could not resolve 'old.example'";
+        let misspelt = "E: The repository 'http://shop.example stabel Release' does not have a Release file.";
+        let ran = Ran { status: Some(100), output: format!("{old}\n{progress}{misspelt}\n{progress}") };
+        assert_eq!(unreachable(&apt::Apt, &ran), Some(format!("{old}; {misspelt}")));
+        assert_eq!(unreachable(&apt::Apt, &Ran { status: Some(0), output: progress }), None);
+    }
 }

@@ -73,6 +73,8 @@ pub(crate) struct Managed {
     pub(super) remarks: Vec<String>,
     /// How soon prerequisites are tried again, after an obstacle that is no fault of a commit.
     pub(crate) retry_pause: Option<Duration>,
+    /// The services that wait for a source of packages, each with the package manager's message.
+    failing_sources: BTreeMap<String, String>,
     /// The running transition has the services of a target. A repair has not.
     is_prepared: bool,
     data: PathBuf,
@@ -150,6 +152,7 @@ impl Managed {
             got_packages: BTreeSet::new(),
             remarks: Vec::new(),
             retry_pause: None,
+            failing_sources: BTreeMap::new(),
             is_prepared: false,
             data: data.to_owned(),
             tree,
@@ -216,6 +219,7 @@ impl Managed {
             versions,
             owed: state.replacements.into_values().flat_map(|replacement| replacement.removed).collect(),
             broken: state.broken,
+            failing_sources: self.failing_sources.clone(),
             abandoned: state.abandoned,
             sysctl_files: BTreeSet::new(),
         }

@@ -38,15 +38,17 @@ impl Managed {
         let (service, obstacle) = match self.provide_all(update, accepted, &Services(services).ordered().0).await {
             Ok(()) => {
                 self.retry_pause.take_if(|_| update.transition.to.is_whole());
+                self.failing_sources.retain(|service, _| update.transition.to.held.contains_key(service));
                 return None;
             }
             Err(blamed) => blamed,
         };
+        self.note_obstacle(&service, &obstacle);
         let why = format!("the prerequisites of {service} are not met: {obstacle}");
         Some(match obstacle {
             _ if update.commands.stop.is_requested() => Event::Interrupted,
             Obstacle::Busy => update.wait("waits for the package manager".to_owned()),
-            Obstacle::Temporary(_) => self.try_later(update, service, why),
+            Obstacle::Unreachable(_) | Obstacle::Temporary(_) => self.try_later(update, service, why),
             Obstacle::Refused { output, .. } => {
                 let mut refusal = Refusal::new(why, change_of(&service));
                 let step = StepReport { service, step: STEP.into(), ok: false, exit: None, duration_ms: 0, output };
@@ -89,6 +91,20 @@ impl Managed {
     /// Whether a service has left the repository, and stays on the machine as it is.
     pub(super) fn is_kept(&self, name: &str, declared: &[Service]) -> bool {
         declared.iter().all(|service| service.name != name) && self.state.get().settled.contains(name)
+    }
+
+    /// Records whether a service waits for a source of packages.
+    fn note_obstacle(&mut self, service: &str, obstacle: &Obstacle) {
+        match obstacle {
+            Obstacle::Unreachable(why) => {
+                self.failing_sources.insert(service.to_owned(), why.clone());
+            }
+            Obstacle::Temporary(_) | Obstacle::Refused { .. } => {
+                self.failing_sources.remove(service);
+            }
+            // This try has not asked the sources.
+            Obstacle::Busy => {}
+        }
     }
 
     /// In a ring, a refusal would revert the commit. Otherwise it lets the other services go on.

@@ -108,6 +108,13 @@ kinds! {
         "The installation of a package has not finished",
         "`dpkg --configure --pending` on {NODE} says why. Repair or remove {SUBJECT} there.")
         .reported();
+    PACKAGE_SOURCE_FAILING = warn("package-source-failing", topic::SERVICES,
+        "An update waits for a source of packages that is misspelt, or does not answer",
+        "If the address in the message is wrong, correct it in the `sources` of {SUBJECT}, or on {NODE}. In rings, \
+         run `eccfg rollout abort` before you commit that. If it is right, mend the mirror. The agent tries again by \
+         itself.")
+        .reported()
+        .sent_after(60);
     SYSCTL_OVERRIDDEN = warn("sysctl-overridden", topic::SERVICES,
         "A file of the machine overrides a kernel parameter of the repository",
         "Give your file a name that sorts after the other one, or remove the other line on {NODE}.")
