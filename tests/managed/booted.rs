@@ -48,6 +48,12 @@ fn misspelt_source_is_named_during_its_rollout() {
 
 #[test]
 #[ignore = "release tier"]
+fn replaced_package_returns_with_its_mirror() {
+    play("replaced_package_returns_with_its_mirror", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn dnf_works_like_apt() {
     play("dnf_works_like_apt", &["createrepo-c", "dnf", "rpm"]);
 }

@@ -209,6 +209,25 @@ misspelt_source_is_named_during_its_rollout() {
   eventually 'test ! -e /etc/apt/sources.list.d/shop.list'
 }
 
+replaced_package_returns_with_its_mirror() {
+  : > /etc/apt/sources.list
+  deb clock 1 '' clock.service
+  deb shop 1 'Conflicts: clock\n' shop.service
+  dpkg --install /srv/own/clock1.deb
+  echo 'deb [trusted=yes] file:/srv/own ./' > /etc/apt/sources.list.d/machine.list
+  start
+  file shop/conf one
+  file shop-sources/shop.pref 'Package: shop\nPin: version *\nPin-Priority: 600'
+  shop 1 "replaces = ['clock']"
+  commit
+  mv /srv/own/clock1.deb /root
+  undo
+  has_finding package-differs
+  mv /root/clock1.deb /srv/own
+  eventually "state clock | has '<active enabled>'"
+  eventually '! finding package-differs'
+}
+
 # The command line dies, and the operator holds another package.
 named_versions_are_held_during_a_maintenance() {
   : > /etc/apt/sources.list

@@ -173,6 +173,7 @@ impl Agent {
             }
             wait = wait.min(driver.agent().pause(Instant::now()).unwrap_or(wait));
             wait = wait.min(driver.effects.managed.retry_pause.unwrap_or(wait));
+            wait = wait.min(driver.effects.managed.clean_up_retry.pause(Instant::now()).unwrap_or(wait));
             wait = wait.min(stores.pause().unwrap_or(wait));
             // Concurrently with the wait: work that is done now does not delay the next update.
             let maintenance = driver.effects.tree.start_maintenance(std::mem::replace(&mut scan, Scan::Watched));

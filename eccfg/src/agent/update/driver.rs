@@ -116,7 +116,10 @@ impl Driver {
         clock: &impl Fn() -> Now,
     ) -> Result<Option<Duration>, UpdaterError> {
         let rest = self.run(situation, servers, clock).await;
-        if !matches!(rest, Ok(Rest::Ended)) {
+        if matches!(rest, Ok(Rest::Ended)) {
+            // A postponed update still needs the prerequisites that a clean-up would take back.
+            self.effects.retry_clean_up(&self.agent.ledger).await;
+        } else {
             self.agent.abort();
             self.effects.abandon().await;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_api::changes::ChangesRequest;
 use cluster_api::error::Chain;
@@ -146,6 +146,17 @@ impl Effects {
         }
         // If this thread has died, the next plan discards the last one.
         let _ = self.with_installer(Installer::abandon).await;
+    }
+
+    /// Repeats a clean-up that has failed, if its pause is over.
+    pub(super) async fn retry_clean_up(&mut self, ledger: &Ledger) {
+        // A package manager that waits for a mirror must not delay the way back from an unconfirmed commit.
+        let is_free = ledger.is_between_updates() && ledger.way_back().deadline().is_none();
+        if is_free && self.managed.clean_up_retry.is_due(Instant::now()) {
+            let accepted = ledger.accepted();
+            self.managed.use_accepted(&accepted);
+            self.managed.clean_up(&accepted).await;
+        }
     }
 
     /// Makes the machine follow the accepted services. Idempotent.

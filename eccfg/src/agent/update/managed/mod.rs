@@ -9,6 +9,7 @@
 //!
 //! Non-goals: deleting users, directories or data, and changing packages that no service names.
 
+mod clean_up;
 mod daemons;
 mod declared;
 mod displace;
@@ -34,6 +35,7 @@ use cluster_documents::recipes::system;
 use cluster_documents::{ConfError, FilesError, services};
 use eccfg_agent_core::{Heads, NodePlan, ServiceRevert, ServiceTies};
 
+use self::clean_up::Retry;
 use self::declared::Declared;
 pub(crate) use self::hold::hold_new_machine;
 pub(super) use self::prepare::Tried;
@@ -73,6 +75,7 @@ pub(crate) struct Managed {
     pub(super) remarks: Vec<String>,
     /// How soon prerequisites are tried again, after an obstacle that is no fault of a commit.
     pub(crate) retry_pause: Option<Duration>,
+    pub(crate) clean_up_retry: Retry,
     /// The services that wait for a source of packages, each with the package manager's message.
     failing_sources: BTreeMap<String, String>,
     /// The running transition has the services of a target. A repair has not.
@@ -152,6 +155,7 @@ impl Managed {
             got_packages: BTreeSet::new(),
             remarks: Vec::new(),
             retry_pause: None,
+            clean_up_retry: Retry::none(),
             failing_sources: BTreeMap::new(),
             is_prepared: false,
             data: data.to_owned(),

@@ -41,10 +41,7 @@ impl Managed {
         let order = Order { removable: &order.removable - &order.fixed, ..order };
         self.begin_installation(&service.name).await?;
         let installed = self.install(service, order).await;
-        // While another program installs, what changes is not ours.
-        if matches!(installed, Err(Obstacle::Busy)) {
-            self.state.change(|state| state.installation = None);
-        }
+        self.forget_if_busy(installed.as_ref().err());
         self.end_installation(all).await?;
         installed
     }
@@ -66,12 +63,14 @@ impl Managed {
         let order = Order { removable: &replacement.added - &fixed, fixed, ..Order::default() };
         let timeout = self.settings.package_time;
         let restore = move || {
+            packages::repair(timeout)?;
             let packages = packages::missing(&Vec::from_iter(replacement.removed));
             let order = Order { packages, timeout, ..order };
             if order.packages.is_empty() { Ok(()) } else { order.install(&order.simulate()?) }
         };
         self.begin_installation(service).await?;
         let restored = os::perform(restore).await;
+        self.forget_if_busy(restored.as_ref().err());
         self.end_installation(&self.services.0.clone()).await?;
         restored?;
         self.state.change(|state| drop(state.replacements.remove(service)));
@@ -83,6 +82,13 @@ impl Managed {
         let begun = Installation { service: service.to_owned(), enabled, versions: database.versions };
         self.state.change(|state| state.installation = Some(begun));
         Ok(())
+    }
+
+    /// While another program installs, what changes is not ours.
+    fn forget_if_busy(&self, obstacle: Option<&Obstacle>) {
+        if matches!(obstacle, Some(Obstacle::Busy)) {
+            self.state.change(|state| state.installation = None);
+        }
     }
 
     async fn install(&self, service: &Service, order: Order) -> Result<bool, Obstacle> {

@@ -1,13 +1,10 @@
 //! Gives the services of an update what their files need: sources, packages, users and groups, directories. Each kind is
 //! provided for all services before the next kind, because it may bring what another service needs for that.
-//!
-//! After an update, [`Managed::clean_up`] takes back what has belonged to a first installation that did not stay.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_api::{FailureCause, NodeFailure, ReportState, StepReport};
-use eccfg_agent_core::{Event, NodePlan, Refusal};
+use eccfg_agent_core::{Event, Refusal};
 
 use super::Managed;
 use super::declared::Declared;
@@ -15,7 +12,6 @@ use super::packages::Need;
 use super::prepare::{Update, change_of};
 use super::sources::Blamed;
 use super::state::Membership;
-use crate::agent::os::firewall::FormerRules;
 use crate::agent::os::{self, Obstacle, accounts, directories};
 use crate::agent::services::{Service, Services};
 
@@ -56,27 +52,6 @@ impl Managed {
                 Event::Refused(refusal)
             }
         })
-    }
-
-    /// Makes sources, replaced packages, units and rules follow the accepted services. What fails is tried again after the
-    /// next update.
-    pub(in crate::agent::update) async fn clean_up(&mut self, accepted: &NodePlan) {
-        if !self.is_on() {
-            return;
-        }
-        let running = self.services.0.iter().filter(|service| !service.is_idle);
-        self.state.change(|state| state.settled.extend(running.map(|service| service.name.clone())));
-        let mut services = self.services.0.clone();
-        services.retain(|service| !self.is_replaced(&service.name));
-        let results = [
-            self.place_sources(&services, accepted).await.map(drop).map_err(|(_, obstacle)| obstacle),
-            self.end_memberships(&services).await,
-            self.restore_replaced().await,
-            self.with_firewall(FormerRules::finish).await,
-        ];
-        for error in results.into_iter().filter_map(Result::err) {
-            tracing::warn!(%error, "the machine is not yet as it was before a service");
-        }
     }
 
     /// A way back needs the former owners and modes, and a reboot empties `/run`. Nothing may keep either from going on.
@@ -174,21 +149,6 @@ impl Managed {
         }
         Ok(())
     }
-
-    /// A group is a right, so a user loses one that the agent has given it and that no service declares any more.
-    async fn end_memberships(&self, services: &[Service]) -> Result<(), Obstacle> {
-        let declared: BTreeSet<Membership> = services.iter().flat_map(memberships_of).collect();
-        let mut given: BTreeMap<String, BTreeSet<Membership>> = self.state.get().memberships;
-        for (_, memberships) in given.iter_mut().filter(|(service, _)| !self.is_kept(service, services)) {
-            for Membership { user, group } in &*memberships - &declared {
-                os::perform(move || accounts::set_member(&user, &group, false)).await?;
-            }
-            memberships.retain(|membership| declared.contains(membership));
-        }
-        given.retain(|_, memberships| !memberships.is_empty());
-        self.state.change(|state| state.memberships = given);
-        Ok(())
-    }
 }
 
 fn has_other_needs(service: &Service, accepted: &Declared) -> bool {
@@ -198,7 +158,7 @@ fn has_other_needs(service: &Service, accepted: &Declared) -> bool {
         || known.is_idle != service.is_idle
 }
 
-fn memberships_of(service: &Service) -> Vec<Membership> {
+pub(super) fn memberships_of(service: &Service) -> Vec<Membership> {
     let mut all = Vec::new();
     for user in &service.prerequisites.users {
         all.extend(user.groups.iter().map(|group| Membership { user: user.name.clone(), group: group.clone() }));
