@@ -54,6 +54,12 @@ fn replaced_package_returns_with_its_mirror() {
 
 #[test]
 #[ignore = "release tier"]
+fn broken_package_is_named_and_blames_no_other() {
+    play("broken_package_is_named_and_blames_no_other", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn dnf_works_like_apt() {
     play("dnf_works_like_apt", &["createrepo-c", "dnf", "rpm"]);
 }

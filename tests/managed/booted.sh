@@ -228,6 +228,27 @@ replaced_package_returns_with_its_mirror() {
   eventually '! finding package-differs'
 }
 
+broken_package_is_named_and_blames_no_other() {
+  : > /etc/apt/sources.list
+  deb shop 1 '' shop.service
+  deb torn 1 ''
+  echo '! test -e /root/fail' >> /root/debs/torn1/DEBIAN/postinst
+  dpkg-deb --build /root/debs/torn1 /root/torn.deb
+  touch /root/fail
+  fails dpkg --install /root/torn.deb
+  start
+  file shop/conf one
+  file shop-sources/shop.list 'deb [trusted=yes] file:/srv/own ./'
+  shop 1
+  commit
+  state shop | has '<active enabled>'
+  has_finding package-broken
+  finding package-broken | has 'the package torn is'
+  rm /root/fail
+  dpkg --configure --pending
+  eventually '! finding package-broken'
+}
+
 # The command line dies, and the operator holds another package.
 named_versions_are_held_during_a_maintenance() {
   : > /etc/apt/sources.list

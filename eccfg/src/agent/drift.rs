@@ -11,7 +11,7 @@ use cluster_documents::schema::prerequisites::Package;
 use cluster_documents::services::MaintenanceCommand;
 use tokio::sync::watch;
 
-use super::os::packages;
+use super::os::packages::{self, Database, Manager};
 use super::recipe_steps::{overridden_parameters, run_program};
 
 /// Each look may start a few programs.
@@ -76,12 +76,15 @@ impl Expected {
     }
 
     fn of_packages(&self) -> Vec<Symptom> {
-        let mut found = Vec::new();
         if self.versions.is_empty() && self.owed.is_empty() && self.broken.is_empty() {
-            return found;
+            return Vec::new();
         }
         let manager = packages::manager();
-        let database = manager.database();
+        self.compare_packages(&manager.database(), manager)
+    }
+
+    fn compare_packages(&self, database: &Database, manager: &dyn Manager) -> Vec<Symptom> {
+        let mut found = Vec::new();
         for entry in self.versions.iter().filter(|entry| !database.has(entry, manager)) {
             let name = Package::of(entry).name;
             // It is being installed, or is broken.
@@ -100,5 +103,38 @@ impl Expected {
             found.push(Symptom::new("package-broken", name, format!("the package {name} is only partly installed")));
         }
         found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(text: &str) -> BTreeSet<String> {
+        text.split(' ').map(str::to_owned).collect()
+    }
+
+    /// Returns the code and the subject of each symptom on a machine where `shop` and `foreign` are unfinished.
+    fn symptoms(expected: &Expected) -> Vec<String> {
+        let mut database = Database::default();
+        database.versions.extend(names("mended tool").into_iter().map(|name| (name, "2".to_owned())));
+        database.unfinished.extend(names("shop foreign"));
+        let found = expected.compare_packages(&database, packages::manager());
+        found.iter().map(|symptom| format!("{} {}", symptom.code, symptom.subject)).collect()
+    }
+
+    /// Another program may be installing `foreign` right now.
+    #[test]
+    fn package_is_broken_until_mended_or_removed() {
+        let broken = names("shop mended removed");
+        let expected = Expected { versions: names("shop=1"), broken, ..Expected::default() };
+        assert_eq!(symptoms(&expected), ["package-broken shop"]);
+    }
+
+    #[test]
+    fn other_version_and_unrestored_package_differ() {
+        let expected =
+            Expected { versions: names("tool=1 mended=2"), owed: names("clock tool"), ..Expected::default() };
+        assert_eq!(symptoms(&expected), ["package-differs tool", "package-differs clock"]);
     }
 }

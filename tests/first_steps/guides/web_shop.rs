@@ -49,6 +49,11 @@ fn web_shop_rebuilds_a_machine_and_fails_no_request() {
     call(&machines, "admin", "eccfg node maintain web3 --reboot; no_request_failed");
     machines.follow_reboots();
     assert_eq!(call(&machines, "web3", "describe"), call(&machines, "web2", "describe"));
+
+    // A maintenance ends only its own drain.
+    call(&machines, "web3", "duravip members > ~/members; fails grep drained ~/members; duravip drain web3");
+    call(&machines, "admin", "eccfg node maintain web3");
+    call(&machines, "web3", "duravip members | grep 'web3.*drained'");
 }
 
 fn prepare(machines: &Machines, name: &str) {

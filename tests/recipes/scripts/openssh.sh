@@ -10,3 +10,4 @@ echo 'VersionAddendum page5' > ssh/sshd_config.d/page.conf; accept
 prints page5 banner
 # The socket decides the port now.
 echo 'Port 2222' >> ssh/sshd_config.d/page.conf; refuse 'does not listen on port 2222'
+echo 'ListenAddress 127.0.0.1' >> ssh/sshd_config.d/page.conf; refuse 'against its files, because ssh.socket'

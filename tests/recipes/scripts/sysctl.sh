@@ -14,3 +14,9 @@ sysctl net.ipv4.tcp_keepalive_probes=7
 prints 'is 7, not 4' health
 rm more.conf; accept
 is tcp_fin_timeout 60; is tcp_keepalive_probes 7
+
+echo 'net.ipv4.tcp_keepalive_probes = 7' > /etc/sysctl.d/zz-machine.conf
+eventually prints 'sysctl-overridden' eccfg doctor
+prints 'zz-machine.conf:1 overrides it' eccfg doctor
+rm /etc/sysctl.d/zz-machine.conf
+eventually not prints 'sysctl-overridden' eccfg doctor

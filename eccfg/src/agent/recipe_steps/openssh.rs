@@ -50,13 +50,8 @@ pub(super) fn probe(step: &Step) -> Result {
 
 /// sshd ignores `Port` and `ListenAddress` if it gets a socket from systemd.
 fn must_listen_only_on(daemon: &Daemon, configured: &[SocketAddr]) -> Result {
-    let is_default = configured.iter().all(|address| address.ip().is_unspecified() && address.port() == DEFAULT_PORT);
-    let allows = |listener: SocketAddr, address: &SocketAddr| {
-        address.port() == listener.port() && (address.ip().is_unspecified() || address.ip() == listener.ip())
-    };
-    let mut listeners = daemon.listeners.iter().map(|listener| listener.address);
-    let stray = listeners.find(|listener| !configured.iter().any(|address| allows(*listener, address)));
-    let Some(stray) = stray.filter(|_| !is_default) else { return Ok(()) };
+    let listeners: Vec<SocketAddr> = daemon.listeners.iter().map(|listener| listener.address).collect();
+    let Some(stray) = stray_listener(&listeners, configured) else { return Ok(()) };
     match ["ssh.socket", "sshd.socket"].into_iter().find(|socket| run(&["systemctl", "is-active", socket]).is_ok()) {
         Some(socket) => fail(format!(
             "sshd listens on {stray} against its files, because {socket} decides that; change ListenStream there first"
@@ -66,8 +61,48 @@ fn must_listen_only_on(daemon: &Daemon, configured: &[SocketAddr]) -> Result {
     }
 }
 
+/// Returns a listener that sshd's files do not allow. Files that choose no address or port allow all.
+fn stray_listener(listeners: &[SocketAddr], configured: &[SocketAddr]) -> Option<SocketAddr> {
+    if configured.iter().all(|address| address.ip().is_unspecified() && address.port() == DEFAULT_PORT) {
+        return None;
+    }
+    listeners.iter().copied().find(|listener| !configured.iter().any(|address| allows(*address, *listener)))
+}
+
+fn allows(configured: SocketAddr, listener: SocketAddr) -> bool {
+    configured.port() == listener.port() && (configured.ip().is_unspecified() || configured.ip() == listener.ip())
+}
+
 fn configured_addresses() -> Vec<SocketAddr> {
-    let settings = run(&["sshd", "-T"]).map(|output| output.stdout).unwrap_or_default();
+    addresses_in(&run(&["sshd", "-T"]).map(|output| output.stdout).unwrap_or_default())
+}
+
+/// `settings` is the output of `sshd -T`.
+fn addresses_in(settings: &str) -> Vec<SocketAddr> {
     let addresses = settings.lines().filter_map(|line| line.strip_prefix("listenaddress ")?.split(' ').next());
     addresses.filter_map(|address| address.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listener_beyond_the_configured_addresses_is_stray() {
+        for (settings, listener, is_stray) in [
+            ("listenaddress 127.0.0.1:22", "[::]:22", true),
+            ("listenaddress 127.0.0.1:22", "192.0.2.1:22", true),
+            ("port 22\nlistenaddress 127.0.0.1:22 rdomain blue", "0.0.0.0:22", true),
+            ("listenaddress [::1]:22\nlistenaddress 127.0.0.1:22", "127.0.0.1:22", false),
+            ("listenaddress 0.0.0.0:2222", "0.0.0.0:22", true),
+            ("listenaddress 0.0.0.0:2222", "192.0.2.1:2222", false),
+            // The files choose nothing, or sshd could not read them.
+            ("listenaddress [::]:22\nlistenaddress 0.0.0.0:22", "[::]:2222", false),
+            ("", "[::]:22", false),
+        ] {
+            let listener: SocketAddr = listener.parse().unwrap();
+            let found = stray_listener(&[listener], &addresses_in(settings));
+            assert_eq!(found, is_stray.then_some(listener), "{settings}");
+        }
+    }
 }

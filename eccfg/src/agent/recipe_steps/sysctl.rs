@@ -106,7 +106,11 @@ pub(crate) fn overridden_parameters(own: &BTreeSet<PathBuf>) -> Vec<(String, Str
     if own.is_empty() {
         return Vec::new();
     }
-    let all = all_settings();
+    overridden_among(all_settings(), own)
+}
+
+/// `all` are in the order in which a boot applies them.
+fn overridden_among(all: Vec<Setting>, own: &BTreeSet<PathBuf>) -> Vec<(String, String)> {
     let in_force = effective(all.clone());
     let mut found = Vec::new();
     for setting in effective(all.into_iter().filter(|setting| own.contains(&setting.file)).collect()) {
@@ -222,6 +226,20 @@ mod tests {
         let shown = |setting: &Setting| format!("{} {} {}", setting.line, setting.key, setting.is_optional);
         let expected = ["3 c/d true", "4 a/eth0.1/b false", "6 kernel/ostype false", "7 x false"];
         assert_eq!(settings.iter().map(shown).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn only_a_later_foreign_value_overrides() {
+        let files = [
+            ("10-machine.conf", "a.earlier = 0"),
+            ("50-own.conf", "a.earlier = 1\na.same = 16\na.other = 1\na.own = 1"),
+            ("60-own.conf", "a.own = 2"),
+            ("99-machine.conf", "a.same = 0x10\na/other = 2\na.foreign = 3"),
+        ];
+        let all = files.iter().flat_map(|(name, text)| parse(Path::new(name), text)).collect();
+        let own = BTreeSet::from(["50-own.conf", "60-own.conf"].map(PathBuf::from));
+        let message = "50-own.conf:3: a.other: 99-machine.conf:2 overrides it";
+        assert_eq!(overridden_among(all, &own), [("a.other".to_owned(), message.to_owned())]);
     }
 
     #[test]

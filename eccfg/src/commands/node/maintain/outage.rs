@@ -32,7 +32,28 @@ pub(super) fn lost_address(ownership: &Ownership, node: &str) -> Option<String> 
 
 #[cfg(test)]
 mod tests {
+    use cluster_api::daemons::duravip::{Member, Vip};
+
     use super::*;
+
+    #[test]
+    fn address_needs_another_available_candidate() {
+        let well = Member { name: "b".into(), present: true, ..Member::default() };
+        let own = Member { name: "a".into(), ..well.clone() };
+        let candidates = vec!["a".to_owned(), "b".to_owned()];
+        let vip = Vip { address: "192.0.2.1".into(), owner: Some("a".into()), candidates, ..Vip::default() };
+        for (other, is_lost) in [
+            (well.clone(), false),
+            (Member { drained: true, ..well.clone() }, true),
+            (Member { present: false, ..well.clone() }, true),
+            (Member { name: "no candidate".into(), ..well }, true),
+        ] {
+            let ownership =
+                Ownership { members: vec![own.clone(), other], vips: vec![vip.clone()], ..Ownership::default() };
+            assert_eq!(lost_address(&ownership, "a").is_some(), is_lost, "{ownership:?}");
+            assert_eq!(lost_address(&ownership, "b"), None);
+        }
+    }
 
     #[test]
     fn majority_needs_the_others_that_are_well() {
