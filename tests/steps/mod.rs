@@ -25,6 +25,11 @@ fn eccfg_follows_git_pull_and_push() {
 }
 
 #[test]
+fn discard_after_git_pull_undoes_no_commit() {
+    play("discard_after_git_pull_undoes_no_commit");
+}
+
+#[test]
 fn shell_stays_in_its_working_copy() {
     play("shell_stays_in_its_working_copy");
 }

@@ -49,14 +49,18 @@ commands_show_and_revert_the_step() {
 colleague() { (cd "$D"; put default/app/a "$1"); }
 served() { eccfg pull --wc "$D/other" > /dev/null; cat "$D/other/default/app/a"; }
 
-eccfg_follows_git_pull_and_push() {
-  server
-  put default/app/a four
-  for copy in me other; do eccfg bootstrap --clustername default --wc $copy; done
+set_up_git() {
   export GIT_SSL_CAINFO=$ECCFG_CA GIT_CONFIG_NOSYSTEM=1 GIT_CONFIG_GLOBAL=$D/gitconfig
   git config --global user.name Ann
   git config --global user.email ann@example.org
   git config --global credential.helper "!printf 'username=token\npassword=%s\n' $(eccfg token create git); :"
+}
+
+eccfg_follows_git_pull_and_push() {
+  server
+  put default/app/a four
+  for copy in me other; do eccfg bootstrap --clustername default --wc $copy; done
+  set_up_git
   cd me
 
   # An edit leads back to the former base.
@@ -91,6 +95,31 @@ eccfg_follows_git_pull_and_push() {
   echo typo > default/app/a
   eccfg revert default/app/a
   has fifty < default/app/a
+}
+
+discard_after_git_pull_undoes_no_commit() {
+  server
+  put default/app/a four
+  put default/app/b one
+  eccfg bootstrap --clustername default --wc other
+  set_up_git
+  node canary
+  node web1
+  put .rollout.toml "[[ring]]\nnodes = ['canary']\nhold = '1h'" --wait
+  # The rings keep this commit from web1. Git does not.
+  colleague eight
+  cd web1/conf
+  pull
+  has eight < default/app/a
+  echo typo > default/app/b
+  eccfg node discard web1
+  cat default/app/{a,b} | xargs | has 'four one'
+
+  git fetch -q
+  echo two > default/app/b
+  eccfg commit -m 'Only b'
+  served | has eight
+  has two < "$D/other/default/app/b"
 }
 
 shell_stays_in_its_working_copy() {

@@ -142,7 +142,8 @@ impl WorkingCopy {
     }
 
     /// The upstream commit beyond the base that `git pull` or `git push` has brought the branch `main` to. An update
-    /// merges from that commit. Everything else counts its changes as local edits, until an update has moved the base.
+    /// merges from that commit, and [`revert`](Self::revert) returns to it. Everything else counts its changes as local
+    /// edits, until an update has moved the base.
     pub fn pulled_commit(&self, mount: &str) -> Result<Option<Oid>> {
         let i = self.inner.mount_index(mount)?;
         self.inner.read_unlocked(|| self.inner.pulled_commit(i))
@@ -201,9 +202,19 @@ impl WorkingCopy {
     }
 
     /// Reverts local edits, additions that git knows, and deletions at or below `paths` (everywhere if there
-    /// are none) to the upstream base. Untracked files stay. Returns the reverted paths.
+    /// are none) to the upstream base, or to the [pulled commit](Self::pulled_commit) if there is one. Untracked files
+    /// stay. Returns the reverted paths.
     pub fn revert(&self, paths: &[RepoPath]) -> Result<Vec<RepoPath>> {
         self.inner.revert(paths)
+    }
+
+    /// Returns the branch `main` and the files of a mount from the [pulled commit](Self::pulled_commit) to the base.
+    /// Does nothing if there are local commits, or edits of the pulled files. Returns the changed paths.
+    pub fn undo_pull(&self, mount: &str) -> Result<Vec<RepoPath>> {
+        if self.pulled_commit(mount)?.is_none() {
+            return Ok(Vec::new());
+        }
+        self.inner.undo_pull(self.inner.mount_index(mount)?)
     }
 
     /// Schedules files, or all tracked files below directories, for deletion, as `git rm` does: they are

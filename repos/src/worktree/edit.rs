@@ -1,9 +1,12 @@
-//! Operations that change files of the live tree in place: `revert`, `delete`, `resolve`.
+//! Operations that change files of the live tree in place: `revert`, `undo_pull`, `delete`, `resolve`.
 //!
 //! Each file is replaced by a rename, so that a reader sees the old or the new one. git's `index.lock` is
 //! held throughout, and the index is written at the end.
+//!
+//! Invariant: the files stem from the newest upstream commit that `main` contains. A file returns to a version from
+//! before that commit only together with `main`. Otherwise the next commit would undo the change of another user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rustix::fs::{self, AtFlags};
 
@@ -15,6 +18,7 @@ use super::inner::{CachedTree, Inner};
 use super::manifest::{DiskFile, Entry, Leaf, PathKey, Staged};
 use super::plan::{MAX_FILE_BYTES, new_dir, new_file};
 use super::survey::{ScanMode, Survey};
+use super::tree::LocalBranch;
 use super::types::ResolveTo;
 use crate::RepoPath;
 
@@ -42,20 +46,40 @@ impl Inner {
         let mut edit = self.edit()?;
         let mut done = Vec::new();
         for mount in 0..self.mounts().len() {
-            let chosen: Vec<_> = edit.chosen(mount, paths, |e, in_index| e.base.is_some() || in_index);
-            if !chosen.is_empty() {
-                edit.forget_pull(mount)?;
-            }
-            for path in chosen {
-                let base = edit.survey.manifests[mount].base(&path);
-                if let Some(leaf) = base {
+            for path in edit.edited_paths(mount, paths) {
+                let ancestor = edit.ancestor(mount, &path);
+                if let Some(leaf) = ancestor {
                     edit.put_blob(mount, &path, leaf)?;
                 }
                 // A new file that was added to git becomes untracked; its content stays.
-                edit.unstage(mount, &path, base);
+                edit.unstage(mount, &path, ancestor);
                 done.push(self.full_path(mount, &path));
             }
             edit.forget_conflicts(mount, paths)?;
+        }
+        edit.finish()?;
+        Ok(done)
+    }
+
+    pub(crate) fn undo_pull(&self, mount: usize) -> Result<Vec<RepoPath>> {
+        let mut edit = self.edit()?;
+        if !edit.can_undo_pull(mount) {
+            return Ok(Vec::new());
+        }
+        let mut paths: Vec<PathKey> = edit.survey.branches[mount].pulled_diff.keys().cloned().collect();
+        // Removals come first, because a file may take the place of a directory.
+        paths.sort_by_key(|path| edit.survey.manifests[mount].base(path).is_some());
+
+        // The branch moves first. After a crash, the remaining files are edits that repeat the pulled changes.
+        edit.reset_main(mount)?;
+        let mut done = Vec::new();
+        for path in paths {
+            let base = edit.survey.manifests[mount].base(&path);
+            if !edit.has_on_disk(mount, &path, base) {
+                edit.take(mount, &path, base)?;
+                done.push(self.full_path(mount, &path));
+            }
+            edit.stage(mount, &path, base);
         }
         edit.finish()?;
         Ok(done)
@@ -134,29 +158,62 @@ fn is_chosen(path: &RepoPath, paths: &[RepoPath]) -> bool {
 }
 
 impl Edit<'_> {
-    /// Paths at or below `paths` that differ from upstream, in the tree or in the index.
-    fn chosen(&self, mount: usize, paths: &[RepoPath], wanted: impl Fn(&Entry, bool) -> bool) -> Vec<PathKey> {
+    /// The paths at or below `paths` that have a local edit, in the tree or in the index.
+    fn edited_paths(&self, mount: usize, paths: &[RepoPath]) -> Vec<PathKey> {
         let manifest = &self.survey.manifests[mount];
-        let staged =
-            |path: &PathKey| manifest.staged.binary_search_by(|s| s.path.cmp(path)).ok().map(|i| &manifest.staged[i]);
-        let mut chosen: Vec<PathKey> = manifest
-            .entries
-            .iter()
-            .filter(|e| is_chosen(&self.inner.full_path(mount, &e.path), paths))
-            .filter(|e| {
-                let staged = staged(&e.path);
-                let in_index = staged.is_some_and(|s| s.leaf.is_some());
-                (e.is_dirty() || staged.is_some()) && wanted(e, in_index)
-            })
-            .map(|e| PathKey::clone(&e.path))
-            .collect();
-        // Only in the index: added to git, then removed from the tree.
-        let unversioned = manifest
-            .staged
-            .iter()
-            .filter(|s| manifest.get(&s.path).is_none() && is_chosen(&self.inner.full_path(mount, &s.path), paths));
-        chosen.extend(unversioned.map(|s| PathKey::clone(&s.path)));
-        chosen
+        let mut known: BTreeSet<&PathKey> = manifest.entries.iter().map(|entry| &entry.path).collect();
+        known.extend(manifest.staged.iter().map(|staged| &staged.path));
+        known.extend(self.survey.branches[mount].pulled_diff.keys());
+        known.retain(|path| self.is_edited(mount, path) && is_chosen(&self.inner.full_path(mount, path), paths));
+        known.into_iter().cloned().collect()
+    }
+
+    /// An untracked file is no edit.
+    fn is_edited(&self, mount: usize, path: &[u8]) -> bool {
+        let ancestor = self.ancestor(mount, path);
+        let is_changed = !self.has_on_disk(mount, path, ancestor);
+        match (ancestor, self.staged(mount, path)) {
+            (Some(_), Some(_)) => true,
+            (Some(_), None) => is_changed,
+            (None, Some(staged)) => staged.leaf.is_some() || !is_changed,
+            (None, None) => false,
+        }
+    }
+
+    /// The upstream version that the local one stems from.
+    fn ancestor(&self, mount: usize, path: &[u8]) -> Option<Leaf> {
+        self.survey.branches[mount].ancestor(path, self.survey.manifests[mount].base(path))
+    }
+
+    /// Whether the live tree has this version at a path. `None` stands for no file.
+    fn has_on_disk(&self, mount: usize, path: &[u8], version: Option<Leaf>) -> bool {
+        match self.survey.manifests[mount].get(path).and_then(|entry| entry.on_disk) {
+            Some(file) => version.is_some() && file.leaf() == version,
+            None => version.is_none(),
+        }
+    }
+
+    /// The entry of the index, if it differs from HEAD.
+    fn staged(&self, mount: usize, path: &[u8]) -> Option<&Staged> {
+        let staged = &self.survey.manifests[mount].staged;
+        staged.binary_search_by(|entry| (*entry.path).cmp(path)).ok().map(|i| &staged[i])
+    }
+
+    /// Whether `main` is a pulled commit, and no local work is lost if it returns to the base.
+    fn can_undo_pull(&self, mount: usize) -> bool {
+        let branch = &self.survey.branches[mount];
+        let is_at_pulled = branch.pulled.is_some() && branch.main == branch.pulled;
+        is_at_pulled
+            && self.survey.tree.mounts[mount].require_main().is_ok()
+            && self.survey.unmerged[mount].is_empty()
+            && branch.pulled_diff.keys().all(|path| self.has_only_upstream_versions(mount, path))
+    }
+
+    /// Whether the tree and the index have nothing at a path but the version of the base or the pulled one.
+    fn has_only_upstream_versions(&self, mount: usize, path: &[u8]) -> bool {
+        let versions = [self.survey.manifests[mount].base(path), self.ancestor(mount, path)];
+        versions.iter().any(|version| self.has_on_disk(mount, path, *version))
+            && self.staged(mount, path).is_none_or(|staged| versions.contains(&staged.leaf))
     }
 
     fn at(&self, mount: usize, path: &[u8]) -> std::path::PathBuf {
@@ -244,7 +301,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Restores one side of a conflict.
+    /// Writes a version of a file, or removes the file.
     fn take(&mut self, mount: usize, path: &PathKey, side: Option<Leaf>) -> Result<()> {
         match side {
             Some(leaf) => self.put_blob(mount, path, leaf),
@@ -263,21 +320,20 @@ impl Edit<'_> {
     }
 
     /// Resets the index entry to upstream, or to HEAD if there are local commits.
-    fn unstage(&mut self, mount: usize, path: &PathKey, base: Option<Leaf>) {
+    fn unstage(&mut self, mount: usize, path: &PathKey, upstream: Option<Leaf>) {
         let head = self.survey.branches[mount].head(&self.survey.manifests[mount], path);
-        self.stage(mount, path, if self.survey.branches[mount].unchanged { head } else { base });
+        self.stage(mount, path, if self.survey.branches[mount].unchanged { head } else { upstream });
     }
 
-    /// Files that return to the base stem from it again. The next update must not take them for edits of a pulled
-    /// commit.
-    fn forget_pull(&self, mount: usize) -> Result<()> {
-        let (Some(base), Some(_)) = (&self.survey.states[mount].base, self.survey.branches[mount].pulled) else {
-            return Ok(());
-        };
+    /// Moves `main` to the base.
+    fn reset_main(&mut self, mount: usize) -> Result<()> {
+        let base = self.survey.states[mount].base.as_ref().expect("a pulled commit is later than a base").commit;
         let tree = &self.survey.tree.mounts[mount];
-        let text = format!("{}\n", base.commit);
-        gitdir::write_file(&tree.git, gitdir::ORIGIN_MAIN.as_bytes(), text.as_bytes(), &self.inner.settings.ownership)
-            .at("write", &tree.path.join(".git").join(gitdir::ORIGIN_MAIN))
+        let text = format!("{base}\n");
+        gitdir::write_file(&tree.git, gitdir::MAIN.as_bytes(), text.as_bytes(), &self.inner.settings.ownership)
+            .at("write", &tree.path.join(".git").join(gitdir::MAIN))?;
+        self.survey.branches[mount] = LocalBranch { main: Some(base), unchanged: true, ..LocalBranch::default() };
+        Ok(())
     }
 
     fn forget_conflicts(&mut self, mount: usize, paths: &[RepoPath]) -> Result<()> {

@@ -280,11 +280,6 @@ impl Planner<'_> {
         ours.filter(|leaf| theirs != base && self.committed.contains(&leaf.oid)).or(base)
     }
 
-    /// The upstream version that the local one stems from: the one that plain git has pulled, or else `base`.
-    fn ancestor(&self, path: &[u8], base: Side) -> Side {
-        self.branch.pulled_diff.get(path).copied().unwrap_or(base)
-    }
-
     /// Plans a path that neither the base nor the live tree has.
     fn add(&self, path: &PathKey, theirs: Side, known: &Known<'_>, plan: &mut MountPlan) -> Result<()> {
         if self.branch.pulled_diff.contains_key(path) {
@@ -306,7 +301,7 @@ impl Planner<'_> {
             },
             _ => {
                 let ours = on_disk.and_then(DiskFile::leaf);
-                let ancestor = self.ancestor(&entry.path, entry.base);
+                let ancestor = self.branch.ancestor(&entry.path, entry.base);
                 threeway::merge(self.base_for(ancestor, ours, theirs), ours, theirs, self.on_overlap, known)?
             }
         };
@@ -346,7 +341,7 @@ impl Planner<'_> {
         ConflictRecord {
             path: hex::encode(&entry.path),
             what: what.into(),
-            sides: [side(self.ancestor(&entry.path, entry.base)), side(our_leaf), side(theirs)],
+            sides: [side(self.branch.ancestor(&entry.path, entry.base)), side(our_leaf), side(theirs)],
         }
     }
 
@@ -432,7 +427,7 @@ impl Planner<'_> {
             let base = self.live.base(path);
             let ours = self.branch.head(self.live, path);
             let theirs = upstream.get(path).copied().unwrap_or(base);
-            let base = self.base_for(self.ancestor(path, base), ours, theirs);
+            let base = self.base_for(self.branch.ancestor(path, base), ours, theirs);
             let merged = threeway::merge(base, ours, theirs, self.on_overlap, known)?;
             let conflict = merged.conflict.is_some();
             if conflict {

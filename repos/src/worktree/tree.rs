@@ -274,6 +274,11 @@ impl LocalBranch {
             None => manifest.base(path),
         }
     }
+
+    /// The upstream version that the local one stems from: the one that plain git has pulled, or else `base`.
+    pub(crate) fn ancestor(&self, path: &[u8], base: Option<Leaf>) -> Option<Leaf> {
+        self.pulled_diff.get(path).copied().unwrap_or(base)
+    }
 }
 
 /// The index entries that differ from HEAD, by path.

@@ -91,14 +91,51 @@ fn updates_merge_from_the_pulled_commit() {
 }
 
 #[test]
-fn discarded_pull_leaves_no_edit() {
+fn revert_returns_to_the_pulled_commit() {
     let mut fixture = Fixture::filled();
-    fixture.commit("default", &[put("n1/x", "pulled\n")]);
+    fixture.commit("default", &[put("n1/x", "pulled\n"), put("n1/new", "new\n"), delete("default/b.conf")]);
     git_pull(&fixture);
-    fixture.wc.revert(&[]).unwrap();
+    fixture.write("n1/x", "edited\n");
+    std::fs::remove_file(fixture.file("n1/new")).unwrap();
+
+    assert_eq!(fixture.wc.revert(&[path("n1/x")]).unwrap(), [path("n1/x")]);
+    assert_eq!(fixture.read("n1/x"), "pulled\n");
+    assert_eq!(fixture.wc.revert(&[]).unwrap(), [path("n1/new")]);
+    assert_eq!(fixture.git(&["status", "--porcelain"]), "");
+    assert_eq!(fixture.wc.pulled_commit("default").unwrap(), Some(fixture.tips["default"].commit));
+
     fixture.commit("default", &[put("n1/x", "later\n")]);
     fixture.update().unwrap();
     assert_eq!(fixture.read("n1/x"), "later\n");
+}
+
+#[test]
+fn undone_pull_can_be_repeated() {
+    let mut fixture = Fixture::filled();
+    let base = fixture.tips["default"].commit;
+    fixture.commit("default", &[put("n1/x", "pulled\n"), put("n1/new", "new\n"), delete("default/b.conf")]);
+    git_pull(&fixture);
+
+    assert_eq!(fixture.wc.undo_pull("default").unwrap(), [path("n1/new"), path("default/b.conf"), path("n1/x")]);
+    assert_eq!(fixture.git(&["rev-parse", "HEAD"]).trim(), base.to_string());
+    fixture.assert_git_clean();
+
+    git_pull(&fixture);
+    assert_eq!(fixture.read("n1/x"), "pulled\n");
+}
+
+#[test]
+fn pull_below_local_work_is_not_undone() {
+    let mut fixture = Fixture::filled();
+    fixture.commit("default", &[put("n1/x", "pulled\n")]);
+    git_pull(&fixture);
+    fixture.write("n1/x", "edited\n");
+    assert!(fixture.wc.undo_pull("default").unwrap().is_empty());
+    fixture.git(&["commit", "-q", "--all", "-m", "Edit"]);
+    fixture.write("n1/x", "pulled\n");
+    fixture.git(&["add", "n1/x"]);
+    assert!(fixture.wc.undo_pull("default").unwrap().is_empty());
+    assert_eq!(fixture.git(&["show", "HEAD:n1/x"]), "edited\n");
 }
 
 #[test]

@@ -79,9 +79,12 @@ impl Effects {
             }
         }
         let edited = self.save_copy_edits(&paths).await?;
-        let in_copy =
-            edited.iter().map(|path| self.tree.wc.root().join(path.as_path()).display().to_string()).collect();
-        self.drop_copy_edits(edited).await?;
+        let mut dropped = BTreeSet::from_iter(self.drop_copy_edits(edited).await?);
+        if service.is_none() {
+            dropped.extend(self.undo_pulls().await?);
+        }
+        let root = self.tree.wc.root();
+        let in_copy = dropped.iter().map(|path| root.join(path.as_path()).display().to_string()).collect();
         Ok((in_copy, self.with_installer(move |installer| installer.discard_edits_of(&targets)).await?))
     }
 
@@ -110,13 +113,26 @@ impl Effects {
         Ok(edited)
     }
 
-    pub(super) async fn drop_copy_edits(&mut self, edited: Vec<RepoPath>) -> Result<(), UpdaterError> {
-        if !edited.is_empty() {
-            let wc = self.tree.wc.clone();
-            let reverted = blocking(move || wc.revert(&edited)).await.map_err(update::UpdateError::Died)?;
-            reverted.map_err(|error| self.tree.failed(error))?;
+    /// Returns the paths that had edits. What `git pull` has brought is no edit, and stays.
+    pub(super) async fn drop_copy_edits(&mut self, edited: Vec<RepoPath>) -> Result<Vec<RepoPath>, UpdaterError> {
+        if edited.is_empty() {
+            return Ok(Vec::new());
         }
-        Ok(())
+        let wc = self.tree.wc.clone();
+        let reverted = blocking(move || wc.revert(&edited)).await.map_err(update::UpdateError::Died)?;
+        reverted.map_err(|error| self.tree.failed(error))
+    }
+
+    /// Drops what `git pull` has brought, which no ring has admitted to this node. Returns the changed paths.
+    async fn undo_pulls(&mut self) -> Result<Vec<RepoPath>, UpdaterError> {
+        let repos: Vec<String> = self.tree.wc.mounts().iter().map(|mount| mount.name.clone()).collect();
+        let mut changed = Vec::new();
+        for repo in repos {
+            let wc = self.tree.wc.clone();
+            let undone = blocking(move || wc.undo_pull(&repo)).await.map_err(update::UpdateError::Died)?;
+            changed.extend(undone.map_err(|error| self.tree.failed(error))?);
+        }
+        Ok(changed)
     }
 }
 
