@@ -57,6 +57,7 @@ macro_rules! stories {
 
 stories! {
     only_the_right_tree_is_deployed,
+    shallow_checkout_of_a_child_is_deployed,
     source_has_one_writer,
     withdrawn_commit_needs_force_to_return,
     commit_reverted_by_hand_is_not_promoted,

@@ -67,9 +67,6 @@ only_the_right_tree_is_deployed() {
   has 'is an ancestor' < said
   has 'hint: a late job' < said
 
-  save Third
-  git clone --quiet --depth 1 "file://$D/project" shallow
-  fails eccfg deploy shallow/site --repo default | has 'the checkout is shallow'
   git init --quiet empty
   git -C empty commit --quiet --allow-empty -m Nothing
   fails eccfg deploy empty --repo default | has 'is empty'
@@ -80,6 +77,32 @@ only_the_right_tree_is_deployed() {
   git -C project commit --quiet -m Submodule
   fails deploy site | has 'module is a submodule'
   test "$(revision)" = "$newest"
+}
+
+shallow_checkout_of_a_child_is_deployed() {
+  server
+  put default/a one
+  project
+  check_out_tip() { git clone --quiet --depth 1 "file://$D/project" "$1"; }
+  for job in first second third; do
+    write default/a $job
+    save $job
+    check_out_tip $job
+    eccfg deploy $job --repo default | has Committed
+  done
+  eccfg deploy third --repo default | has already
+  fails eccfg deploy second --repo default | has 'is an ancestor'
+  fails eccfg deploy first --repo default | has 'the checkout is shallow'
+
+  # A line of the message is no parent.
+  deployed=$(git -C project rev-parse HEAD)
+  save Skipped
+  save "parent $deployed"
+  check_out_tip later
+  fails eccfg deploy later --repo default > said
+  for mend in 'fetch-depth: 0' 'GIT_DEPTH: 0' 'git fetch --unshallow'; do has "$mend" < said; done
+  git -C later fetch --quiet --unshallow
+  eccfg deploy later --repo default
 }
 
 source_has_one_writer() {

@@ -22,8 +22,10 @@ pub(super) struct Checkout {
     /// The deployed directory, from the root of the checkout.
     pub(super) directory: String,
     pub(super) head: SourceCommit,
-    /// The newest ancestors, children before their parents.
-    pub(super) ancestors: Vec<SourceCommit>,
+    /// The ids of the newest ancestors, children before their parents. The checkout may lack these commits.
+    pub(super) ancestors: Vec<String>,
+    /// The ids of the commits whose messages call them reverts.
+    pub(super) reverts: Vec<String>,
     pub(super) is_shallow: bool,
     /// The files of the directory, with paths from there.
     pub(super) files: Vec<StoredFile>,
@@ -36,7 +38,7 @@ pub(super) struct SourceCommit {
     pub(super) author_name: String,
     pub(super) author_email: String,
     pub(super) title: String,
-    pub(super) is_revert: bool,
+    is_revert: bool,
 }
 
 impl Checkout {
@@ -52,14 +54,21 @@ impl Checkout {
         let prefix = if named.is_some() { prefix.trim_end_matches('/') } else { "" };
         let is_shallow = rev_parse(&dir, "--is-shallow-repository", &outside)? == "true";
 
-        let mut history = history(&dir)?.into_iter();
+        let history = history(&dir)?;
+        let reverts = history.iter().filter(|commit| commit.is_revert).map(|commit| commit.id.clone()).collect();
+        let mut history = history.into_iter();
         let head = history.next().ok_or_else(unreadable)?;
         if head.id.parse::<Oid>().is_err() {
             return Err(CommandError::failed("the checkout has SHA-256 object ids, and only SHA-1 can be deployed"));
         }
+        let mut ancestors: Vec<String> = history.map(|commit| commit.id).collect();
+        if ancestors.is_empty() {
+            ancestors = parents(&dir, &head.id)?;
+        }
         Ok(Checkout {
             directory: if prefix.is_empty() { ROOT } else { prefix }.to_owned(),
-            ancestors: history.collect(),
+            ancestors,
+            reverts,
             is_shallow,
             files: files(&dir, &head.id, prefix)?,
             has_edits: has_edits(&dir, prefix),
@@ -107,6 +116,15 @@ fn history(dir: &Path) -> Result<Vec<SourceCommit>, CommandError> {
     command.args(["--format=%H%n%an%n%ae%n%B", "HEAD", "--"]);
     let listed = git::text(command, "the checkout has no commit")?;
     listed.split_terminator('\0').map(|entry| source_commit(entry).ok_or_else(unreadable)).collect()
+}
+
+/// Reads the parents from the commit's object, because `git log` hides them in a checkout of depth 1.
+fn parents(dir: &Path, commit: &str) -> Result<Vec<String>, CommandError> {
+    let mut command = git::command(dir);
+    command.args(["cat-file", "commit", commit]);
+    let object = git::text(command, "the commit cannot be read")?;
+    let headers = object.lines().take_while(|line| !line.is_empty());
+    Ok(headers.filter_map(|line| line.strip_prefix("parent ")).map(str::to_owned).collect())
 }
 
 fn source_commit(entry: &str) -> Option<SourceCommit> {

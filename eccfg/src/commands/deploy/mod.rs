@@ -125,8 +125,7 @@ async fn changes(client: &ConfigClient, repo: &str, checkout: &Arc<Checkout>) ->
 }
 
 fn request(args: &Args, checkout: &Checkout, part: RepoPart) -> DeployRequest {
-    let Checkout { head, ancestors, .. } = checkout;
-    let reverts = [head].into_iter().chain(ancestors).filter(|commit| commit.is_revert);
+    let head = &checkout.head;
     DeployRequest {
         base: part.base,
         changes: part.changes.into_iter().map(PendingChange::into_api).collect(),
@@ -135,8 +134,8 @@ fn request(args: &Args, checkout: &Checkout, part: RepoPart) -> DeployRequest {
         author_name: head.author_name.clone(),
         author_email: head.author_email.clone(),
         directory: checkout.directory.clone(),
-        ancestors: ancestors.iter().map(|commit| commit.id.clone()).collect(),
-        reverts: reverts.map(|commit| commit.id.clone()).collect(),
+        ancestors: checkout.ancestors.clone(),
+        reverts: checkout.reverts.clone(),
         shallow: checkout.is_shallow,
         after: args.after.clone(),
         retry: args.retry,

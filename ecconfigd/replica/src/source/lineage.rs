@@ -19,7 +19,7 @@ pub(super) enum Lineage {
     Ancestor,
     /// It is on another branch, or the history was rewritten.
     Diverged,
-    /// The known histories have no commit in common.
+    /// The known histories have no commit in common, or the checkout is too shallow to tell.
     Unknown,
 }
 
@@ -32,6 +32,10 @@ impl Lineage {
         let kept: BTreeSet<&Oid> = kept.iter().collect();
         if kept.contains(&new.commit) {
             return Self::Ancestor;
+        }
+        // The history of a shallow checkout has gaps, and the deployed commit may be in one.
+        if new.is_shallow {
+            return Self::Unknown;
         }
         // Children are listed before their parents. So an ancestor would have been kept before any ancestor of its own.
         if new.ancestors.iter().any(|ancestor| kept.contains(ancestor)) { Self::Diverged } else { Self::Unknown }
@@ -81,6 +85,16 @@ mod tests {
             (&[5, 4], Lineage::Unknown),
         ] {
             assert_eq!(Lineage::of(&deployment(history, &[]), ids(&[3])[0], &ids(&[2, 1])), expected, "{history:?}");
+        }
+    }
+
+    #[test]
+    fn shallow_checkout_has_to_prove_its_descent() {
+        for (history, expected) in
+            [(&[4, 3][..], Lineage::Contains), (&[2, 1], Lineage::Ancestor), (&[9, 2], Lineage::Unknown)]
+        {
+            let shallow = Deployment { is_shallow: true, ..deployment(history, &[]) };
+            assert_eq!(Lineage::of(&shallow, ids(&[3])[0], &ids(&[2])), expected, "{history:?}");
         }
     }
 

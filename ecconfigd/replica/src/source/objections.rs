@@ -93,7 +93,8 @@ impl Case<'_> {
             }
             Lineage::Unknown if self.deployment.is_shallow => {
                 let message = format!("the checkout is shallow, so it cannot tell {unknown}");
-                let hint = "check out the whole history, or run `git fetch --unshallow`";
+                let hint = "let the job check out the whole history: set `fetch-depth: 0` for actions/checkout or \
+                            `GIT_DEPTH: 0` on GitLab, or run `git fetch --unshallow` first";
                 judgement.add([self.objection("", message, hint)], self.deployment.is_forced);
             }
             Lineage::Unknown => {
