@@ -62,7 +62,7 @@ stories! {
     withdrawn_commit_needs_force_to_return,
     commit_reverted_by_hand_is_not_promoted,
     returning_files_are_named,
-    preview_names_a_change_of_global,
+    preview_includes_the_change_of_global,
     #[ignore = "release tier"]
     reverted_deployment_waits_for_its_correction,
     #[ignore = "release tier"]

@@ -203,20 +203,47 @@ returning_files_are_named() {
   deploy 2>&1 | has 'default/a: it returns'
 }
 
-preview_names_a_change_of_global() {
+preview_includes_the_change_of_global() {
   server
   set_up_git
   git init --quiet project
-  write global/vars.yml 'n: 3'
-  write site/default/a one
+  write global/vars.yml 'workers: 3'
+  write site/.templates.toml "rules = 'ansible'"
+  write site/default/web/conf.j2 'workers {{ workers }}'
+  write site/a/services.toml "$(service web a)"
   save First
   eccfg deploy project/global --repo global --force
-  preview() { eccfg deploy project/site --repo default --dry-run --markdown --force; }
-  preview > said
+  eccfg deploy project/site --repo default --force
+  node a --managed
+  eccfg user add dev --role reader --password-stdin <<< 'a long password'
+  preview() { as_dev eccfg deploy "$1/site" --repo default --dry-run --markdown; }
+  preview project > said
   fails grep 'also changes global' said
-  write global/vars.yml 'n: 4'
-  save Four
-  preview | has 'also changes global'
+
+  # The template needs the new variable.
+  write global/vars.yml $'workers: 4\nport: 80'
+  write site/default/web/conf.j2 'workers {{ workers }} on {{ port }}'
+  save Port
+  git clone --quiet --depth 1 "file://$D/project" shallow
+  for checkout in project shallow; do
+    preview $checkout > said
+    for line in '-workers 3' '+workers 4 on 80'; do grep -qxFe "$line" said; done
+    has 'also changes global' < said
+  done
+
+  write global/vars.yml 'workers: ['
+  save Mistake
+  fails preview project | has global:vars.yml
+
+  # The gate's findings about global may quote any subcluster.
+  eccfg subcluster create hidden
+  eccfg user set dev --path 'default:**' --path 'global:**'
+  fails preview project | has 'may not read'
+
+  git -C project reset --quiet --hard HEAD~1
+  eccfg deploy project/global --repo global
+  eccfg deploy project/site --repo default
+  has 'workers 4 on 80' < a/web/conf
 }
 
 reverted_deployment_waits_for_its_correction() {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::text::names;
-use crate::{ChangeEffect, ChangeRequest, Finding, RevisionSpec};
+use crate::{ChangeEffect, ChangeRequest, Finding, RepoChanges, RevisionSpec};
 
 /// The most ancestors that a [`DeployRequest`] names.
 pub const MAX_ANCESTORS: usize = 10_000;
@@ -45,6 +45,10 @@ pub struct DeployRequest {
     /// Deploy although that drops direct commits, deletes files for the first time, or may be the wrong tree.
     #[serde(default)]
     pub force: bool,
+    /// The tree that the same commit has for `global`. Only for the dry run of a subcluster, which then assumes that
+    /// this tree is deployed first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub global: Option<RepoChanges>,
 }
 
 /// What a deployment would do. Nothing was committed.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use cluster_api::Revert;
-use cluster_api::source::{MAX_ANCESTORS, ROOT};
+use cluster_api::source::{DeployedCommit, MAX_ANCESTORS, ROOT};
 use repos::{Oid, RepoPath};
 
 use crate::commands::stored::StoredFile;
@@ -87,13 +87,21 @@ impl Checkout {
         ids.iter().map(|id| next_content(&mut rest).ok_or_else(|| missing(id))).collect()
     }
 
-    /// Whether a directory differs from that of another commit. False if the checkout lacks that commit.
-    pub(super) fn differs_from(&self, commit: Oid, directory: &str) -> bool {
-        let prefix = if directory == ROOT { "" } else { directory };
+    /// Returns the files that the commit has in the directory of another repository's deployment. `None` if that
+    /// deployment is not known to be from this project, or if the directory is gone.
+    pub(super) fn files_for(&self, deployed: &DeployedCommit) -> Result<Option<Vec<StoredFile>>, CommandError> {
+        let prefix = if deployed.directory == ROOT { "" } else { deployed.directory.as_str() };
+        let is_same_project = self.ancestors.contains(&deployed.commit) || self.has_object(&deployed.commit);
+        if !is_same_project || !self.has_object(&format!("{}:{prefix}", self.head.id)) {
+            return Ok(None);
+        }
+        files(&self.dir, &self.head.id, prefix).map(Some)
+    }
+
+    fn has_object(&self, name: &str) -> bool {
         let mut command = git::command(&self.dir);
-        command.args(["diff-tree", "-r", "--name-only"]).arg(commit.to_string()).arg(&self.head.id);
-        command.arg("--").arg(format!(":(top,literal){prefix}"));
-        git::output(command, "the commits cannot be compared").is_ok_and(|listed| !listed.is_empty())
+        command.args(["cat-file", "-e", "--", name]);
+        git::output(command, "the object is missing").is_ok()
     }
 
     /// A path of the repository, as the source names it.

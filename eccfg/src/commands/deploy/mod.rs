@@ -17,7 +17,7 @@ use serde::Serialize;
 use self::checkout::{Checkout, SourceCommit};
 use super::commit::{self, PendingChange, RepoPart};
 use super::served_addresses::ServedAddresses;
-use super::stored;
+use super::stored::{self, StoredFile};
 use super::wait::{self, Origin, Until};
 use crate::client::ConfigClient;
 use crate::connect::Access;
@@ -88,7 +88,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     let client = cx.connect(wc.as_ref(), Access::User).await?;
     commit::require(&client, "deploy", Feature::Sources).await?;
 
-    let part = changes(&client, &args.repo, &checkout).await?;
+    let part = changes(&client, &args.repo, &checkout, &checkout.files).await?;
     let result = if args.dry_run {
         preview::run(args, &checkout, request(args, &checkout, part), &client, cx).await
     } else {
@@ -102,8 +102,13 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     }
 }
 
-/// Returns the changes that turn the repository's newest tree into that of the checkout.
-async fn changes(client: &ConfigClient, repo: &str, checkout: &Arc<Checkout>) -> Result<RepoPart, CommandError> {
+/// Returns the changes that turn the repository's newest tree into these files of the checkout.
+async fn changes(
+    client: &ConfigClient,
+    repo: &str,
+    checkout: &Arc<Checkout>,
+    files: &[StoredFile],
+) -> Result<RepoPart, CommandError> {
     let head = client.base(repo).await?;
     let mut part = RepoPart { base: RevisionSpec::Number(0), changes: Vec::new(), lines: Vec::new() };
     let mut existing = Vec::new();
@@ -112,7 +117,7 @@ async fn changes(client: &ConfigClient, repo: &str, checkout: &Arc<Checkout>) ->
         let missing = || CommandError::failed(format!("the server does not have r{} of {repo} yet", head.revision));
         existing = stored::files_of(client.files_below(repo, None, &part.base).await?.ok_or_else(missing)?)?;
     }
-    let copy = stored::Copy::plan(&checkout.files, None, &existing, None, true);
+    let copy = stored::Copy::plan(files, None, &existing, None, true);
 
     let ids: Vec<String> = copy.written.iter().map(|(file, ..)| file.id.clone()).collect();
     let shared = checkout.clone();
@@ -140,6 +145,7 @@ fn request(args: &Args, checkout: &Checkout, part: RepoPart) -> DeployRequest {
         after: args.after.clone(),
         retry: args.retry,
         force: args.force,
+        global: None,
     }
 }
 

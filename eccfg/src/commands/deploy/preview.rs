@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use cluster_api::source::{DeployRequest, DeployedCommit, DeploymentPreview};
+use cluster_api::source::{DeployRequest, DeploymentPreview};
 use cluster_api::text::names;
-use cluster_api::{EffectGroup, Finding};
-use repos::Oid;
+use cluster_api::{EffectGroup, RepoChanges};
 
 use super::checkout::Checkout;
-use super::{Args, note_line, refusal, shown_path};
+use super::{Args, changes, note_line, refusal, shown_path};
 use crate::client::ConfigClient;
+use crate::commands::commit::PendingChange;
 use crate::commands::diff::print_patch;
 use crate::context::{Context, blocking};
 use crate::error::{self, CommandError};
@@ -28,13 +28,15 @@ struct Section {
 pub(super) async fn run(
     args: &Args,
     checkout: &Arc<Checkout>,
-    request: DeployRequest,
+    mut request: DeployRequest,
     client: &ConfigClient,
     cx: &mut Context<'_>,
 ) -> Result<(), CommandError> {
+    if args.repo != GLOBAL {
+        request.global = tree_of_global(checkout, client).await?;
+    }
     let preview = client.preview_deployment(&args.repo, &request).await;
-    let mut preview = preview.map_err(|error| refusal(args, checkout, error))?;
-    preview.notes.extend(note_on_global(args, checkout, client).await?);
+    let preview = preview.map_err(|error| refusal(args, checkout, error))?;
     let notes: Vec<String> = preview.notes.iter().map(|note| note_line(args, checkout, note)).collect();
     let shown = |repo: &str, path: &str| shown_path(args, checkout, repo, path);
     let refused = (!preview.findings.is_empty())
@@ -65,30 +67,14 @@ pub(super) async fn run(
     refused.map_or(Ok(()), Err)
 }
 
-/// The servers preview one repository at a time, so they know nothing of the commit's change of `global`.
-async fn note_on_global(
-    args: &Args,
-    checkout: &Arc<Checkout>,
-    client: &ConfigClient,
-) -> Result<Option<Finding>, CommandError> {
-    if args.repo == GLOBAL {
-        return Ok(None);
-    }
-    let global = client.sources().await?.into_iter().find(|source| source.repo == GLOBAL);
-    let Some(DeployedCommit { commit, directory, .. }) = global.and_then(|source| source.current) else {
-        return Ok(None);
-    };
-    let Ok(commit) = commit.parse::<Oid>() else { return Ok(None) };
+/// Returns the tree that the commit has for `global`, if this project is the source of `global` too.
+async fn tree_of_global(checkout: &Arc<Checkout>, client: &ConfigClient) -> Result<Option<RepoChanges>, CommandError> {
+    let status = client.sources().await?.into_iter().find(|source| source.repo == GLOBAL);
+    let Some(deployed) = status.and_then(|status| status.newest().cloned()) else { return Ok(None) };
     let shared = checkout.clone();
-    let differs = blocking(move || Ok::<_, CommandError>(shared.differs_from(commit, &directory))).await?;
-    Ok(differs.then(|| Finding {
-        repo: args.repo.clone(),
-        file: String::new(),
-        line: 0,
-        column: 0,
-        message: "the commit also changes global, but this preview uses the files that global has now".to_owned(),
-        hint: Some("for an exact preview, merge the change of global first".to_owned()),
-    }))
+    let Some(files) = blocking(move || shared.files_for(&deployed)).await? else { return Ok(None) };
+    let part = changes(client, GLOBAL, checkout, &files).await?;
+    Ok(Some(RepoChanges { base: part.base, changes: part.changes.into_iter().map(PendingChange::into_api).collect() }))
 }
 
 /// The files, and then the groups of nodes.

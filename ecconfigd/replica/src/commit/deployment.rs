@@ -6,39 +6,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_api::{Finding, REVERTS_TRAILER};
-use cluster_plan::gate::GateLimits;
-use repos::{Change, Draft, Oid, Signature};
+use repos::{Change, Oid, Signature};
 
-use super::access::Client;
 use super::build::{BatchBuilder, Candidate, Decision, answer, apply_error};
-use super::gate_check::file_finding;
 use super::types::{CommitAnswer, CommitRequest, RepoChange};
 use super::verdict::Verdict;
 use crate::actor::Actor;
-use crate::entry::{ActorRecord, Author, DeploymentRecord, IdempotencyKey, Op, RepoName, SourceChange};
+use crate::entry::{Author, DeploymentRecord, IdempotencyKey, Op, RepoName, SourceChange};
 use crate::error::{Error, Result, USE_THE_SOURCE};
 use crate::request::{Deployment, Purpose};
 use crate::rollout;
 use crate::source::{self, Case, Judgement, KEPT_ANCESTORS, Standing};
-use crate::state::State;
 
 /// A deployment that has been built, and that the gate has not seen.
-struct Prepared {
+pub(super) struct Prepared {
     standing: Standing,
-    candidate: Candidate,
+    pub(super) candidate: Candidate,
     message: String,
-    judgement: Judgement,
-}
-
-/// What a deployment would do.
-#[derive(Default)]
-pub struct TriedDeployment {
-    pub changes: Vec<Change>,
-    /// Why it would be refused.
-    pub findings: Vec<Finding>,
-    pub notes: Vec<Finding>,
-    /// The present and the deployed tree, with their objects. `None` unless the gate accepts the deployed one.
-    pub trees: Option<(Draft, [Oid; 2])>,
+    pub(super) judgement: Judgement,
 }
 
 impl BatchBuilder {
@@ -127,7 +112,7 @@ impl BatchBuilder {
         Ok(Decision::Proposed(number))
     }
 
-    fn prepare(
+    pub(super) fn prepare(
         &mut self,
         repo: &RepoName,
         change: &RepoChange,
@@ -137,12 +122,10 @@ impl BatchBuilder {
         let state = self.state.clone();
         let view = self.view.clone();
         let standing = Standing::read(&state, &view, repo)?;
-        let (_, base) = self.base(repo, &change.base)?;
-        self.check_blobs(repo, base, &change.changes)?;
+        let source = self.source_tree(repo, change)?;
 
         let pending = self.pending_repo(repo)?;
         let present = pending.tree;
-        let source = pending.draft.apply(base, &change.changes).map_err(|error| apply_error(repo, error))?;
         let deployed = source::deployed_tree(&mut pending.draft, &view, repo, source, present)?;
         let case =
             Case { state: &state, view: &view, repo, standing: &standing, deployment, present, source, deployed };
@@ -161,6 +144,13 @@ impl BatchBuilder {
         };
         let candidate = self.candidate_of_tree(repo, deployed, author, committer, &message)?;
         Ok(Prepared { standing, candidate, message, judgement })
+    }
+
+    /// Builds the tree that the source has, in the repository's draft.
+    pub(super) fn source_tree(&mut self, repo: &RepoName, change: &RepoChange) -> Result<Oid> {
+        let (_, base) = self.base(repo, &change.base)?;
+        self.check_blobs(repo, base, &change.changes)?;
+        self.pending_repo(repo)?.draft.apply(base, &change.changes).map_err(|error| apply_error(repo, error))
     }
 
     fn deployment_record(
@@ -189,61 +179,9 @@ impl BatchBuilder {
         self.changes.push(Op::Source(change));
         self.changes.len() - 1
     }
-
-    /// The client of a dry run: the source's account if there is one, and otherwise the reader without its limits.
-    fn deployer(&self, repo: &RepoName, reader: Actor) -> Result<Client> {
-        let Some(user) = self.state.source(repo)?.and_then(|source| source.account) else {
-            return Ok(Client { actor: reader, rights: None });
-        };
-        Client::of(&self.state, Actor::Client(Arc::new(ActorRecord { user, ..ActorRecord::default() })))
-    }
-
-    /// Fills in what is known until the deployment is refused.
-    fn try_deployment(
-        &mut self,
-        request: &CommitRequest,
-        deployment: &Deployment,
-        reader: Actor,
-        tried: &mut TriedDeployment,
-    ) -> Result<()> {
-        let (repo, change) = only_part(request)?;
-        self.client = self.deployer(repo, reader)?;
-        let Prepared { candidate, judgement, .. } = self.prepare(repo, change, &request.author, deployment)?;
-        tried.changes = candidate.changes.clone();
-        tried.findings = judgement.objections;
-        tried.notes = judgement.notes;
-        let deployed = candidate.tree;
-        let candidates = BTreeMap::from([(repo.clone(), candidate)]);
-        tried.notes.extend(self.ask_gate(&candidates, false, None)?.unwrap_or_default());
-        tried.trees = self.pending.remove(repo).map(|pending| (pending.draft, [pending.tree, deployed]));
-        rollout::check_unconfirmed(&self.state, &self.view, &request.author, repo, &tried.changes)
-    }
 }
 
-/// Builds and validates a deployment on a draft. `reader` must be allowed to read all that the gate may quote. Blocks.
-pub(crate) fn try_deployment(
-    state: Arc<State>,
-    limits: GateLimits,
-    time_ms: u64,
-    request: &CommitRequest,
-    reader: Actor,
-) -> Result<TriedDeployment> {
-    let Purpose::Deployment(deployment) = &request.purpose else {
-        return Err(Error::Invalid("the request is no deployment".into()));
-    };
-    let (repo, _) = only_part(request)?;
-    let mut builder = BatchBuilder::beside_queue(state, limits, time_ms, reader.clone())?;
-    let mut tried = TriedDeployment::default();
-    match builder.try_deployment(request, deployment, reader, &mut tried) {
-        Ok(()) => {}
-        Err(Error::Refused { findings }) => tried.findings.extend(findings),
-        Err(Error::Forbidden(why)) => tried.findings.push(file_finding(repo, String::new(), why)),
-        Err(error) => return Err(error),
-    }
-    Ok(tried)
-}
-
-fn only_part(request: &CommitRequest) -> Result<(&RepoName, &RepoChange)> {
+pub(super) fn only_part(request: &CommitRequest) -> Result<(&RepoName, &RepoChange)> {
     let only = request.repos.first_key_value().filter(|_| request.repos.len() == 1);
     only.ok_or_else(|| Error::Invalid("a deployment names one repository".into()))
 }

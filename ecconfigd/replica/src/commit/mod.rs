@@ -18,6 +18,7 @@ mod addresses;
 mod authority;
 mod build;
 mod deployment;
+mod deployment_preview;
 mod dry_run;
 mod gate_check;
 mod proposer;
@@ -37,8 +38,8 @@ mod visible_refs;
 pub(crate) use tests::noise_text;
 
 pub(crate) use build::{BatchBuilder, Decision, NewRepo};
-pub use deployment::TriedDeployment;
-pub(crate) use deployment::try_deployment;
+pub(crate) use deployment_preview::try_deployment;
+pub use deployment_preview::{TriedDeployment, TriedTrees};
 pub(crate) use dry_run::dry_run;
 #[cfg(test)]
 pub(crate) use proposer::ChunkSource;

@@ -9,7 +9,7 @@ use time::OffsetDateTime;
 use super::Core;
 use crate::actor::Actor;
 use crate::applied::{Agent, Contacts, parse_reports};
-use crate::commit::{CommitRequest, Propose as _, TriedDeployment, try_deployment};
+use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, try_deployment};
 use crate::entry::{Op, RepoName, SourceChange};
 use crate::error::{Error, Result};
 use crate::source::Standing;
@@ -52,14 +52,22 @@ impl Sources<'_> {
         self.core.replicated().propose_simple(actor, op, "source", repo.as_str()).await
     }
 
-    /// What a deployment would do, validated on the state of this server.
-    pub async fn dry_run(self, reader: &Actor, request: CommitRequest) -> Result<TriedDeployment> {
+    /// What a deployment would do, validated on the state of this server. `global` is the tree that the same commit of
+    /// the source has for that repository.
+    pub async fn dry_run(
+        self,
+        reader: &Actor,
+        request: CommitRequest,
+        global: Option<RepoChange>,
+    ) -> Result<TriedDeployment> {
         let proposer = &self.core.inner.proposer;
         let state = proposer.state.clone();
         let time_ms = proposer.wall_ms();
         let gate = self.core.inner.options.limits.gate;
         let reader = reader.clone();
-        blocking(move || try_deployment(state, gate, time_ms, &request, reader)).await.map_err(Error::internal)?
+        blocking(move || try_deployment(state, gate, time_ms, &request, global.as_ref(), reader))
+            .await
+            .map_err(Error::internal)?
     }
 
     /// How a repository stands to its source, without its nodes. `None` if it has no source. Blocks.

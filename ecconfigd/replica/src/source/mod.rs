@@ -19,5 +19,5 @@ mod standing;
 
 pub(crate) use self::lineage::{KEPT_ANCESTORS, new_revert};
 pub(crate) use self::objections::{Case, Judgement};
-pub(crate) use self::owned::{deployed_tree, is_owned};
+pub(crate) use self::owned::{deployed_tree, differences, is_owned};
 pub(crate) use self::standing::Standing;

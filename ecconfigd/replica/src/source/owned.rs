@@ -51,7 +51,7 @@ fn as_tree_change(Change { path, new, .. }: Change) -> TreeChange {
 }
 
 /// Returns the paths at which two trees differ, apart from what the cluster owns.
-pub(super) fn differences(draft: &Draft, repo: &RepoName, one: Oid, other: Oid) -> Result<BTreeSet<String>> {
+pub(crate) fn differences(draft: &Draft, repo: &RepoName, one: Oid, other: Oid) -> Result<BTreeSet<String>> {
     let changes = draft.changes(Some(one), other).map_err(Error::internal)?;
     let mut paths: BTreeSet<String> = changes.iter().map(|change| change.path.to_string()).collect();
     paths.retain(|path| !is_owned(repo, path));

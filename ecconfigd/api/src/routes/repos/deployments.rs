@@ -9,8 +9,8 @@ use cluster_api::source::{DeployRequest, DeploymentPreview, MAX_ANCESTORS, Sourc
 use cluster_api::sync::blocking;
 use cluster_api::text::printable_with;
 use cluster_api::units::HumanDuration;
-use cluster_api::{CommitResponse, Problem};
-use ecconfigd_replica::commit::{CommitRequest, Deployment, Purpose, TriedDeployment};
+use cluster_api::{CommitResponse, Problem, RepoChanges};
+use ecconfigd_replica::commit::{CommitRequest, Deployment, Purpose, RepoChange, TriedDeployment, TriedTrees};
 use ecconfigd_replica::entry::{BadName, RepoName};
 use http::{HeaderMap, StatusCode};
 use repos::Oid;
@@ -20,7 +20,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::commits::{deliver, idempotency_key, repo_change, response};
-use super::effect::compare;
+use super::effect::{Trees, compare};
 use super::read::with_revision;
 use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
@@ -30,6 +30,8 @@ use crate::problem::{ApiError, Code};
 
 /// Of the title, the author and the directory. Further characters are left out.
 pub(crate) const TEXT_MAX_CHARS: usize = 500;
+
+const GLOBAL_IS_MISPLACED: &str = "only the dry run of a subcluster takes the field `global`";
 
 impl Payload for DeployRequest {
     fn limit_bytes(limits: &Limits) -> usize {
@@ -74,6 +76,9 @@ async fn deploy(
 ) -> Result<Response, ApiError> {
     authorize(&caller, Action::Commit(&repo))?;
     authorize(&caller, Action::Read(&repo))?;
+    if request.global.is_some() {
+        return Err(invalid(GLOBAL_IS_MISPLACED.to_owned()));
+    }
     let source = request.commit.clone();
     let mut request = commit_request(&app, &caller, &repo, request).await?;
     request.idempotency_key = idempotency_key(&headers)?;
@@ -89,7 +94,8 @@ async fn deploy(
 
 /// Says what a deployment would do, and commits nothing. Nothing runs on a node.
 ///
-/// The caller needs only the right to read the repository and `global`. For `global` it has to read all repositories.
+/// The caller needs only the right to read the repository and `global`. To preview a tree of `global`, also as the
+/// field `global`, it has to read all repositories.
 #[utoipa::path(post, path = "/api/v1/repos/{repo}/deployments/dry-run", tag = "sources",
     operation_id = "previewDeployment", params(("repo" = String, Path, description = "The repository")),
     request_body = DeployRequest, responses(
@@ -100,12 +106,20 @@ async fn preview_deployment(
     State(app): State<Arc<App>>,
     caller: Caller,
     Path(repo): Path<RepoName>,
-    Json(request): Json<DeployRequest>,
+    Json(mut request): Json<DeployRequest>,
 ) -> Result<JsonBody<DeploymentPreview>, ApiError> {
     authorize_preview(&app, &caller, &repo)?;
+    let global = match request.global.take() {
+        Some(_) if repo.is_global() => return Err(invalid(GLOBAL_IS_MISPLACED.to_owned())),
+        Some(tree) => {
+            authorize_preview(&app, &caller, &RepoName::global())?;
+            Some(decoded(RepoName::global(), tree).await?)
+        }
+        None => None,
+    };
     let request = commit_request(&app, &caller, &repo, request).await?;
     let permit = app.permits.readers.acquire().await?;
-    let tried = app.core.sources().dry_run(&caller.actor(), request).await?;
+    let tried = app.core.sources().dry_run(&caller.actor(), request, global).await?;
     drop(permit);
     let shared = app.clone();
     app.blocking(move || preview(&shared, &caller, &repo, tried)).await.map(JsonBody)
@@ -164,11 +178,16 @@ async fn commit_request(
         authorize(caller, Action::Read(earlier))?;
         app.core.sources().check(earlier).await?;
     }
-    let part = (repo.clone(), (request.base, request.changes));
-    let part = blocking(move || repo_change(part)).await.map_err(|error| ApiError::internal(&error))??;
+    let change = decoded(repo.clone(), RepoChanges { base: request.base, changes: request.changes }).await?;
     // The message only distinguishes requests with the same idempotency key.
-    let direct = CommitRequest::new(caller.author(app.cluster()), request.commit, [part].into());
+    let direct = CommitRequest::new(caller.author(app.cluster()), request.commit, [(repo.clone(), change)].into());
     Ok(CommitRequest { purpose: Purpose::Deployment(Box::new(deployment)), ..direct })
+}
+
+async fn decoded(repo: RepoName, tree: RepoChanges) -> Result<RepoChange, ApiError> {
+    let part = (repo, (tree.base, tree.changes));
+    let (_, change) = blocking(move || repo_change(part)).await.map_err(|error| ApiError::internal(&error))??;
+    Ok(change)
 }
 
 fn deployment(request: &DeployRequest) -> Result<Deployment, ApiError> {
@@ -206,7 +225,7 @@ fn invalid(message: String) -> ApiError {
 
 /// Blocks.
 fn preview(app: &App, caller: &Caller, repo: &RepoName, tried: TriedDeployment) -> Result<DeploymentPreview, ApiError> {
-    let TriedDeployment { changes, findings, notes, trees } = tried;
+    let TriedDeployment { changes, findings, notes, trees, global_trees } = tried;
     let mut preview = DeploymentPreview { findings, notes, ..DeploymentPreview::default() };
     for change in changes {
         let list = match (change.old, change.new) {
@@ -216,8 +235,12 @@ fn preview(app: &App, caller: &Caller, repo: &RepoName, tried: TriedDeployment) 
         };
         list.push(change.path.to_string());
     }
-    if let Some((draft, trees)) = trees {
-        preview.effect = Some(compare(app, caller, repo, &draft, trees)?);
+    if let Some(trees) = &trees {
+        preview.effect = Some(compare(app, caller, repo, compared(trees), global_trees.as_ref().map(compared))?);
     }
     Ok(preview)
+}
+
+fn compared(tried: &TriedTrees) -> Trees<'_> {
+    Trees { reader: &tried.draft, before: tried.present, after: tried.deployed }
 }

@@ -69,7 +69,8 @@ async fn of_revisions(
     let (shared, name) = (app.clone(), repo.clone());
     let work = move |reader: &Reader| {
         let before = from.or(reader.predecessor(to)?).map(|from| reader.tree_of(from)).transpose()?;
-        compare(&shared, &caller, &name, reader, [before.unwrap_or(Oid::EMPTY_TREE), reader.tree_of(to)?])
+        let trees = Trees { reader, before: before.unwrap_or(Oid::EMPTY_TREE), after: reader.tree_of(to)? };
+        compare(&shared, &caller, &name, trees, None)
     };
     app.with_reader(&repo, work).await.map(JsonBody)
 }
@@ -103,32 +104,58 @@ async fn of_change(
         let merged = draft.merge(Some(base), head, edited, &MergeMode::Refuse)?.tree;
         let merged =
             merged.ok_or_else(|| ApiError::new(Code::Conflict, "later commits have changed the same lines"))?;
-        compare(&shared, &caller, &repo, &draft, [head, merged])
+        compare(&shared, &caller, &repo, Trees { reader: &draft, before: head, after: merged }, None)
     };
     app.blocking(work).await.map(JsonBody)
 }
 
-/// Compares the plans of all nodes of a repository in two of its trees. Blocks.
+/// A repository before and after a change.
+#[derive(Clone, Copy)]
+pub(super) struct Trees<'a> {
+    pub(super) reader: &'a Reader,
+    pub(super) before: Oid,
+    pub(super) after: Oid,
+}
+
+impl<'a> Trees<'a> {
+    /// The changed paths, as a working copy has them.
+    fn changed_paths(self, repo: &RepoName) -> Result<BTreeSet<String>, ApiError> {
+        let mount = if repo.is_global() { "global/" } else { "" };
+        let changes = self.reader.changes(Some(self.before), self.after)?;
+        Ok(changes.iter().map(|change| format!("{mount}{}", change.path)).collect())
+    }
+
+    fn files(self) -> [TreeFiles<&'a Reader>; 2] {
+        [self.before, self.after].map(|tree| TreeFiles::new(self.reader, tree))
+    }
+}
+
+/// Compares the plans of all nodes of a repository in two of its trees. `global` is a change that accompanies that of a
+/// subcluster. Without it, the nodes have the head of their other repository. Blocks.
 pub(super) fn compare(
     app: &App,
     caller: &Caller,
     repo: &RepoName,
-    reader: &Reader,
-    trees: [Oid; 2],
+    own: Trees<'_>,
+    global: Option<Trees<'_>>,
 ) -> Result<ChangeEffect, ApiError> {
-    let mount = if repo.is_global() { "global/" } else { "" };
-    let changes = reader.changes(Some(trees[0]), trees[1])?;
-    let changed: BTreeSet<String> = changes.iter().map(|change| format!("{mount}{}", change.path)).collect();
-    let [before, after] = trees.map(|tree| TreeFiles::<&Reader>::new(reader, tree));
+    let mut changed = own.changed_paths(repo)?;
+    if let Some(global) = global {
+        changed.extend(global.changed_paths(&RepoName::global())?);
+    }
+    let [before, after] = own.files();
+    let global_files = global.map(Trees::files);
     // A partial answer is worth more than a timeout.
     let deadline = Instant::now() + app.limits.current().request_timeout / 2;
     let mut groups = Groups::default();
     let mut unknown = Vec::new();
     for (subcluster, nodes) in followers(app, caller, repo) {
         let other = if repo.is_global() { subcluster.clone() } else { RepoName::global() };
-        let files = LazyFiles::new(app.core.repos().store(&other)?, app.core.repos().head(&other)?.commit);
-        let before = mounted(repo, &before, &files);
-        let after = mounted(repo, &after, &files);
+        let head = LazyFiles::new(app.core.repos().store(&other)?, app.core.repos().head(&other)?.commit);
+        let (before, after) = match &global_files {
+            Some([old, new]) => (mounted(repo, &before, old), mounted(repo, &after, new)),
+            None => (mounted(repo, &before, &head), mounted(repo, &after, &head)),
+        };
         let comparison = Comparison {
             subcluster: subcluster.as_str(),
             nodes: &nodes,

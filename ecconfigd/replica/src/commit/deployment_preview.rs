@@ -1,0 +1,138 @@
+//! Builds and validates a deployment on drafts that are never committed.
+//!
+//! A job deploys `global` first, and then the subclusters. The preview of a subcluster takes the same steps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster_api::Finding;
+use cluster_plan::gate::GateLimits;
+use repos::{Change, Draft, Oid};
+
+use super::access::Client;
+use super::build::BatchBuilder;
+use super::deployment::{Prepared, only_part};
+use super::gate_check::file_finding;
+use super::types::{CommitRequest, RepoChange};
+use crate::actor::Actor;
+use crate::entry::{ActorRecord, Author, RepoName};
+use crate::error::{Error, Result};
+use crate::request::{Deployment, Purpose};
+use crate::state::State;
+use crate::{rollout, source};
+
+const INCLUDES_GLOBAL: &str = "the commit also changes global, and this preview assumes that global is deployed first";
+
+/// What a deployment would do.
+#[derive(Default)]
+pub struct TriedDeployment {
+    pub changes: Vec<Change>,
+    /// Why it would be refused.
+    pub findings: Vec<Finding>,
+    pub notes: Vec<Finding>,
+    /// `None` unless the gate accepts the deployed tree.
+    pub trees: Option<TriedTrees>,
+    /// Those of `global`, if the same commit of the source changes it too.
+    pub global_trees: Option<TriedTrees>,
+}
+
+/// The trees of a repository before and after a deployment.
+pub struct TriedTrees {
+    /// Has the objects of both.
+    pub draft: Draft,
+    pub present: Oid,
+    pub deployed: Oid,
+}
+
+/// `global` is the tree that the same commit has for that repository. `reader` must be allowed to read all that the gate
+/// may quote. Blocks.
+pub(crate) fn try_deployment(
+    state: Arc<State>,
+    limits: GateLimits,
+    time_ms: u64,
+    request: &CommitRequest,
+    global: Option<&RepoChange>,
+    reader: Actor,
+) -> Result<TriedDeployment> {
+    let Purpose::Deployment(deployment) = &request.purpose else {
+        return Err(Error::Invalid("the request is no deployment".into()));
+    };
+    let (repo, _) = only_part(request)?;
+    let mut builder = BatchBuilder::beside_queue(state, limits, time_ms, reader.clone())?;
+    let mut tried = TriedDeployment::default();
+    match builder.try_deployment(request, deployment, global, reader, &mut tried) {
+        Ok(()) => {}
+        Err(Error::Refused { findings }) => tried.findings.extend(findings),
+        Err(Error::Forbidden(why)) => tried.findings.push(file_finding(repo, String::new(), why)),
+        Err(error) => return Err(error),
+    }
+    Ok(tried)
+}
+
+impl BatchBuilder {
+    /// Fills in what is known until the deployment is refused.
+    fn try_deployment(
+        &mut self,
+        request: &CommitRequest,
+        deployment: &Deployment,
+        global: Option<&RepoChange>,
+        reader: Actor,
+        tried: &mut TriedDeployment,
+    ) -> Result<()> {
+        let (repo, change) = only_part(request)?;
+        let global_change = global.map(|change| self.change_of_global(change)).transpose()?.flatten();
+        if let Some([_, deployed]) = global_change {
+            tried.notes.push(file_finding(repo, String::new(), INCLUDES_GLOBAL.to_owned()));
+            self.client = self.deployer(&RepoName::global(), reader.clone())?;
+            self.assume_global(deployed, &request.author)?;
+        }
+
+        self.client = self.deployer(repo, reader)?;
+        let present = self.pending_repo(repo)?.tree;
+        let Prepared { candidate, judgement, .. } = self.prepare(repo, change, &request.author, deployment)?;
+        tried.changes = candidate.changes.clone();
+        tried.findings = judgement.objections;
+        tried.notes.extend(judgement.notes);
+        let deployed = candidate.tree;
+        let candidates = BTreeMap::from([(repo.clone(), candidate)]);
+        tried.notes.extend(self.ask_gate(&candidates, false, None)?.unwrap_or_default());
+        tried.trees = self.take_trees(repo, [present, deployed]);
+        tried.global_trees = global_change.and_then(|trees| self.take_trees(&RepoName::global(), trees));
+        rollout::check_unconfirmed(&self.state, &self.view, &request.author, repo, &tried.changes)
+    }
+
+    /// Returns the present and the deployed tree of `global`, if they differ in more than what the cluster owns.
+    fn change_of_global(&mut self, change: &RepoChange) -> Result<Option<[Oid; 2]>> {
+        let global = RepoName::global();
+        let view = self.view.clone();
+        let source = self.source_tree(&global, change)?;
+        let pending = self.pending_repo(&global)?;
+        let present = pending.tree;
+        let deployed = source::deployed_tree(&mut pending.draft, &view, &global, source, present)?;
+        let differences = source::differences(&pending.draft, &global, present, deployed)?;
+        Ok((!differences.is_empty()).then_some([present, deployed]))
+    }
+
+    /// Lets further checks see this tree of `global`. It has to pass the gate, whose limits protect the parsers. Other
+    /// objections and the notes are left to the preview of `global`.
+    fn assume_global(&mut self, tree: Oid, author: &Author) -> Result<()> {
+        let global = RepoName::global();
+        let signature = self.signature(author);
+        let candidate = self.candidate_of_tree(&global, tree, signature.clone(), signature, "Preview")?;
+        self.ask_gate(&BTreeMap::from([(global.clone(), candidate)]), false, None)?;
+        self.pending_repo(&global)?.tree = tree;
+        Ok(())
+    }
+
+    /// The client of a dry run: the source's account if there is one, and otherwise the reader without its limits.
+    fn deployer(&self, repo: &RepoName, reader: Actor) -> Result<Client> {
+        let Some(user) = self.state.source(repo)?.and_then(|source| source.account) else {
+            return Ok(Client { actor: reader, rights: None });
+        };
+        Client::of(&self.state, Actor::Client(Arc::new(ActorRecord { user, ..ActorRecord::default() })))
+    }
+
+    fn take_trees(&mut self, repo: &RepoName, [present, deployed]: [Oid; 2]) -> Option<TriedTrees> {
+        self.pending.remove(repo).map(|pending| TriedTrees { draft: pending.draft, present, deployed })
+    }
+}
