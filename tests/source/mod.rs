@@ -16,6 +16,7 @@ fn play(script: &str) {
     lab::clean(&mut bash, dir.path());
     bash.args(["-ec", &script, concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]).current_dir(dir.path());
     bash.env("E", lab::binary()).env("NEWEST", cluster_api::version::NEWEST.to_string());
+    bash.env("FOLLOWER", lab::reserve_port([127, 0, 0, 1]).to_string());
     lab::ok(bash.env("LISTEN", lab::reserve_port([127, 0, 0, 1]).to_string()));
 }
 
@@ -58,6 +59,9 @@ macro_rules! stories {
 stories! {
     only_the_right_tree_is_deployed,
     shallow_checkout_of_a_child_is_deployed,
+    follower_forwards_deployments_and_refusals,
+    #[ignore = "release tier"]
+    tree_larger_than_a_request_is_deployed,
     source_has_one_writer,
     withdrawn_commit_needs_force_to_return,
     commit_reverted_by_hand_is_not_promoted,

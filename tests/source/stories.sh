@@ -29,6 +29,17 @@ is_reverted() { shows "the cluster has reverted $(git -C project rev-parse --sho
 shows() { eventually "eccfg source show default | has '$1'"; }
 differs() { { eccfg doctor --json || :; } | has source-differs; }
 
+# A second server at $FOLLOWER. It has no vote, so it never leads.
+follower() {
+  local token
+  token=$(eccfg node token)
+  local n2=(env "ECCLUSTER_CONFIG=$D/n2/etc" "ECCLUSTER_RUN=$D/n2/run" "$E" ecconfigd)
+  "${n2[@]}" join --data n2/data --node n2 --listen "$FOLLOWER" --server "https://$LISTEN" --token "$token" --learner
+  "${n2[@]}" run --data n2/data >> n2/log 2>&1 &
+  eventually 'via_follower eccfg log --repo default'
+}
+via_follower() { ECCFG_SERVER=https://$FOLLOWER "$@"; }
+
 only_the_right_tree_is_deployed() {
   server
   put default/old one
@@ -103,6 +114,51 @@ shallow_checkout_of_a_child_is_deployed() {
   for mend in 'fetch-depth: 0' 'GIT_DEPTH: 0' 'git fetch --unshallow'; do has "$mend" < said; done
   git -C later fetch --quiet --unshallow
   eccfg deploy later --repo default
+}
+
+follower_forwards_deployments_and_refusals() {
+  server
+  add_dev
+  put default/a one
+  project
+  follower
+  eccfg source set default --account dev
+  via_follower as_dev deploy | has already
+  write default/a two
+  save Two
+  via_follower as_dev eccfg deploy project --repo default --dry-run | has 'M  default/a'
+  fails via_follower deploy | has 'only dev deploys'
+  via_follower as_dev deploy | has 'default runs commit'
+  eccfg show "$(revision)" --repo default > shown
+  has "Source-Commit: $(git -C project rev-parse HEAD)" < shown
+  has +two < shown
+
+  git -C project checkout --quiet HEAD~1
+  status=0
+  via_follower as_dev deploy 2> said || status=$?
+  test $status = 3
+  has 'hint: a late job' < said
+}
+
+# One request has at most 48 MiB, so these files are uploaded first.
+tree_larger_than_a_request_is_deployed() {
+  server
+  put default/a one
+  project
+  follower
+  eccfg bootstrap --clustername default --wc me
+  for address in "$LISTEN" "$FOLLOWER"; do
+    for name in 1 2 3; do head -c 17M /dev/urandom > project/default/$name; done
+    chmod +x project/default/1
+    write default/a "$address"
+    save Large
+    ECCFG_SERVER=https://$address deploy | has Committed
+    eccfg pull --wc me
+    diff -r project/default me/default
+    test -x me/default/1
+    git ls-remote https://admin@n1.example:2027/default.git > references
+    fails grep upload references
+  done
 }
 
 source_has_one_writer() {
