@@ -21,7 +21,7 @@ use eccfg_agent_core::Followed;
 use super::install::Installer;
 use super::rescued::Rescued;
 use super::servers::Cluster;
-use crate::client::random_key;
+use crate::client::{ConfigClient, random_key};
 
 const EPOCH_FILE: &str = "rescue-epoch";
 /// An update waits this long for the servers to say which values are lost.
@@ -36,6 +36,21 @@ enum RescueError {
     File(#[from] FileError),
     #[error("the work on the files has ended early")]
     Died(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// What a rescue needs of the servers.
+pub(super) trait Inquiry {
+    /// Returns the values that are lost. `None` if no server answers in time, or the node has to go back.
+    async fn lost(&self, question: Question<'_>) -> Option<Vec<HeldSecret>>;
+}
+
+/// Asks which of some values are lost.
+pub(super) struct Question<'a> {
+    pub(super) node: &'a str,
+    pub(super) held: &'a [HeldSecret],
+    /// Only a server of this epoch can answer.
+    epoch: u64,
+    attempts: u32,
 }
 
 pub(super) struct Rescue {
@@ -59,27 +74,27 @@ impl Rescue {
 
     /// Returns the newest target, or `None` if the values that it may erase cannot be saved. The node then does what it
     /// does without a server, which includes going back by itself.
-    pub(super) async fn admit(&mut self, newest: Option<Followed>, cluster: &Cluster) -> Option<Followed> {
+    pub(super) async fn admit(&mut self, newest: Option<Followed>, servers: &impl Inquiry) -> Option<Followed> {
         let serial = newest.as_ref()?.target.serial;
-        if let Err(error) = self.save_lost(epoch::of_serial(serial), cluster).await {
+        if let Err(error) = self.save_lost(epoch::of_serial(serial), servers).await {
             let error = Chain(&error);
             tracing::error!(%error, "cannot save the secrets that the servers have lost; the update waits for that");
             return None;
         }
-        if let Err(error) = self.remove_replaced(serial, cluster).await {
+        if let Err(error) = self.remove_replaced(serial, servers).await {
             tracing::warn!(error = %Chain(&error), "a rescued value is removed later");
         }
         newest
     }
 
-    async fn save_lost(&mut self, epoch: u64, cluster: &Cluster) -> Result<(), RescueError> {
+    async fn save_lost(&mut self, epoch: u64, servers: &impl Inquiry) -> Result<(), RescueError> {
         if epoch == self.epoch {
             return Ok(());
         }
         let installer = Arc::clone(&self.installer);
         let held = off_thread(move || Ok(locked(&installer).held_secrets())).await?;
-        let question = Question { cluster, node: &self.node, epoch, held: &held };
-        let lost = question.ask(FIRST_ATTEMPTS).await.unwrap_or(held);
+        let question = Question { node: &self.node, held: &held, epoch, attempts: FIRST_ATTEMPTS };
+        let lost = servers.lost(question).await.unwrap_or(held);
         let installer = Arc::clone(&self.installer);
         let epoch_file = self.epoch_file.clone();
         off_thread(move || {
@@ -92,14 +107,14 @@ impl Rescue {
     }
 
     /// Removes the copies of values that the servers have after all, or whose secrets were set again.
-    async fn remove_replaced(&mut self, serial: u64, cluster: &Cluster) -> Result<(), RescueError> {
+    async fn remove_replaced(&mut self, serial: u64, servers: &impl Inquiry) -> Result<(), RescueError> {
         if self.compared == Some(serial) {
             return Ok(());
         }
         let rescued = self.rescued.clone();
         let mut replaced = off_thread(move || Ok(rescued.versions())).await?;
-        let question = Question { cluster, node: &self.node, epoch: self.epoch, held: &replaced };
-        let Some(lost) = question.ask(1).await else { return Ok(()) };
+        let question = Question { node: &self.node, held: &replaced, epoch: self.epoch, attempts: 1 };
+        let Some(lost) = servers.lost(question).await else { return Ok(()) };
         replaced.retain(|secret| !lost.contains(secret));
         let rescued = self.rescued.clone();
         off_thread(move || replaced.iter().try_for_each(|secret| rescued.remove(secret))).await?;
@@ -108,33 +123,26 @@ impl Rescue {
     }
 }
 
-/// Asks which of some values are lost.
-struct Question<'a> {
-    cluster: &'a Cluster,
-    node: &'a str,
-    epoch: u64,
-    held: &'a [HeldSecret],
+impl Inquiry for Cluster {
+    async fn lost(&self, question: Question<'_>) -> Option<Vec<HeldSecret>> {
+        if question.held.is_empty() {
+            return Some(Vec::new());
+        }
+        if *self.cut_off.borrow() {
+            return None;
+        }
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, question.repeat(&self.client));
+        self.unless_urgent(answer).await?.ok()?
+    }
 }
 
 impl Question<'_> {
-    /// `None` if no server answers in time, or the node has to go back.
-    async fn ask(&self, attempts: u32) -> Option<Vec<HeldSecret>> {
-        if self.held.is_empty() {
-            return Some(Vec::new());
-        }
-        if *self.cluster.cut_off.borrow() {
-            return None;
-        }
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.repeat(attempts));
-        self.cluster.unless_urgent(answer).await?.ok()?
-    }
-
-    async fn repeat(&self, attempts: u32) -> Option<Vec<HeldSecret>> {
-        for attempt in 0..attempts {
+    async fn repeat(&self, client: &ConfigClient) -> Option<Vec<HeldSecret>> {
+        for attempt in 0..self.attempts {
             if attempt > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
-            match self.send().await {
+            match self.send(client).await {
                 Ok((epoch, lost)) if epoch == self.epoch => return Some(lost),
                 // A server of the lost cluster may still run, and has all values.
                 Ok((epoch, _)) => tracing::debug!(epoch, "a server of another epoch cannot say which secrets are lost"),
@@ -145,8 +153,7 @@ impl Question<'_> {
     }
 
     /// Returns the epoch of the server, and its answer.
-    async fn send(&self) -> Result<(u64, Vec<HeldSecret>), ClientError> {
-        let client = &self.cluster.client;
+    async fn send(&self, client: &ConfigClient) -> Result<(u64, Vec<HeldSecret>), ClientError> {
         if client.supports(Feature::LostSecrets).await? {
             let path = format!("/api/v1/nodes/{}/lost-secrets", escape(self.node));
             let request = LostSecretsRequest { held: self.held.to_vec() };

@@ -2,6 +2,7 @@
 //! entries that are applied at once. The agent's simulation is in another crate, so this is no test module.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,9 @@ use repos::{RefName, TreeChange};
 
 use crate::applied::Contacts;
 use crate::commit::{BatchBuilder, CommitRequest, Decision, RepoChange};
-use crate::entry::{Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord};
+use crate::entry::{
+    Author, NodeKind, NodeName, NodeRecord, Op, Outcome, Proposal, RepoName, ReportRecord, SnapshotFile,
+};
 use crate::error::{Error, Result};
 use crate::raft::{Entry, log_id};
 use crate::rollout::{
@@ -99,6 +102,34 @@ impl Leader {
 
     pub fn resume(&mut self, repo: &RepoName) -> Result<()> {
         self.apply(resume(&self.view(), repo), Vec::new())
+    }
+
+    /// Confirms the commits whose timers a restore has paused.
+    pub fn confirm_paused(&mut self) -> Result<()> {
+        loop {
+            let view = self.view();
+            let Some(found) = view.reverts.confirmations.iter().find(|one| one.is_paused()) else { return Ok(()) };
+            let (op, _) = confirm(&view, found)?;
+            self.apply(vec![op], Vec::new())?;
+        }
+    }
+
+    /// Returns the replicated state as a snapshot.
+    pub fn back_up(&self) -> Result<Vec<u8>> {
+        let mut snapshot = Vec::new();
+        self.state.copy()?.write(&mut snapshot)?;
+        Ok(snapshot)
+    }
+
+    /// Returns to a snapshot of [`back_up`](Self::back_up), and begins a new epoch. The objects of the lost commits stay in
+    /// the stores, so that a simulation can still read what its nodes run.
+    pub fn restore(&mut self, snapshot: &[u8]) -> Result<()> {
+        let lost_epoch = self.view().epoch();
+        let mut file = tempfile::tempfile().map_err(Error::internal)?;
+        file.write_all(snapshot).map_err(Error::internal)?;
+        self.state.install_snapshot(SnapshotFile { file })?;
+        self.index = self.view().applied_index();
+        self.apply(vec![Op::BeginEpoch { after: lost_epoch, renumbers: false }], Vec::new())
     }
 
     pub fn report(&mut self, node: &NodeName, report: &Report) -> Result<()> {

@@ -3,19 +3,20 @@
 //!
 //! The agents have their working copies, installers and commands; only the network and the clock are simulated
 //! ([`node`]). Half of the nodes are managed. Several users commit, change declarations, groups and a secret, revert,
-//! confirm, abort, edit and adopt, while commands fail, agents crash and
-//! connections are lost ([`world`]). The promises are checked after every event ([`model`]). To see that this notices,
-//! each is also broken on purpose, where the agent or the leader gets its input.
+//! confirm, abort, edit and adopt, while commands fail, agents crash, connections are lost, servers lag, and the cluster is
+//! restored ([`world`]). The promises are checked after every event ([`model`], [`services`], [`restores`]). To see that
+//! this notices, each is also broken on purpose, where the agent or the leader gets its input.
 //!
 //! `ECCLUSTER_SEED=N` plays one seed, and prints its events.
 #![allow(clippy::unwrap_used)]
 
 mod model;
 mod node;
+mod restores;
 mod services;
 mod world;
 
-use world::World;
+use world::{World, has_server_faults};
 
 /// What always holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +55,12 @@ enum Promise {
     Shown,
     /// A value leaves a node when no file and no way back has it.
     Secret,
+    /// After a restore, a node leaves the lost revisions unless its target fails.
+    Restore,
+    /// A node saves each value that a restore has lost, for root only.
+    Rescue,
+    /// A saved value leaves when the servers have a value for its secret.
+    Leftover,
     /// A node does not go back because its server is behind.
     Forward,
 }
@@ -62,10 +69,13 @@ enum Promise {
 type Violation = (Promise, String);
 
 const EVENTS: usize = 50;
+/// A fault of the servers takes several attempts of agents. With fewer events, such a seed takes as long as the others.
+const EVENTS_WITH_SERVER_FAULTS: usize = 35;
 
 fn play(seed: u64) -> Result<(), (Violation, Vec<String>)> {
-    let mut world = World::new(seed, None);
-    let played = (0..EVENTS).try_for_each(|_| world.step()).and_then(|()| world.finish());
+    let mut world = World::new(seed, 3, None);
+    let events = if has_server_faults(seed) { EVENTS_WITH_SERVER_FAULTS } else { EVENTS };
+    let played = (0..events).try_for_each(|_| world.step()).and_then(|()| world.finish());
     played.map_err(|violation| (violation, world.story))
 }
 
@@ -94,8 +104,8 @@ fn promises_hold_for_many_seeds() {
 #[test]
 fn every_broken_promise_is_noticed() {
     use Promise::{Adopt, Alone, Blame, Canary, History, Hold, Meant, Mode, Once, Reload, Revert, Secret, Shown};
-    use Promise::{Forward, Stop, WayBack, Witness};
-    let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret, Forward];
+    use Promise::{Forward, Leftover, Rescue, Restore, Stop, WayBack, Witness};
+    let of_services = [Alone, History, Once, Blame, Canary, Shown, Secret, Restore, Rescue, Leftover, Forward];
     for promise in [Revert, WayBack, Reload, Witness, Hold, Stop, Meant, Adopt, Mode].into_iter().chain(of_services) {
         assert_eq!(World::rely_on(promise, None), Ok(()), "{promise:?}");
         let noticed = World::rely_on(promise, Some(promise)).map_err(|(noticed, _)| noticed);

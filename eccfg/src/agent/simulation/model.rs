@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use cluster_api::ReportState;
 use cluster_documents::Files as _;
 use eccfg_agent_core::Heads;
-use ecconfigd_replica::entry::Rollout;
+use ecconfigd_replica::entry::{RepoName, Rollout};
 use ecconfigd_replica::in_process::Leader;
 use ecconfigd_replica::tree_files::TreeFiles;
+use repos::Oid;
 
 use super::node::{Files, Node, OWN_FILE, SERVICES, value_of};
 use super::{Promise, Violation};
@@ -37,7 +38,12 @@ pub(super) struct Commit {
 
 #[derive(Default)]
 pub(super) struct Model {
+    /// Those that the servers have.
     pub(super) commits: Vec<Commit>,
+    /// What the commits wrote that restores have lost.
+    lost_texts: BTreeSet<String>,
+    /// The highest revisions before any restore. A node may have had these numbers before the servers gave them to it.
+    pub(super) reused: At,
     /// By node: every edit that was made there, as path and text.
     pub(super) edits: BTreeMap<String, Vec<(String, String)>>,
     /// By node and service: the revisions that it has accepted so far.
@@ -58,23 +64,46 @@ pub(super) fn at(heads: &Heads) -> At {
 
 /// The files of a revision.
 pub(super) fn tree(leader: &Leader, repo: usize, revision: u64) -> Files {
-    let name = REPOS[repo].parse().unwrap();
-    let Some(record) = leader.revision(&name, revision).unwrap() else { return Files::new() };
-    let files = TreeFiles::of_commit(leader.view().repos[&name].store.reader().unwrap(), record.commit).unwrap();
+    let Some(record) = leader.revision(&REPOS[repo].parse().unwrap(), revision).unwrap() else { return Files::new() };
+    tree_of(leader, repo, record.commit)
+}
+
+fn tree_of(leader: &Leader, repo: usize, commit: Oid) -> Files {
+    let name: RepoName = REPOS[repo].parse().unwrap();
+    let files = TreeFiles::of_commit(leader.view().repos[&name].store.reader().unwrap(), commit).unwrap();
     let text = |path: String| (String::from_utf8(files.read(&path).unwrap().unwrap()).unwrap(), path);
     files.list("").unwrap().into_iter().map(text).map(|(text, path)| (path, text)).collect()
 }
 
-/// For each name the file of the most specific layer.
+/// The files of a node at revisions that the servers have.
 pub(super) fn plan(leader: &Leader, node: &str, at: At) -> Files {
-    let (mut plan, own) = (tree(leader, 1, at[1]), tree(leader, 0, at[0]));
+    merge_layers(node, &tree(leader, 0, at[0]), tree(leader, 1, at[1]))
+}
+
+/// The files of a node at commits that a restore may have lost.
+pub(super) fn plan_of(leader: &Leader, node: &str, heads: &Heads) -> Files {
+    let [own, global] = [0, 1].map(|repo: usize| match heads.get(REPOS[repo]) {
+        Some(head) => tree_of(leader, repo, head.commit.parse().unwrap()),
+        None => Files::new(),
+    });
+    merge_layers(node, &own, global)
+}
+
+/// The version of the secret in a tree of `default`.
+pub(super) fn version_in(own: &Files) -> &str {
+    own[SECRET].split('"').nth(1).unwrap()
+}
+
+/// For each name the file of the most specific layer.
+fn merge_layers(node: &str, own: &Files, global: Files) -> Files {
+    let mut plan = global;
     let is_member = node == "w1" && plan.get("cluster.toml").is_some_and(|text| text.contains(GROUP));
     for layer in ["default"].into_iter().chain(is_member.then_some(GROUP)).chain([node]) {
         let inside = own.iter().filter_map(|(path, text)| Some((path.strip_prefix(layer)?.strip_prefix('/')?, text)));
         plan.extend(inside.map(|(name, text)| (name.to_owned(), text.clone())));
     }
     if plan.remove("b/pw.j2").is_some() {
-        plan.insert("b/pw".to_owned(), value_of(own[SECRET].split('"').nth(1).unwrap()));
+        plan.insert("b/pw".to_owned(), value_of(version_in(own)));
     }
     plan.retain(|name, _| SERVICES.iter().any(|service| name.starts_with(&format!("{service}/"))));
     plan
@@ -83,7 +112,7 @@ pub(super) fn plan(leader: &Leader, node: &str, at: At) -> Files {
 /// The files of each service at the revisions that it has accepted.
 pub(super) fn accepted_plan(leader: &Leader, node: &Node) -> Files {
     let accepted = node.record().accepted();
-    let of = |service| of_service(plan(leader, &node.name, at(accepted.of(service))), service);
+    let of = |service| of_service(plan_of(leader, &node.name, accepted.of(service)), service);
     SERVICES.into_iter().flat_map(of).collect()
 }
 
@@ -92,7 +121,38 @@ pub(super) fn of_service(mut files: Files, service: &str) -> Files {
     files
 }
 
+/// Whether a restore has lost one of these commits.
+pub(super) fn is_lost(leader: &Leader, heads: &Heads) -> bool {
+    heads.iter().any(|(repo, head)| {
+        let record = leader.revision(&repo.parse().unwrap(), head.revision).unwrap();
+        record.is_none_or(|record| record.commit.to_string() != head.commit)
+    })
+}
+
+/// Whether the ledger of a node names a lost commit. Its revision numbers cannot be compared with those of the servers then.
+pub(super) fn remembers_lost(leader: &Leader, node: &Node) -> bool {
+    let record = node.record();
+    let accepted = record.accepted();
+    let mut named = accepted.distinct();
+    named.push(&record.applied);
+    named.extend(record.pending.as_ref().map(|pending| &pending.to));
+    named.extend(record.report.as_ref().map(|report| &report.repos));
+    named.extend(node.way_back().entries().iter().flat_map(|entry| [&entry.from, &entry.to]));
+    leader.view().epoch() > 0 && named.into_iter().any(|heads| is_lost(leader, heads))
+}
+
 impl Model {
+    /// Notes that the heads of the repositories have gone back from `lost` to `kept`.
+    pub(super) fn restore(&mut self, lost: At, kept: At) {
+        for commit in self.commits.iter().filter(|commit| commit.revision > kept[commit.repo]) {
+            self.lost_texts.extend(commit.text.clone());
+        }
+        self.commits.retain(|commit| commit.revision <= kept[commit.repo]);
+        self.deadlines.retain(|(_, repo, revision), _| *revision <= kept[*repo]);
+        self.failed_loads.clear();
+        self.reused = [self.reused[0].max(lost[0]), self.reused[1].max(lost[1])];
+    }
+
     pub(super) fn is_edit(&self, node: &str, name: &str, text: &str) -> bool {
         self.edits.get(node).into_iter().flatten().any(|edit| (edit.0.as_str(), edit.1.as_str()) == (name, text))
     }
@@ -108,7 +168,8 @@ impl Model {
             require(mode == own_mode, Promise::Mode, || format!("{name}: {own} has the mode {mode:o}"))?;
         }
         for (path, text) in before.iter().filter(|(path, text)| self.is_edit(name, path, text)) {
-            let is_committed = self.commits.iter().any(|commit| commit.text.as_ref() == Some(text));
+            let is_committed =
+                self.lost_texts.contains(text) || self.commits.iter().any(|commit| commit.text.as_ref() == Some(text));
             let is_kept =
                 files.get(path) == Some(text) || is_committed || node.saved().values().any(|saved| saved == text);
             require(is_kept, Promise::Revert, || format!("{name}: the edit {text} is lost"))?;
@@ -132,7 +193,9 @@ impl Model {
         }
         let deletes_own =
             |commit: &Commit| !commit.is_revert && commit.text.is_none() && commit.names.iter().any(|name| name == own);
-        if !plan.contains_key(own) && !self.commits.iter().any(deletes_own) {
+        // A node that misses a restore, and then gets a higher revision, takes the lost commits back like a deletion.
+        let was_restored = leader.view().epoch() > 0;
+        if !was_restored && !plan.contains_key(own) && !self.commits.iter().any(deletes_own) {
             let how = || format!("{name} at {applied:?} has lost its own file: {files:?}");
             require(files.get(own).is_some_and(|text| text == own_text), Promise::Revert, how)?;
         }
@@ -141,7 +204,7 @@ impl Model {
             let how = || format!("{name} at {applied:?} has loaded {loaded:?} instead of {plan:?}");
             require(plan.keys().all(|path| is_planned(path, loaded.get(path))), Promise::Reload, how)?;
         }
-        if record.rejected.as_ref().is_some_and(|rejected| rejected.is_transient) {
+        if record.rejected.as_ref().is_some_and(|rejected| rejected.is_transient) && !remembers_lost(leader, node) {
             let applied = at(&record.applied);
             let target = at(&report.repos);
             let is_between =

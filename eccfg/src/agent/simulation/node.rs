@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use super::Promise;
 use crate::agent::install::{Installer, OwnKeys};
 use crate::agent::report::{Outbox, Reporter};
+use crate::agent::rescue::Rescue;
 use crate::agent::services::Services;
 use crate::agent::services::activated::ActivatedServices;
 use crate::agent::stop::Stop;
@@ -39,6 +40,8 @@ pub(super) const SERVICES: [&str; 3] = ["a", "b", "c"];
 pub(super) const OWN_FILE: (&str, &str, u32) = ("a/x", "of the machine", 0o600);
 /// A file with this word fails `verify`.
 pub(super) const BAD: &str = "BAD";
+const RECORD: &str = "data/state.json";
+const RECORD_WHILE_FULL: &str = "state.json";
 
 /// Texts by their paths, such as `a/x`.
 pub(super) type Files = BTreeMap<String, String>;
@@ -48,6 +51,7 @@ pub(super) struct Node {
     pub(super) dir: PathBuf,
     pub(super) is_managed: bool,
     pub(super) driver: Driver,
+    pub(super) rescue: Rescue,
     outbox: watch::Receiver<Outbox>,
     pub(super) is_connected: bool,
     /// The last target that has reached it.
@@ -78,13 +82,34 @@ impl Node {
         let mounts = update::mounts(["default", "global"], "https://unused");
         WorkingCopy::create(&dir.join("wc"), CreateOptions { mounts, ownership: Default::default() }).unwrap();
         let (driver, outbox) = start(name, &dir, is_managed, client, now, broken);
-        Node { name: name.to_owned(), dir, is_managed, driver, outbox, is_connected: true, newest: None }
+        let rescue = Rescue::open(&dir.join("data"), name, Arc::clone(&driver.effects.installer));
+        Node { name: name.to_owned(), dir, is_managed, driver, rescue, outbox, is_connected: true, newest: None }
     }
 
     /// Starts the agent anew, as after a crash.
     pub(super) fn restart(&mut self, client: &ApiClient, now: Now, broken: Option<Promise>) {
         (self.driver, self.outbox) = start(&self.name, &self.dir, self.is_managed, client, now, broken);
+        self.rescue = Rescue::open(&self.dir.join("data"), &self.name, Arc::clone(&self.driver.effects.installer));
         self.newest = None;
+    }
+
+    /// Whether it has all of the last target that has reached it, and can take nothing back.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let record = self.record();
+        let has_target = self.newest.as_ref().is_some_and(|newest| newest.target.repos == record.applied);
+        let is_whole = record.partial.is_none() && record.pending.is_none() && record.rejected.is_none();
+        has_target && is_whole && self.way_back().entries().is_empty() && self.way_back().went_back().is_empty()
+    }
+
+    /// Lets each write of the agent's record fail, as on a full disk: no file can replace a directory.
+    pub(super) fn fill_disk(&self) {
+        std::fs::rename(self.dir.join(RECORD), self.dir.join(RECORD_WHILE_FULL)).unwrap();
+        std::fs::create_dir(self.dir.join(RECORD)).unwrap();
+    }
+
+    pub(super) fn free_disk(&self) {
+        std::fs::remove_dir(self.dir.join(RECORD)).unwrap();
+        std::fs::rename(self.dir.join(RECORD_WHILE_FULL), self.dir.join(RECORD)).unwrap();
     }
 
     /// The newest report, if it was not taken yet.
@@ -130,6 +155,12 @@ impl Node {
 
     pub(super) fn saved(&self) -> Files {
         read_all(&self.dir.join("data/saved"))
+    }
+
+    /// The versions of the secret that have a file in this directory of the agent's data.
+    pub(super) fn versions_in(&self, directory: &str) -> Vec<String> {
+        let files = read_all(&self.dir.join("data").join(directory));
+        files.keys().filter_map(|name| name.strip_prefix("pw@")).map(str::to_owned).collect()
     }
 
     /// What the services have loaded.

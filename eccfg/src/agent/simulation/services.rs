@@ -5,7 +5,7 @@ use cluster_api::changes::WORKING_COPY;
 use cluster_api::report::Report;
 use ecconfigd_replica::in_process::Leader;
 
-use super::model::{At, Model, accepted_plan, at, of_service, plan, require, tree};
+use super::model::{At, Model, accepted_plan, at, of_service, plan, plan_of, remembers_lost, require, tree};
 use super::node::{BAD, Node, SERVICES, value_of};
 use super::{Promise, Violation};
 
@@ -35,6 +35,10 @@ fn share_commit(leader: &Leader, node: &str, services: [&str; 2], from: At, to: 
 /// Checks a node that may take partial updates, and has tried its target.
 pub(super) fn check_alone(leader: &Leader, node: &Node) -> Result<(), Violation> {
     let Some(rejected) = node.record().rejected.as_ref() else { return Ok(()) };
+    // The servers cannot tell which lost commit has changed what, so all services stay.
+    if remembers_lost(leader, node) {
+        return Ok(());
+    }
     let report = node.record().report.as_ref().unwrap();
     let is_waiting = node.driver.agent().pause(node.newest.as_ref().unwrap().received).is_some();
     if is_waiting || report.detail.contains("went back") || rejected.repos != node.newest.as_ref().unwrap().target.repos
@@ -68,7 +72,7 @@ pub(super) fn check_shown(leader: &Leader, node: &Node, report: &Report) -> Resu
             None if report.progress.state == ReportState::Healthy => &report.progress.repos,
             None => &report.runs,
         };
-        let shown = of_service(plan(leader, &node.name, at(runs)), service);
+        let shown = of_service(plan_of(leader, &node.name, runs), service);
         let how = || format!("{} is shown with {shown:?}, and has {files:?}", node.name);
         require(shown == of_service(files.clone(), service), Promise::Shown, how)?;
     }
@@ -79,10 +83,9 @@ pub(super) fn check_shown(leader: &Leader, node: &Node, report: &Report) -> Resu
 pub(super) fn check_secrets(leader: &Leader, node: &Node) -> Result<(), Violation> {
     let is_at_rest = node.way_back().entries().is_empty() && node.way_back().went_back().is_empty();
     let installed = accepted_plan(leader, node).remove("b/pw");
-    for entry in node.dir.join("data/secrets").read_dir().into_iter().flatten().filter(|_| is_at_rest) {
-        let name = entry.unwrap().file_name().into_string().unwrap();
-        let is_needed = name.strip_prefix("pw@").is_none_or(|version| installed == Some(value_of(version)));
-        require(is_needed, Promise::Secret, || format!("{} keeps {name} beside {installed:?}", node.name))?;
+    for version in node.versions_in("secrets").into_iter().filter(|_| is_at_rest) {
+        let is_needed = installed == Some(value_of(&version));
+        require(is_needed, Promise::Secret, || format!("{} keeps {version} beside {installed:?}", node.name))?;
     }
     Ok(())
 }

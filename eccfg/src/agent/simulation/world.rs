@@ -1,12 +1,13 @@
 //! A cluster, its users, and the events that happen to it.
 
+mod server_faults;
 mod stories;
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_api::sync::locked;
-use cluster_api::{ReportState, ServiceHealth, Timers};
+use cluster_api::{ReportState, ServiceHealth, Target, Timers, epoch};
 use cluster_daemon::client::ApiClient;
 use eccfg_agent_core::{Agent, Followed, GRACE, Now, Situation};
 use ecconfigd_replica::entry::{RepoName, Rollout};
@@ -14,12 +15,15 @@ use ecconfigd_replica::in_process::Leader;
 use repos::{Content, RepoPath, TreeChange};
 use tokio::runtime::Runtime;
 
-use super::model::{Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, require, tree};
+use self::server_faults::Backup;
+use super::model::{Commit, GROUP, Model, REPOS, SECRET, accepted_plan, at, plan, remembers_lost, require, tree};
 use super::node::{BAD, Connection, Node, SERVICES, client, services_toml};
+use super::restores::{Answers, Vault, check_restored};
 use super::services::{check_alone, check_secrets, check_shown, inputs};
 use super::{Promise, Violation};
 use crate::agent::fault::crash;
 use crate::agent::install::{Selection, find, wanted_files};
+use crate::agent::update::error::UpdaterError;
 use crate::trees::CommittedFiles;
 
 const USERS: [&str; 2] = ["alice", "bob"];
@@ -50,11 +54,14 @@ pub(super) struct World {
     leader: Leader,
     nodes: Vec<Node>,
     model: Model,
+    vault: Vault,
+    /// The newest one.
+    backup: Option<Backup>,
     runtime: Runtime,
     client: ApiClient,
     _listener: TcpListener,
     start: Instant,
-    /// False if a node was away, or has joined, since the last moment without a rollout.
+    /// False if a node was away or has joined, or the cluster was restored, since the last moment without a rollout.
     is_calm: bool,
     /// A user has made a commit that needs a confirmation, or has aborted one.
     has_asked_for_reverts: bool,
@@ -74,13 +81,23 @@ fn change(path: &str, text: Option<&str>) -> TreeChange {
     }
 }
 
-fn reference(version: usize) -> String {
-    format!("version = \"{version:016x}\"\nservices = [\"b\"]\ngroups = [\"all\"]\n")
+fn version(number: usize) -> String {
+    format!("{number:016x}")
+}
+
+fn reference(version: &str) -> String {
+    format!("version = \"{version}\"\nservices = [\"b\"]\ngroups = [\"all\"]\n")
 }
 
 /// Every fifth seed keeps all services of a node together, as existing repositories do.
 fn is_partial(seed: u64) -> bool {
     seed % 5 != 4
+}
+
+/// Three of seven seeds have restores and lagging servers. They have no misspelt declarations: a node takes a lower revision
+/// for a revert, which may leave a service without files.
+pub(super) fn has_server_faults(seed: u64) -> bool {
+    seed % 7 >= 4
 }
 
 /// The tests of modes and witnesses break the declarations of `agent.toml`.
@@ -90,13 +107,13 @@ fn is_managed(seed: u64, index: usize, broken: Option<Promise>) -> bool {
 
 impl World {
     /// Odd seeds have rings. In half of these, the canary has its own version of a file from the start.
-    pub(super) fn new(seed: u64, broken: Option<Promise>) -> World {
+    pub(super) fn new(seed: u64, first_nodes: usize, broken: Option<Promise>) -> World {
         // In memory a thousand updates need not wait for a disk.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let mut leader =
             Leader::new(&dir.path().join("server"), cluster_api::version::NEWEST, &[repo(1), repo(0)]).unwrap();
         let policy = format!("partial = {}\n{}", is_partial(seed), if seed % 2 == 1 { POLICY } else { "" });
-        let mut first = vec![change(".rollout.toml", Some(&policy)), change(SECRET, Some(&reference(0)))];
+        let mut first = vec![change(".rollout.toml", Some(&policy)), change(SECRET, Some(&reference(&version(0))))];
         first.extend(SERVICES.map(|service| change(&format!("default/{service}/base"), Some("base"))));
         first.push(change("default/b/pw.j2", Some("{{ secret('pw') }}")));
         first.extend((seed % 4 == 3).then(|| change("w0/a/x", Some("own"))));
@@ -114,6 +131,8 @@ impl World {
             leader,
             nodes: Vec::new(),
             model: Model::default(),
+            vault: Vault::new(version(0)),
+            backup: None,
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap(),
             client: client(&listener),
             _listener: listener,
@@ -123,10 +142,13 @@ impl World {
             story: Vec::new(),
             dir,
         };
-        for index in 0..3 {
+        for index in 0..first_nodes {
             world.join();
             // A promise that is broken on purpose is noticed later.
             let _ = world.act(index, None);
+        }
+        if has_server_faults(seed) {
+            world.back_up();
         }
         world
     }
@@ -135,7 +157,8 @@ impl World {
     pub(super) fn step(&mut self) -> Checked {
         let (user, node) = (USERS[self.random.usize(..2)], self.random.usize(..self.nodes.len()));
         let (pause_ms, fault_point) = (30_000 * self.random.u64(1..8), self.random.usize(..12));
-        match self.random.usize(..44) {
+        let kinds = if has_server_faults(self.seed) { 49 } else { 44 };
+        match self.random.usize(..kinds) {
             0..7 => self.commit(user),
             7..10 => self.revert(user)?,
             10..12 => self.confirm(user)?,
@@ -148,10 +171,13 @@ impl World {
             22..26 => self.pass(pause_ms),
             26..28 => self.act(node, Some(fault_point))?,
             28..32 => self.act(node, None)?,
+            32..34 if has_server_faults(self.seed) => self.back_up(),
             32..34 => self.redeclare(user, node),
             34 => self.regroup(user),
             35..37 => self.rotate(user),
             37 => self.commit_to_two(user),
+            44..47 => self.lose_cluster(user, node)?,
+            47..49 => self.restart_beside_a_lagging_server(user, node)?,
             _ => (0..self.nodes.len()).try_for_each(|node| self.act(node, None))?,
         }
         self.lead()
@@ -220,8 +246,7 @@ impl World {
     fn lead(&mut self) -> Checked {
         let connected = self.nodes.iter().filter(|node| node.is_connected);
         self.leader.heard = connected.map(|node| node.name.parse().unwrap()).collect();
-        let is_heard = |node: &Node| node.is_connected && node.record().report.is_some();
-        self.is_calm = (self.is_calm || self.rollout().is_none()) && self.nodes.iter().all(is_heard);
+        self.is_calm = (self.is_calm || self.rollout().is_none()) && self.nodes.iter().all(|node| self.is_heard(node));
         let running = self.rollout().filter(|_| self.is_calm);
         let heads = [self.head(0), self.head(1)];
         if let Err(error) = self.leader.lead() {
@@ -239,6 +264,12 @@ impl World {
         }
         let rollout = self.rollout().filter(|_| self.is_calm);
         rollout.map_or(Ok(()), |rollout| self.model.check_rings(&self.leader, &rollout, &self.nodes))
+    }
+
+    /// Whether the leader knows what a node runs.
+    fn is_heard(&self, node: &Node) -> bool {
+        let reported_in = node.record().report.as_ref().map(|report| epoch::of_serial(report.serial));
+        node.is_connected && reported_in == Some(self.leader.view().epoch()) && !remembers_lost(&self.leader, node)
     }
 
     /// Checks the commits that the cluster has made since `heads`, if it has stopped a rollout for one service.
@@ -359,7 +390,9 @@ impl World {
     }
 
     fn rotate(&mut self, user: &'static str) {
-        self.commit_file(user, 0, SECRET, &reference(self.story.len()));
+        let version = version(self.story.len());
+        self.commit_file(user, 0, SECRET, &reference(&version));
+        self.vault.stored.insert(version, self.leader.view().epoch());
     }
 
     fn commit_to_two(&mut self, user: &'static str) {
@@ -464,7 +497,8 @@ impl World {
         let node = &self.nodes[index];
         let (targets, base) =
             (node.driver.effects.managed.services.install_targets(), at(&node.driver.effects.tree.base().unwrap()));
-        if base == [0, 0] || !node.driver.ledger().is_between_updates() || !node.path("a").exists() {
+        let has_base = base != [0, 0] && !remembers_lost(&self.leader, node);
+        if !has_base || !node.driver.ledger().is_between_updates() || !node.path("a").exists() {
             return Ok(());
         }
         let leftover = node.path("a/base~");
@@ -509,10 +543,16 @@ impl World {
 
     // ── agents ──
 
+    /// Lets the leader give a node its target, and the node act on it.
+    fn deliver(&mut self, index: usize) -> Checked {
+        self.lead()?;
+        self.act(index, None)
+    }
+
     /// A node gets its target, makes an attempt, and reports. With `killed_at` it crashes at that fault point.
     fn act(&mut self, index: usize, killed_at: Option<usize>) -> Checked {
         self.receive(index);
-        let (now, node) = (self.now(), &mut self.nodes[index]);
+        let node = &mut self.nodes[index];
         let before = node.files();
         // The bytes are there already, so nothing seems to need a reload.
         node.driver.effects.commands.reload =
@@ -521,33 +561,25 @@ impl World {
         if self.broken == Some(Promise::Once) {
             node.driver.tell(Agent::retry_failed);
         }
-        let situation = Situation {
-            newest: node.newest.clone(),
-            has_waited: true,
-            is_cut_off: !node.is_connected,
-            only_restores: false,
-        };
-        let connection =
-            Connection { leader: node.is_connected.then_some(&self.leader), broken: self.broken, stale: None };
         let values = (self.broken == Some(Promise::Secret)).then(|| node.dir.join("data/secrets"));
-        let attempt = || self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now));
-        let Some(attempted) = crash::after(killed_at.unwrap_or(usize::MAX), attempt) else {
-            node.restart(&self.client, now, self.broken);
-            self.model.failed_loads.retain(|(name, _), _| *name != node.name);
+        let Some(attempted) = crash::after(killed_at.unwrap_or(usize::MAX), || self.attempt(index, None)) else {
+            self.restart(index);
             self.tell(format!("w{index} crashes"));
             return Ok(());
         };
         if let Some(values) = values.filter(|values| values.exists()) {
             std::fs::write(values.join("pw@left-behind"), "").unwrap();
         }
-        assert!(attempted.is_ok() || !node.is_connected, "{attempted:?}\n{}", self.story.join("\n"));
+        assert!(attempted.is_ok() || !self.nodes[index].is_connected, "{attempted:?}\n{}", self.story.join("\n"));
         self.report(index)?;
         let node = &self.nodes[index];
         if !node.is_connected {
             self.model.check_cut_off(node, self.leader.clock_ms)?;
         }
         self.model.check_node(&self.leader, node, &before)?;
+        self.vault.check(&self.leader, node)?;
         if node.is_connected {
+            check_restored(&self.leader, node)?;
             self.model.check_loads(&self.leader, node)?;
             check_secrets(&self.leader, node)?;
             if is_partial(self.seed) {
@@ -557,14 +589,42 @@ impl World {
         self.lead()
     }
 
+    /// What the agent's loop does with the last target that has reached it. `stale` is that of [`Connection`].
+    fn attempt(&mut self, index: usize, stale: Option<Target>) -> Result<Option<Duration>, UpdaterError> {
+        let now = self.now();
+        let node = &mut self.nodes[index];
+        let leader = node.is_connected.then_some(&self.leader);
+        let answers = Answers { leader, vault: &self.vault, broken: self.broken };
+        let newest = self.runtime.block_on(node.rescue.admit(node.newest.clone(), &answers));
+        let situation = Situation { newest, has_waited: true, is_cut_off: !node.is_connected, only_restores: false };
+        let connection = Connection { leader, broken: self.broken, stale };
+        self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now))
+    }
+
+    fn restart(&mut self, index: usize) {
+        let now = self.now();
+        let node = &mut self.nodes[index];
+        node.restart(&self.client, now, self.broken);
+        self.model.failed_loads.retain(|(name, _), _| *name != node.name);
+    }
+
     fn receive(&mut self, index: usize) {
         let (received, node) = (self.now().instant, &mut self.nodes[index]);
         let Some(mut timed) = self.leader.target(&node.name.parse().unwrap()).filter(|_| node.is_connected) else {
             return;
         };
+        if self.broken == Some(Promise::Restore) && epoch::of_serial(timed.target.serial) > 0 {
+            return;
+        }
+        self.vault.note_target(&self.leader, node);
         self.model.deadlines.retain(|(name, ..), _| *name != node.name);
         for one in &timed.timers.unconfirmed {
-            let key = (node.name.clone(), usize::from(one.repo == REPOS[1]), one.revision);
+            let repo = usize::from(one.repo == REPOS[1]);
+            // An agent keeps no way back for a revision whose number it has had already.
+            if one.revision <= self.model.reused[repo] {
+                continue;
+            }
+            let key = (node.name.clone(), repo, one.revision);
             // What the cluster is about to revert for another reason needed no confirmation when the node got it.
             let due_ms =
                 one.remaining_ms.filter(|ms| *ms > 0).map(|ms| self.leader.clock_ms + ms + GRACE.as_secs() * 1000);
@@ -612,15 +672,19 @@ impl World {
                 let from = REPOS.map(|name| rollout.from[&name.parse().unwrap()].revision);
                 plan(&self.leader, &node.name, from) != plan(&self.leader, &node.name, at(&record.applied))
             };
+            // A rollout that a restore repeats may have ended on this node already.
+            let target = at(&timed.target.repos);
+            let is_new = target[0] > self.model.reused[0] || target[1] > self.model.reused[1];
             node.is_connected
                 && has_verified
+                && is_new
+                && !remembers_lost(&self.leader, node)
                 && timed.timers.hold_ms.is_some_and(|ms| ms > 0)
                 && self.rollout().is_some_and(is_changed)
         };
         let Some(index) = self.nodes.iter().position(is_holding) else { return Ok(()) };
         self.act(index, None)?;
         let Some(rollout) = self.rollout() else { return Ok(()) };
-        let now = self.now();
         let node = &mut self.nodes[index];
         let was_away = rollout.rings[0].failing.iter().any(|name| name.as_str() == node.name);
         if by_probes {
@@ -633,10 +697,8 @@ impl World {
             std::fs::write(node.dir.join("dead"), "").unwrap();
             node.driver.tell(Agent::expect_verification);
         }
-        let situation =
-            Situation { newest: node.newest.clone(), has_waited: true, is_cut_off: false, only_restores: false };
-        let connection = Connection { leader: Some(&self.leader), broken: self.broken, stale: None };
-        self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now)).unwrap();
+        self.attempt(index, None).unwrap();
+        let node = &self.nodes[index];
         let _ = std::fs::remove_file(node.dir.join("dead"));
         node.set_health(ServiceHealth::Healthy);
         self.tell(format!("the services of w{index} die; their probes notice it: {by_probes}"));

@@ -1,9 +1,7 @@
 //! For each promise, the shortest story that relies on it.
 
-use eccfg_agent_core::Situation;
-
 use super::super::model::{Commit, require};
-use super::super::node::{BAD, Connection};
+use super::super::node::{self, BAD};
 use super::{CONFIRM_MS, Checked, Promise, USERS, World, change};
 
 /// Seeds whose worlds have no rings, have rings, and have a canary with its own `a/x`. `w1` is managed in all.
@@ -19,7 +17,9 @@ impl World {
             Promise::Hold | Promise::Canary | Promise::Stop | Promise::Blame => RINGS,
             _ => PLAIN,
         };
-        World::new(seed, broken).play_story(promise)
+        // Only rings need a third node.
+        let nodes = if seed == PLAIN { 2 } else { 3 };
+        World::new(seed, nodes, broken).play_story(promise)
     }
 
     fn play_story(&mut self, promise: Promise) -> Checked {
@@ -69,7 +69,23 @@ impl World {
                 self.undo(alice, page)?;
                 self.deliver(1)?;
             }
-            Promise::Forward => self.restart_beside_a_lagging_server()?,
+            Promise::Restore => {
+                let (name, text, _) = node::OWN_FILE;
+                self.back_up();
+                self.put(alice, name, "new", false);
+                self.deliver(0)?;
+                self.restore();
+                self.deliver(0)?;
+                let files = self.nodes[0].files();
+                require(files.get(name).is_some_and(|found| found == text), promise, || format!("w0 has {files:?}"))?;
+            }
+            Promise::Rescue => self.lose_rotation()?,
+            Promise::Leftover => {
+                self.lose_rotation()?;
+                self.deliver(0)?;
+                self.rotate(bob);
+            }
+            Promise::Forward => self.restart_beside_a_lagging_server(alice, 0)?,
             Promise::Once => {
                 self.put(alice, "a/y", BAD, false);
                 self.deliver(0)?;
@@ -83,31 +99,13 @@ impl World {
         self.deliver(0)
     }
 
-    /// A node takes a commit that it cannot record, as with a full disk. After a restart it hears the former target.
-    fn restart_beside_a_lagging_server(&mut self) -> Checked {
-        let state_file = self.nodes[0].dir.join("data/state.json");
-        let former_state = std::fs::read(&state_file).unwrap();
-        let former_target = self.nodes[0].newest.clone().unwrap();
-        self.put(USERS[0], "b/x", "new", false);
+    /// Restores the cluster to before a rotation that has reached `w0`.
+    fn lose_rotation(&mut self) -> Checked {
+        self.back_up();
+        self.rotate(USERS[0]);
         self.deliver(0)?;
-        std::fs::write(&state_file, former_state).unwrap();
-
-        let now = self.now();
-        let node = &mut self.nodes[0];
-        node.restart(&self.client, now, self.broken);
-        let stale = (self.broken == Some(Promise::Forward)).then(|| former_target.target.clone());
-        let connection = Connection { leader: Some(&self.leader), broken: self.broken, stale };
-        let situation =
-            Situation { newest: Some(former_target), has_waited: true, is_cut_off: false, only_restores: false };
-        self.runtime.block_on(node.driver.attempt(situation, &connection, &|| now)).unwrap();
-        let files = node.files();
-        require(files.get("b/x").is_some_and(|text| text == "new"), Promise::Forward, || format!("w0 has {files:?}"))
-    }
-
-    /// Lets the leader give a node its target, and the node act on it.
-    fn deliver(&mut self, node: usize) -> Checked {
-        self.lead()?;
-        self.act(node, None)
+        self.restore();
+        Ok(())
     }
 
     /// Commits one file to the layer `default`.
