@@ -312,11 +312,11 @@ version_on_a_held_node_is_in_use() {
   eccfg secret list pw | grep -c ' yes$' | has 1
 }
 
-# The next two begin with all programs at the release 0.3.0, which is $RELEASED.
+# The following stories begin with all programs at the release 0.3.0, which is $RELEASED.
 upgraded_agent_ends_a_begun_update() {
   local new=$E E=$RELEASED NEWEST=3
   web_and_mail
-  for point in begun exchanged installed recorded; do
+  for point in begun install-begun exchanged installing installed recorded; do
     for text in $point BAD; do
       stop a
       put default/mail/conf $text
@@ -328,6 +328,59 @@ upgraded_agent_ends_a_begun_update() {
       cat a/{web,mail}/conf | xargs | has "one $point"
     done
   done
+}
+
+upgraded_agent_ends_a_begun_rollback() {
+  local new=$E E=$RELEASED NEWEST=3
+  web_and_mail
+  for point in failed back-exchanged back-activated; do
+    stop a
+    put default/mail/conf "BAD $point"
+    ECCFG_FAULT=agent.$point agent a
+    wait $! || :
+    E=$new agent a
+    fails eccfg wait | has 'verify of mail failed'
+    eventually "cat a/{,conf/default/}mail/conf | xargs | has 'one one'"
+  done
+}
+
+upgraded_agent_follows_confirm_and_abort() {
+  local new=$E E=$RELEASED NEWEST=3
+  web_and_mail
+  put default/web/conf kept --confirm 1h --wait
+  has unconfirmed < a/data/way-back.json
+  stop a
+  E=$new agent a
+  eccfg confirm
+  eventually '! grep unconfirmed a/data/way-back.json'
+  has kept < a/web/conf
+  reloaded a web
+
+  # Only a revert brings back the file that the machine had.
+  stop a
+  echo 'of the machine' > a/web/own
+  agent a
+  put default/web/own risky --confirm 1h --wait
+  has risky < a/web/own
+  stop a
+  E=$new agent a
+  eccfg rollout abort
+  eventually "has 'of the machine' < a/web/own"
+}
+
+upgraded_agent_takes_an_interrupted_commit_back() {
+  local new=$E E=$RELEASED NEWEST=3
+  web_and_mail
+  stop a
+  put default/web/conf risky --confirm 30s
+  ECCFG_FAULT=agent.installed agent a
+  wait $! || :
+  stop n1
+  has risky < a/web/conf
+  E=$new agent a
+  eventually 'has one < a/web/conf'
+  # The first reload ends the update, and the second one takes it back.
+  eventually "xargs < a/steps | has 'web web'"
 }
 
 upgraded_agent_takes_an_unconfirmed_commit_back() {

@@ -98,6 +98,24 @@ fn upgraded_agent_ends_a_begun_update() {
 
 #[test]
 #[ignore = "release tier"]
+fn upgraded_agent_ends_a_begun_rollback() {
+    play_from_release("upgraded_agent_ends_a_begun_rollback");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgraded_agent_follows_confirm_and_abort() {
+    play_from_release("upgraded_agent_follows_confirm_and_abort");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn upgraded_agent_takes_an_interrupted_commit_back() {
+    play_from_release("upgraded_agent_takes_an_interrupted_commit_back");
+}
+
+#[test]
+#[ignore = "release tier"]
 fn upgraded_agent_takes_an_unconfirmed_commit_back() {
     play_from_release("upgraded_agent_takes_an_unconfirmed_commit_back");
 }
