@@ -24,6 +24,8 @@ pub const JOURNALS: &str = "journal";
 
 /// The timeout for inputs to write their last lines.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for managers to read those lines. One that keeps up needs a few round trips and a commit.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All logs of this node.
 #[derive(Debug)]
@@ -38,7 +40,8 @@ pub struct Logs {
 #[derive(Debug)]
 struct Entry {
     log: Arc<Log>,
-    writer: Writer,
+    /// `None` once the daemon stops.
+    writer: Option<Writer>,
     /// Its running inputs, with the settings that they were started with.
     inputs: Option<(Settings, Running)>,
 }
@@ -103,13 +106,26 @@ impl Logs {
         }
     }
 
-    /// Stops the inputs, waits for the writers, and closes the journals.
+    /// Stops the inputs, waits for the writers and then for the managers, and closes the journals.
     pub async fn stop(&self) {
-        let entries: Vec<Entry> = std::mem::take(&mut *self.lock()).into_values().collect();
-        let mut writers = Vec::new();
+        self.stop_writing().await;
+        // A journal that has failed may lack its last lines.
+        if !self.failed.is_cancelled() {
+            let logs = self.all();
+            let ending = futures::future::join_all(logs.iter().map(|log| log.end()));
+            let _ = tokio::time::timeout(END_TIMEOUT, ending).await;
+        }
+        self.lock().clear();
+    }
+
+    /// The logs stay in the table, because a manager ends the streams of logs that are not listed.
+    async fn stop_writing(&self) {
+        let mut writers: Vec<Writer> = Vec::new();
         let mut stopping = Vec::new();
-        for Entry { log, writer, inputs } in entries {
-            writers.push(writer);
+        for entry in self.lock().values_mut() {
+            writers.extend(entry.writer.take());
+            let log = Arc::clone(&entry.log);
+            let inputs = entry.inputs.take();
             stopping.push(async move {
                 let inputs = async {
                     if let Some((_, running)) = inputs {
@@ -187,7 +203,7 @@ impl Logs {
         let names = Names { log: name.into(), ..self.context.names.clone() };
         let context = LogContext { dir: self.directory().join(name), names, failed: self.failed.clone() };
         let (log, writer) = Log::open(&context, settings)?;
-        self.lock().insert(name.into(), Entry { log, writer, inputs: None });
+        self.lock().insert(name.into(), Entry { log, writer: Some(writer), inputs: None });
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use lab::Program;
 use lab::network::in_own_network;
+use nix::sys::signal::Signal;
 
 use super::fleet::{Fleet, wait};
 
@@ -39,6 +40,23 @@ fn fleet_with_a_dead_node() -> Fleet {
     fleet
 }
 
+/// Stops a daemon as `kill` does.
+fn terminate(mut daemon: Program) {
+    lab::signal(daemon.pid(), Signal::SIGTERM);
+    wait("the daemon ends", || daemon.has_ended().then_some(()));
+}
+
+/// Gives the name `web` to a blank machine, and waits until its first line is delivered.
+fn replace_node(fleet: &Fleet) {
+    fleet.commit("global/cluster.toml", &format!("{HUB}[node.web]\naddress = '127.0.0.1'\nports = {{ logd = 14803 }}"));
+    let options = "--node web --conf hub/conf --identity stand-in/identity --data blank --listen 0.0.0.0:14803";
+    let daemon = Program::start(&mut fleet.shell(&format!("exec $E logd run {options}")));
+    for command in ["echo first words | $E logd send mail", "$E logd logs | grep -E 'master +0 '"] {
+        wait(command, || fleet.shell(command).output().unwrap().status.success().then_some(()));
+    }
+    terminate(daemon);
+}
+
 #[test]
 #[ignore = "release tier"]
 fn dead_nodes_data_arrives_under_its_name() {
@@ -57,7 +75,7 @@ fn dead_nodes_data_arrives_under_its_name() {
         for command in guide.lines().filter_map(|line| line.strip_prefix("    $ ")) {
             match command.strip_suffix(" &") {
                 Some(daemon) => daemons.push(Program::start(&mut in_terminal(daemon))),
-                None if command.starts_with("kill ") => daemons.clear(),
+                None if command.starts_with("kill ") => daemons.drain(..).for_each(terminate),
                 None if command.contains("| grep") => {
                     wait(command, || in_terminal(command).output().unwrap().status.success().then_some(()));
                 }
@@ -67,5 +85,10 @@ fn dead_nodes_data_arrives_under_its_name() {
         assert_eq!(fleet.sh("cat archive/web"), "last words\n");
         let counts = fleet.sh("ECCLUSTER_RUN=hub/run $E cidr query 'show count for all in spam node web'");
         assert_eq!(counts.split_whitespace().collect::<Vec<_>>(), ["203.0.113.7/32", ":", "3"]);
+
+        replace_node(&fleet);
+        assert_eq!(fleet.sh("cat archive/web"), "last words\nfirst words\n");
+        let notes = fleet.sh("ECCLUSTER_RUN=hub/run $E logd logs 2>&1");
+        assert!(!notes.contains("lost or replaced"), "the take-over was complete: {notes}");
     });
 }

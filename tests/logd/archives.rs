@@ -120,8 +120,27 @@ fn moved_and_linked_directory_is_searched() {
 }
 
 #[test]
+fn journal_that_ended_delivered_is_no_loss() {
+    let (mut lab, _) = lab_with_lines();
+    lab.stop("n1");
+    lab.stop("m1");
+    fs::remove_dir_all(lab.path("n1/data")).unwrap();
+    lab.start("n1");
+    lab.start("m1");
+    Client::new(lab.socket("n1", "mail"), "two").send_until(1);
+    wait_until_delivered(&lab);
+    assert!(!text(&lab.run("m1", &["logs"])).contains("lost or replaced"));
+    wait_for_note(&lab, "has all lines of mail only since 2");
+}
+
+/// The journal has gone on after an orderly end.
+#[test]
 fn lost_journal_of_a_node_is_a_gap() {
     let (mut lab, mut client) = lab_with_lines();
+    lab.stop("n1");
+    lab.start("n1");
+    client.send_until(11);
+    lab.wait_committed("m1", 11);
     lab.stop("m1");
     client.send_until(20);
     lab.stop("n1");
@@ -129,6 +148,7 @@ fn lost_journal_of_a_node_is_a_gap() {
     lab.start("n1");
     lab.start("m1");
     lab.wait_for_symptoms("m1", &[("log-loses-lines", "")]);
+    assert!(text(&lab.run("m1", &["logs"])).contains("lost or replaced"));
     wait_for_note(&lab, "has all lines of mail only since 2");
 }
 

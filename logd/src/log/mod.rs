@@ -79,6 +79,8 @@ pub struct Log {
     journal: Arc<Journal>,
     queue: Queue,
     synced: watch::Sender<u64>,
+    /// True once the journal gets no further record. Each stream of a manager has a receiver.
+    ended: watch::Sender<bool>,
     text: watch::Sender<Option<PathPattern>>,
     fast: Arc<AtomicBool>,
     /// `None` once the log is no longer configured. Its journal is then only read.
@@ -142,6 +144,7 @@ impl Log {
             journal: Arc::clone(&journal),
             queue,
             synced: synced.clone(),
+            ended: watch::Sender::new(false),
             text,
             fast: Arc::clone(&fast),
             settings: watch::Sender::new(None),
@@ -220,6 +223,17 @@ impl Log {
     /// The number after the last record that readers can see; updated after every sync.
     pub fn synced(&self) -> watch::Receiver<u64> {
         self.synced.subscribe()
+    }
+
+    /// Becomes true with [`Log::end`].
+    pub fn ended(&self) -> watch::Receiver<bool> {
+        self.ended.subscribe()
+    }
+
+    /// Notifies the streams that no record follows, and waits until they are closed. The writer has been joined.
+    pub async fn end(&self) {
+        self.ended.send_replace(true);
+        self.ended.closed().await;
     }
 
     /// Refuses new lines. Lines that were handed over are still written.

@@ -92,8 +92,7 @@ impl Losses {
     pub(super) fn report_replaced(&mut self, source: &SourceKey) {
         let SourceKey { node, log } = source;
         self.report(&format!(
-            "the journal of {log} on {node} was lost or replaced: undelivered lines are missing, and followed files \
-             may be read again"
+            "the journal of {log} on {node} was lost or replaced, and may have had lines that were not delivered"
         ));
     }
 

@@ -7,6 +7,7 @@
 pub mod archive;
 pub mod catalog;
 pub mod coverage;
+mod endings;
 pub mod files;
 mod generation;
 pub mod identity;

@@ -16,12 +16,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::coverage;
 use super::ownership::OwnershipError;
 use super::state::SourceKey;
 use super::writer::{Work, WriterHandle, about_files};
+use super::{coverage, endings};
 use crate::path::Names;
-use crate::wire::protocol::{BLOCK_BYTES, JournalPosition, Request, Response, records};
+use crate::wire::protocol::{BLOCK_BYTES, JOURNAL_ENDS, JournalPosition, Request, Response, records};
 use crate::wire::{Client, ClientError, Credentials};
 
 /// Blocks of [`BLOCK_BYTES`] that all streams together may hold, pulled and not yet written. At the limit,
@@ -204,6 +204,14 @@ enum ClaimError {
     Task(std::io::Error),
 }
 
+/// Why a stream has stopped reading without an error.
+enum Stopped {
+    /// The writer has not taken a block. It is read again.
+    Discarded,
+    /// The node's daemon stops, and has sent all lines.
+    JournalEnded,
+}
+
 struct Stream {
     client: Arc<Client>,
     shared: Shared,
@@ -220,8 +228,8 @@ impl Stream {
         while !self.end.is_cancelled() {
             let Some(result) = self.end.run_until_cancelled(self.read(&about)).await else { break };
             match result {
-                Ok(()) => {}
-                Err(ClientError::Disconnected { .. }) => break,
+                Ok(Stopped::Discarded) => {}
+                Ok(Stopped::JournalEnded) | Err(ClientError::Disconnected { .. }) => break,
                 Err(error) => {
                     self.mark_behind(None);
                     let message = error.to_string();
@@ -284,8 +292,8 @@ impl Stream {
         })
     }
 
-    /// Opens the stream and reads until an error occurs. Notes are `about` the log.
-    async fn read(&self, about: &str) -> Result<(), ClientError> {
+    /// Opens the stream and reads as long as it can. Notes are `about` the log.
+    async fn read(&self, about: &str) -> Result<Stopped, ClientError> {
         let committed = self.shared.writer.positions.borrow().get(&self.source).copied();
         let open = Request::Open {
             stream: self.number,
@@ -295,6 +303,10 @@ impl Stream {
         };
         let response = self.client.request(open).await?;
         let Response::Opened { position, moved } = response else { return Err(self.client.unexpected(&response)) };
+        if moved.is_none() {
+            let state = self.shared.writer.identity.dir().to_owned();
+            let _ = blocking(move || endings::take(&state, position.uuid)).await;
+        }
         // Not before the node has agreed: a manager must not own files for lines that it may not read.
         self.wait_for_files(about).await;
         if let Some(why) = &moved {
@@ -321,7 +333,7 @@ impl Stream {
         let mut more = false;
         loop {
             if !wait_for_writer(&mut pending).await {
-                return Ok(());
+                return Ok(Stopped::Discarded);
             }
             // After the journal was replaced, the committed position belongs to the old one until the first
             // block is committed.
@@ -340,7 +352,12 @@ impl Stream {
                 false if checkpointed.0 < position.next => (SMALL_BYTES, CHECK_WAIT_MS),
                 false => (SMALL_BYTES, PULL_WAIT_MS),
             };
-            let response = self.client.request(Request::Pull { stream: self.number, max_bytes, wait_ms }).await?;
+            let response = match self.client.request(Request::Pull { stream: self.number, max_bytes, wait_ms }).await {
+                Err(ClientError::Refused { message, .. }) if message == JOURNAL_ENDS => {
+                    return Ok(self.record_end(position.uuid, pending).await);
+                }
+                response => response?,
+            };
             let Response::Records(block) = response else { return Err(self.client.unexpected(&response)) };
             more = block.more;
             if !block.gaps.is_empty() {
@@ -348,17 +365,33 @@ impl Stream {
             }
             let to = JournalPosition { next: block.next, segment_created_us: block.segment_created_us, ..position };
             if block.records > 0 || to.next != position.next || (jump && is_new_journal) {
-                let Some(receipt) = self.submit(block, position, jump, permit).await? else { return Ok(()) };
+                let Some(receipt) = self.submit(block, position, jump, permit).await? else {
+                    return Ok(Stopped::Discarded);
+                };
                 position = to;
                 if !std::mem::take(&mut jump) {
                     pending.push(receipt);
                 } else if receipt.await.is_err() {
-                    return Ok(());
+                    return Ok(Stopped::Discarded);
                 }
             } else if pending.is_empty() {
                 locked(&self.shared.writer.metrics.behind).remove(&self.source);
             }
         }
+    }
+
+    /// Records that a journal is delivered to its end, once its last blocks are committed.
+    async fn record_end(&self, journal: [u8; 16], pending: Vec<oneshot::Receiver<()>>) -> Stopped {
+        for receipt in pending {
+            if receipt.await.is_err() {
+                return Stopped::Discarded;
+            }
+        }
+        let state = self.shared.writer.identity.dir().to_owned();
+        if let Ok(Err(error)) = blocking(move || endings::record(&state, journal)).await {
+            tracing::warn!(log = self.source.log, %error, "a replacement of this journal will count as a loss");
+        }
+        Stopped::JournalEnded
     }
 
     /// Records that the node no longer sends lines which this manager has not written.

@@ -25,9 +25,9 @@ use tokio_util::sync::CancellationToken;
 use super::files::{Claims, FileError, FileOptions, Files, truncate_uncommitted};
 use super::identity::{ArchiveError, Identity};
 use super::losses::{Losses, is_shortened};
-use super::mounts;
 use super::ownership::{Ownership, Stem, stem_of_file};
 use super::state::{Changes, SourceKey, State};
+use super::{endings, mounts};
 use crate::notes::Notes;
 use crate::path::{Names, as_regex, render, root};
 use crate::wire::protocol::{JournalPosition, records};
@@ -416,8 +416,10 @@ impl Writer {
         self.metrics.lines.fetch_add(accepted.lines, Ordering::Relaxed);
         self.metrics.bytes.fetch_add(accepted.bytes, Ordering::Relaxed);
         self.metrics.commits.fetch_add(1, Ordering::Relaxed);
-        for work in accepted.blocks.iter().filter(|work| work.jump) {
-            self.losses.report_replaced(&work.source);
+        for (work, before) in accepted.blocks.iter().zip(&accepted.before) {
+            if work.jump && !endings::take(self.identity.dir(), before.uuid) {
+                self.losses.report_replaced(&work.source);
+            }
         }
         self.publish();
         accepted.blocks.into_iter().for_each(|work| self.acknowledge(work));

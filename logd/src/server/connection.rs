@@ -244,6 +244,7 @@ impl Connection {
         let served = Stream {
             subscriptions: Arc::clone(subscriptions),
             builders: Arc::clone(builders),
+            ended: log.ended(),
             log,
             subscriber: subscriber.into(),
             reader: Some(reader),

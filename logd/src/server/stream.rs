@@ -6,13 +6,13 @@ use std::time::Duration;
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
 use logd_journal::{Item, JournalError, Position, Reader, Uuid};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::responses::{Responses, internal_error, refused};
 use crate::log::Log;
 use crate::subscriptions::Subscriptions;
-use crate::wire::protocol::{BLOCK_BYTES, BlockBuilder, JournalPosition, Request, Response};
+use crate::wire::protocol::{BLOCK_BYTES, BlockBuilder, JOURNAL_ENDS, JournalPosition, Request, Response};
 
 /// Blocks that are built concurrently for all connections: bounded by processors, and by half a dozen buffers
 /// of memory.
@@ -78,6 +78,8 @@ pub struct Stream {
     pub subscriptions: Arc<Subscriptions>,
     pub builders: Arc<BlockBuilders>,
     pub log: Arc<Log>,
+    /// See [`Log::ended`].
+    pub ended: watch::Receiver<bool>,
     pub subscriber: String,
     /// `None` while a block is being read, and after a read failed.
     pub reader: Option<Reader>,
@@ -120,8 +122,16 @@ impl Stream {
         let next = reader.position().next;
         let mut synced = self.log.synced();
         let wait = Duration::from_millis(wait_ms.into()).min(MAX_WAIT);
-        let arrival = tokio::time::timeout(wait, synced.wait_for(|synced| *synced > next));
-        let _ = self.lost.run_until_cancelled(arrival).await;
+        tokio::select! {
+            _ = synced.wait_for(|synced| *synced > next) => {}
+            _ = self.ended.wait_for(|ended| *ended) => {}
+            () = self.lost.cancelled() => {}
+            () = tokio::time::sleep(wait) => {}
+        }
+        let has_ended = *self.ended.borrow();
+        if has_ended && self.log.journal().synced() <= next {
+            return (refused(JOURNAL_ENDS), None);
+        }
         // The connection's permit first: a stream that waits for a slow client must not occupy a build
         // permit.
         let block_permit = self.lost.run_until_cancelled(self.blocks.clone().acquire_owned()).await;

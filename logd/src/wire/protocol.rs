@@ -18,6 +18,9 @@ pub use cluster_api::daemons::logd::{LogStatus, PastLag, SubscriberStatus};
 pub const VERSION: u16 = 2;
 /// The largest response to a pull before compression, unless a single record is larger.
 pub const BLOCK_BYTES: u32 = 512 << 10;
+/// The refusal of a pull when the node's daemon stops, and the stream has had all records. It is no response of its
+/// own, so that former releases can decode it. The text must not change.
+pub const JOURNAL_ENDS: &str = "logd stops, and has sent all lines";
 /// The largest frame, which holds a block with one record of the largest size.
 const MAX_FRAME_BYTES: usize = 48 << 20;
 
