@@ -170,6 +170,11 @@ impl Alarms {
         self.rules.get(series).map(|_| next_record(&self.counted, series, journal).unwrap_or_default())
     }
 
+    /// True if a series' alarm has last counted the lines of another journal.
+    pub fn has_counted_other(&self, series: &str, journal: [u8; 16]) -> bool {
+        self.counted.get(series).is_some_and(|position| position.journal != journal)
+    }
+
     /// Counts an event of this node.
     pub fn count(
         &mut self,

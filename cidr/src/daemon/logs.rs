@@ -135,6 +135,7 @@ fn read(service: &Service, log: &str, dir: &Path, is_over: &dyn Fn() -> bool) ->
         if !skips_wait && service.finished.wait_for_space(WAIT_TIMEOUT).is_err() {
             continue;
         }
+        follower.check_journal()?;
         let Some(lines) = follower.count_batch()? else { break };
         follower.acknowledge()?;
         if lines == 0 {

@@ -77,6 +77,9 @@ pub struct Follower<'a> {
     pub(super) matcher: Matcher,
     clocks: Clocks,
     backlog: Backlog,
+    /// The first record that may raise an alarm. A journal that replaces another one begins with the followed files,
+    /// which the alarms have counted before.
+    first_new: u64,
     /// The end of the lines from which the clocks of a backlog are known.
     ahead: u64,
     waited_ahead: Option<Instant>,
@@ -102,6 +105,8 @@ impl<'a> Follower<'a> {
         let reader = view.reader(first)?;
         let mut backlog = Backlog::new(dir, settings.file_inputs.get(log));
         skip_before(&view, first, &mut matcher, &mut clocks, &mut backlog)?;
+        let is_replaced =
+            matcher.rules.iter().any(|rule| locked(&service.alarms).has_counted_other(&rule.series, view.uuid().0));
         let (ahead, waited_ahead, epochs, durable) = (first, None, VecDeque::new(), 0);
         Ok(Self {
             service,
@@ -112,12 +117,22 @@ impl<'a> Follower<'a> {
             matcher,
             clocks,
             backlog,
+            first_new: if is_replaced { u64::MAX } else { 0 },
             ahead,
             waited_ahead,
             epochs,
             durable,
             acknowledged,
         })
+    }
+
+    /// Fails if the directory has another journal now, of which this reader would see no line.
+    pub(super) fn check_journal(&self) -> Result<(), JournalError> {
+        let dir = self.view.dir();
+        if View::open(dir)?.uuid() == self.view.uuid() {
+            return Ok(());
+        }
+        Err(JournalError::InvalidPosition { path: dir.into(), what: "it was replaced".into() })
     }
 
     pub(super) fn update_rules(&mut self) {
@@ -149,7 +164,8 @@ impl<'a> Follower<'a> {
         });
         let Ok((epoch, refused)) = counted else { return Ok(None) };
         let certain = matches.iter().filter(|found| found.time_is_certain);
-        service.watch_lines(position, fed(), certain.map(|found| found.event(rules)));
+        let new = certain.map(|found| found.event(rules)).filter(|event| event.record >= self.first_new);
+        service.watch_lines(position, fed(), new);
         match self.epochs.back_mut() {
             Some(last) if last.0 == epoch => last.1 = position.next,
             // No line was read since.
@@ -169,6 +185,9 @@ impl<'a> Follower<'a> {
                 Some(Item::Gap(gap)) => tracing::warn!(%gap, "a log has a gap"),
                 Some(Item::Record(record)) => {
                     let is_backlog = self.backlog.includes(&record);
+                    if !is_backlog {
+                        self.first_new = self.first_new.min(record.sequence);
+                    }
                     batch.add(&record, is_backlog, &mut self.matcher, &machine);
                 }
             }

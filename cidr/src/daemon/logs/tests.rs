@@ -160,6 +160,45 @@ fn existing_lines_count_when_they_were_written() {
 }
 
 #[test]
+fn file_that_is_read_again_blocks_no_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("auth");
+    let file = dir.path().join("auth.log");
+    std::fs::write(&file, "lines").unwrap();
+    let service = service(dir.path());
+    let mut settings = Settings::clone(&service.settings());
+    settings.file_inputs.insert("auth".into(), file.display().to_string());
+    service.apply(settings, &|| false).unwrap();
+    let line = dated(service.wall_clock() - 120, "10.0.0.1");
+    let blocks = || locked(&service.alarms).running(service.wall_clock()).count();
+
+    let (journal, _) = journal_with_backlog(&log, &line);
+    let mut former = Follower::open(&service, "auth", &log).unwrap();
+    former.count_batch().unwrap();
+    former.check_journal().unwrap();
+    drop(journal);
+    std::fs::remove_dir_all(&log).unwrap();
+    let (journal, received) = journal_with_backlog(&log, &line);
+    assert!(former.check_journal().is_err());
+    let mut follower = Follower::open(&service, "auth", &log).unwrap();
+    assert_eq!(follower.count_batch().unwrap(), Some(3));
+    assert_eq!(blocks(), 0);
+
+    append(&journal, &[(received + 5, failed("10.0.0.1")), (received + 5, failed("10.0.0.1"))]);
+    follower.count_batch().unwrap();
+    assert_eq!(blocks(), 1, "new lines count, together with the first three");
+}
+
+/// A new journal that has received a line three times directly after its start, and the time of that.
+fn journal_with_backlog(dir: &Path, line: &str) -> (Journal, i64) {
+    let journal = Journal::open(dir, Options::default()).unwrap();
+    let created = std::fs::metadata(dir.join("journal")).unwrap().modified().unwrap();
+    let received = jiff::Timestamp::try_from(created).unwrap().as_second() + 1;
+    append(&journal, &vec![(received, line.to_owned()); 3]);
+    (journal, received)
+}
+
+#[test]
 fn assumed_zones_are_reported_with_their_hosts() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("auth");
