@@ -117,6 +117,8 @@ fn moved_and_linked_directory_is_searched() {
     wait_until_delivered(&lab);
     let found: Vec<String> = ok(lab.command("m1").args(["cat", "mail"])).lines().map(str::to_owned).collect();
     check_exactly_once(&found, &BTreeMap::from([("one".to_owned(), 20)]));
+    fs::remove_dir_all(lab.path("moved")).unwrap();
+    wait_for_note(&lab, "out/mail is missing");
 }
 
 #[test]
@@ -163,6 +165,22 @@ fn emptied_segment_is_a_gap() {
     lab.start("m1");
     lab.wait_for_symptoms("n1", &[("log-loses-lines", "mail")]);
     wait_for_note(&lab, "has all lines of mail only since 2");
+}
+
+#[test]
+fn emptied_older_segment_is_a_finding() {
+    let (mut lab, mut client) = lab_with_lines();
+    lab.stop("m1");
+    client.send_until(20);
+    // Each start begins a segment.
+    lab.stop("n1");
+    lab.start("n1");
+    client.send_until(21);
+    fs::write(lab.path("n1/data/journal/mail/0000000000000001.seg"), "").unwrap();
+    lab.start("m1");
+    lab.wait_for_symptoms("n1", &[("log-loses-lines", "mail")]);
+    wait_until_delivered(&lab);
+    assert_eq!(lab.lines("mail/n1")[9..], ["one 10", "one 21"]);
 }
 
 #[test]

@@ -151,7 +151,7 @@ impl Select {
             if let Some(since) = lacks::complete_since(&pattern, &filter) {
                 note_incomplete("this manager", log, &since);
             }
-            notes.extend(lacks::notes(&filter));
+            notes.extend(lacks::notes(&pattern, &filter));
         }
         notes.iter().for_each(|text| note(text));
         Ok(pattern)

@@ -63,7 +63,7 @@ impl Tracer {
         self.unread.sort();
         self.unread.dedup();
         let complete_since = lacks::complete_since(&self.pattern, &self.filter);
-        let lacks = lacks::notes(&self.filter);
+        let lacks = lacks::notes(&self.pattern, &self.filter);
         let rows = found.lines.iter().map(|line| Row::of(line.time_us, &line.node, &line.text)).collect();
         Ok((rows, Remainder { unread: self.unread, complete_since, lacks, ..Remainder::default() }))
     }

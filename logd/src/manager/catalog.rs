@@ -104,6 +104,26 @@ pub fn has_any(pattern: &PathPattern, scope: &Scope<'_>) -> bool {
     visit(pattern, &root(pattern), scope, &mut |_| ControlFlow::Break(())).is_break()
 }
 
+/// The links whose targets are missing, and that may have led to files of a scope. Sorted.
+pub(crate) fn dangling_links(pattern: &PathPattern, scope: &Scope<'_>) -> Vec<PathBuf> {
+    let Some(regex) = as_regex(pattern) else { return Vec::new() };
+    let layout = Layout::new(pattern);
+    let may_have = |path: &Path| path.to_str().is_some_and(|path| layout.may_have(path, scope));
+    let mut links = Vec::new();
+    let _ = Walk::new(pattern, &may_have).list(&root(pattern), 0, false, &mut |path, entry| {
+        if entry == Entry::DanglingLink {
+            let is_wanted = match parse(&regex, path) {
+                Some((plain, ..)) => may_have(&plain),
+                None => is_needed(pattern, path) && may_have(path),
+            };
+            links.extend(is_wanted.then(|| path.to_owned()));
+        }
+        ControlFlow::Continue(())
+    });
+    links.sort();
+    links
+}
+
 /// True if a directory below the root has a file.
 pub(super) fn has_any_below(pattern: &PathPattern, dir: &Path) -> bool {
     visit(pattern, dir, &Scope::default(), &mut |_| ControlFlow::Break(())).is_break()
@@ -145,13 +165,15 @@ fn visit(
             Some((plain, Names { log: (*log).clone(), ..names }, compressed))
         })
     };
-    let walk =
-        Walk { pattern, root: root(pattern), components: glob_of_all(pattern).iter().count(), may_have: &may_have };
-    walk.list(dir, 0, false, &mut |path, is_linked| match of_known_log(path).or_else(|| parse(&regex, path)) {
-        Some((plain, names, compressed)) if scope.has(&names) && may_have(&plain) => {
-            each(AggregatedFile { path: path.into(), plain, names, compressed, is_linked })
+    let walk = Walk::new(pattern, &may_have);
+    walk.list(dir, 0, false, &mut |path, entry| {
+        let Entry::File { is_linked } = entry else { return ControlFlow::Continue(()) };
+        match of_known_log(path).or_else(|| parse(&regex, path)) {
+            Some((plain, names, compressed)) if scope.has(&names) && may_have(&plain) => {
+                each(AggregatedFile { path: path.into(), plain, names, compressed, is_linked })
+            }
+            _ => ControlFlow::Continue(()),
         }
-        _ => ControlFlow::Continue(()),
     })
 }
 
@@ -179,21 +201,43 @@ struct Walk<'a> {
     may_have: &'a dyn Fn(&Path) -> bool,
 }
 
-impl Walk<'_> {
-    /// Passes each file to `each`, and whether it is behind a link.
+/// What a walk finds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Entry {
+    File { is_linked: bool },
+    DanglingLink,
+}
+
+impl<'a> Walk<'a> {
+    fn new(pattern: &'a PathPattern, may_have: &'a dyn Fn(&Path) -> bool) -> Self {
+        Self { pattern, root: root(pattern), components: glob_of_all(pattern).iter().count(), may_have }
+    }
+
+    /// Passes what it finds to `each`.
     fn list(
         &self,
         dir: &Path,
         depth: usize,
         is_behind_link: bool,
-        each: &mut dyn FnMut(&Path, bool) -> ControlFlow<()>,
+        each: &mut dyn FnMut(&Path, Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(mut kind) = entry.file_type() else { continue };
             let path = entry.path();
             let is_linked = is_behind_link || kind.is_symlink();
             if kind.is_symlink() {
-                let Some(target) = self.follow(&path) else { continue };
+                // Hidden links record the owners of files.
+                if path.strip_prefix(&self.root).is_ok_and(|relative| relative.iter().any(is_hidden)) {
+                    continue;
+                }
+                let Ok(target) = std::fs::metadata(&path) else {
+                    each(&path, Entry::DanglingLink)?;
+                    continue;
+                };
+                // The writer cannot have used such a link.
+                if !target.is_file() && !is_needed(self.pattern, &path) {
+                    continue;
+                }
                 kind = target.file_type();
             }
             if kind.is_dir() {
@@ -202,19 +246,10 @@ impl Walk<'_> {
                     self.list(&path, depth + 1, is_linked, each)?;
                 }
             } else if kind.is_file() && !is_hidden(&entry.file_name()) {
-                each(&path, is_linked)?;
+                each(&path, Entry::File { is_linked })?;
             }
         }
         ControlFlow::Continue(())
-    }
-
-    /// The target of a link, unless the writer cannot have used the link. Hidden links record the owners of files.
-    fn follow(&self, link: &Path) -> Option<Metadata> {
-        if link.strip_prefix(&self.root).ok()?.iter().any(is_hidden) {
-            return None;
-        }
-        let target = std::fs::metadata(link).ok()?;
-        (target.is_file() || is_needed(self.pattern, link)).then_some(target)
     }
 }
 
@@ -261,6 +296,9 @@ mod tests {
         let pattern = format!("{}/archive/%Y/%{{l}}/%{{n}}", dir.path().display()).parse().unwrap();
         let found: Vec<_> = find(&pattern).into_iter().map(|file| (file.path, file.is_linked)).collect();
         assert_eq!(found, [(path("archive/2025/mail/n1"), false), (path("archive/2026/mail/n1"), true)]);
+        assert_eq!(dangling_links(&pattern, &Scope::default()), [path("archive/2023")]);
+        let since_2025 = Scope { since_us: Some(1_750_000_000_000_000), ..Scope::default() };
+        assert!(dangling_links(&pattern, &since_2025).is_empty());
     }
 
     #[test]

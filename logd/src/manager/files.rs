@@ -268,7 +268,7 @@ impl Files {
             open.lines = 0;
             open.used = now;
             if let Some(times) = &mut open.times
-                && times.flush().is_err()
+                && times.flush(open.committed.length).is_err()
             {
                 open.times = None;
             }

@@ -260,7 +260,8 @@ fn process(
     now_us: u64,
     stop: &CancellationToken,
 ) -> io::Result<()> {
-    let age = age_of(std::fs::metadata(&found.path)?.modified()?, now_us);
+    let metadata = std::fs::metadata(&found.path)?;
+    let age = age_of(metadata.modified()?, now_us);
     if retention.is_some_and(|retention| age >= retention) {
         return remove(found, "retention");
     }
@@ -271,6 +272,10 @@ fn process(
     };
     // Late files are small, and may get more lines.
     if found.compressed.is_some() || found.path != found.plain || age < GRACE_PERIOD {
+        return Ok(());
+    }
+    // A truncated file stays as it is, so that the operator can restore it.
+    if metadata.len() < Timeline::of(found, &metadata).text_bytes {
         return Ok(());
     }
     build::compress(found, extension, rules.file_mode, stop)

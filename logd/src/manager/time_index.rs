@@ -5,7 +5,8 @@
 //! DIR/.NAME.times    entries of 16 bytes: u64 offset of a line, u64 time in microseconds since 1970, little-endian
 //! ```
 //! An entry applies to its line and the following ones, up to the next entry. The index is not synced:
-//! entries that a crash loses only make the order coarser. Offsets refer to the uncompressed file, so the
+//! entries that a crash loses only make the order coarser. The last entry has the offset of the file's end, which
+//! shows a later truncation. Offsets refer to the uncompressed file, so the
 //! index stays valid when the file is compressed. The [search index](super::index) of a compressed file has the same
 //! times in less space; only a few entries remain here then, for releases that do not read the search index.
 
@@ -68,10 +69,14 @@ impl TimeIndex {
         }
     }
 
-    /// Writes the new entries.
-    pub fn flush(&mut self) -> io::Result<()> {
+    /// Writes the new entries, and one for the end of the file. The next call overwrites that.
+    pub fn flush(&mut self, file_length: u64) -> io::Result<()> {
+        let Some(last_us) = self.last_us else { return Ok(()) };
+        let added_bytes = self.pending.len() as u64;
+        self.pending.extend_from_slice(&file_length.to_le_bytes());
+        self.pending.extend_from_slice(&last_us.to_le_bytes());
         self.file.write_all_at(&self.pending, self.length)?;
-        self.length += self.pending.len() as u64;
+        self.length += added_bytes;
         self.pending.clear();
         Ok(())
     }
@@ -102,11 +107,12 @@ mod tests {
         for (offset, time_us) in [(0, 1_000_000), (10, 1_000_001), (20, 2_000_000), (30, 3_000_000)] {
             times.add(offset, time_us);
         }
-        times.flush().unwrap();
-        assert_eq!(read(&path), [(0, 1_000_000), (20, 2_000_000), (30, 3_000_000)]);
+        times.flush(35).unwrap();
+        times.flush(40).unwrap();
+        assert_eq!(read(&path), [(0, 1_000_000), (20, 2_000_000), (30, 3_000_000), (40, 3_000_000)]);
         let mut times = TimeIndex::open(&path, 30, 0o640).unwrap();
         times.add(30, 4_000_000);
-        times.flush().unwrap();
-        assert_eq!(read(&path), [(0, 1_000_000), (20, 2_000_000), (30, 4_000_000)]);
+        times.flush(50).unwrap();
+        assert_eq!(read(&path), [(0, 1_000_000), (20, 2_000_000), (30, 4_000_000), (50, 4_000_000)]);
     }
 }

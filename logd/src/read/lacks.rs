@@ -4,7 +4,7 @@ use cluster_documents::schema::logd::PathPattern;
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
-use crate::manager::coverage;
+use crate::manager::{catalog, coverage};
 use crate::path::{rfc3339_local, root};
 
 /// How a note begins if the manager cannot write. A client of another machine then prefers another manager.
@@ -52,7 +52,7 @@ pub fn complete_since(pattern: &PathPattern, filter: &Filter) -> Option<String> 
 }
 
 /// A sentence for each other reason why lines of a search may be missing. Blocks on the disk.
-pub fn notes(filter: &Filter) -> Vec<String> {
+pub fn notes(pattern: &PathPattern, filter: &Filter) -> Vec<String> {
     let Lacks { stalled, unreachable, behind } = &filter.lacks;
     let mut notes: Vec<String> = stalled.iter().map(|why| format!("{STALLED}{why}")).collect();
     if let Some(nodes) = nodes_of(unreachable, filter) {
@@ -64,6 +64,7 @@ pub fn notes(filter: &Filter) -> Vec<String> {
             first_us.flatten().map_or("the newest lines".into(), |us| format!("lines since {}", rfc3339_local(us)));
         notes.push(format!("{lines} may be missing: the manager is behind with {} of {nodes}", filter.log));
     }
+    notes.extend(note_of_links(pattern, filter));
     for former in filter.former.iter() {
         let pattern = former.pattern();
         if !former.is_present() {
@@ -74,9 +75,20 @@ pub fn notes(filter: &Filter) -> Vec<String> {
             ));
         } else if !filter.applies_to(pattern) {
             notes.push(format!("older lines are left out: {pattern} does not separate the selected nodes"));
+        } else {
+            notes.extend(note_of_links(pattern, filter));
         }
     }
     notes
+}
+
+fn note_of_links(pattern: &PathPattern, filter: &Filter) -> Option<String> {
+    let links = catalog::dangling_links(pattern, &filter.scope(std::slice::from_ref(&filter.log)));
+    let first = links.first()?.display();
+    Some(match links.len() {
+        1 => format!("some lines may be missing: the target of the link {first} is missing"),
+        all => format!("some lines may be missing: the targets of {all} links are missing, such as that of {first}"),
+    })
 }
 
 fn nodes_of(sources: &[Source], filter: &Filter) -> Option<String> {
@@ -90,6 +102,7 @@ fn nodes_of(sources: &[Source], filter: &Filter) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
@@ -98,10 +111,12 @@ mod tests {
         let behind = Source { log: Some("mail".into()), since_us: Some(50), ..source("n2") };
         let lacks = Lacks { stalled: Vec::new(), unreachable: vec![source("n1")], behind: vec![behind] };
         let all = Filter { log: "mail".into(), lacks, ..Filter::default() };
-        let found = notes(&all);
+        let dir = tempfile::tempdir().unwrap();
+        let pattern: PathPattern = format!("{}/%{{l}}", dir.path().display()).parse().unwrap();
+        let found = notes(&pattern, &all);
         assert!(found[0].ends_with("cannot reach n1") && found[1].ends_with("behind with mail of n2"), "{found:?}");
-        assert_eq!(notes(&Filter { nodes: vec!["n2".into()], ..all.clone() }), found[1..]);
-        assert_eq!(notes(&Filter { log: "web".into(), ..all.clone() }), found[..1]);
-        assert_eq!(notes(&Filter { until_us: Some(50), ..all }), found[..1]);
+        assert_eq!(notes(&pattern, &Filter { nodes: vec!["n2".into()], ..all.clone() }), found[1..]);
+        assert_eq!(notes(&pattern, &Filter { log: "web".into(), ..all.clone() }), found[..1]);
+        assert_eq!(notes(&pattern, &Filter { until_us: Some(50), ..all }), found[..1]);
     }
 }

@@ -125,7 +125,7 @@ impl Selection {
             has_earlier: false,
             unread: Vec::new(),
             complete_since: lacks::complete_since(pattern, &self.filter),
-            lacks: lacks::notes(&self.filter),
+            lacks: lacks::notes(pattern, &self.filter),
         };
         let (lines, more, unread) = (&mut page.lines, &mut page.more, &mut page.unread);
         let mut dropped = None;

@@ -17,6 +17,7 @@ use crate::manager::index::timeline::{Clock, Span, Timeline};
 const PIECE_BYTES: u64 = 128 << 10;
 /// The pieces that are read without a selected line before other files get their turn.
 const PIECES_IN_A_TURN: usize = 16;
+const SHORTENED: &str = "the file is shorter than the manager has written it, and its last lines are missing";
 
 /// What is wanted of every file.
 #[derive(Debug, Clone, Copy)]
@@ -115,6 +116,9 @@ impl Source {
             }
             // The file may grow, but a piece that begins within a line would be wrong.
             if self.failure.is_some() || !self.piece.ends_with(b"\n") {
+                if self.failure.is_none() && self.offset < self.timeline.text_bytes {
+                    self.failure = Some(io::Error::new(io::ErrorKind::UnexpectedEof, SHORTENED));
+                }
                 return self.spans.clear();
             }
             if self.has_line() {

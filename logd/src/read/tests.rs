@@ -20,7 +20,7 @@ fn write(path: &Path, lines: &[(u64, &str)]) {
         text.push_str(line);
         text.push('\n');
     }
-    times.flush().unwrap();
+    times.flush(text.len() as u64).unwrap();
     std::fs::write(path, text).unwrap();
 }
 
@@ -365,4 +365,17 @@ fn former_releases_read_compressed_files_whole() {
     assert!(text.unwrap().lines().eq(lines.iter().map(|(_, text)| text)));
     let coarse = crate::manager::time_index::read(&path);
     assert!(coarse[0] == (0, 0) && (5..20).contains(&coarse.len()), "{coarse:?}");
+}
+
+#[test]
+fn truncated_files_are_named_and_not_indexed_again() {
+    for (fate, kept_bytes, lines) in [(Fate::Plain, 5, 1), (Fate::Indexed, 5, 1), (Fate::Compressed(".zst"), 0, 0)] {
+        let mut archive = Archive::new();
+        archive.add(0, "a", &[(5, "id 1".into()), (5, "id 2".into())], fate);
+        let file = find(&archive.pattern).remove(0);
+        std::fs::File::options().write(true).open(&file.path).unwrap().set_len(kept_bytes).unwrap();
+        assert!(build::index(&file, 0o640, &CancellationToken::new()).is_err(), "{fate:?}");
+        let (found, unread) = archive.search(&all(), &word("id"));
+        assert_eq!((found.len(), unread), (lines, 1), "{fate:?}");
+    }
 }

@@ -1,7 +1,7 @@
 //! A stream: one log for one subscriber, in blocks that the manager pulls.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_api::error::Chain;
 use cluster_api::sync::{blocking, locked};
@@ -161,6 +161,10 @@ impl Stream {
         let response = match built {
             Ok((reader, Ok(block))) => {
                 self.reader = Some(reader);
+                // Only a reader finds damage in a segment before the last one.
+                if let Some(gap) = block.gaps.first() {
+                    self.log.problems.mark_losing(&gap.message, Instant::now());
+                }
                 Response::Records(block)
             }
             Ok((_, Err(error))) => refused(Chain(&error).to_string()),

@@ -211,6 +211,10 @@ impl Builder {
 
     /// Stores the index for a file in the state `found`. `is_final`: no line can be added to it any more.
     fn finish(mut self, file: &AggregatedFile, found: &Metadata, is_final: bool, mode: u32) -> io::Result<()> {
+        if self.times.offset < self.times.timeline.text_bytes {
+            // A new index would hide that from searches.
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file has lost lines"));
+        }
         if !self.table.blocks.len().is_multiple_of(SECTION_BLOCKS) {
             self.end_section()?;
         }

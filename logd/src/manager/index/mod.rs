@@ -101,6 +101,10 @@ impl Index {
         self.table.stamp == Stamp::of(file)
     }
 
+    fn text_bytes(&self) -> u64 {
+        self.table.blocks.iter().map(|block| block.text_bytes).sum()
+    }
+
     /// False if a token is certainly not in a section.
     fn may_have(&self, section: usize, token: u64) -> bool {
         let Some(filter) = self.table.filters.get(section).filter(|filter| filter.buckets > 0) else { return true };

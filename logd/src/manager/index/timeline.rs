@@ -19,6 +19,8 @@ const SPAN_BYTES: u64 = 128 << 10;
 pub struct Timeline {
     /// At least one. They adjoin, and the last one has no end.
     pub spans: Vec<Span>,
+    /// The length that the text had when these times were recorded, or less. A shorter text has lost lines.
+    pub text_bytes: u64,
     origin: Origin,
 }
 
@@ -62,7 +64,7 @@ impl Origin {
         let index = Index::open(file.plain_name()).filter(|index| !index.table.blocks.is_empty());
         // A file that was copied, or compressed in another way, still has the same lines.
         let has_its_times = |index: &Index| {
-            let text_bytes: u64 = index.table.blocks.iter().map(|block| block.text_bytes).sum();
+            let text_bytes = index.text_bytes();
             index.is_of(found) || (index.table.is_final && (file.compressed.is_some() || found.len() == text_bytes))
         };
         if let Some(index) = index.filter(has_its_times) {
@@ -86,10 +88,10 @@ impl Timeline {
 
     pub fn of(file: &AggregatedFile, found: &Metadata) -> Self {
         let origin = Origin::of(file, found);
-        let mut spans = match &origin {
-            Origin::Index { index, is_current } => spans_of_blocks(index, *is_current),
-            Origin::Entries(entries) => spans_of_entries(entries),
-            Origin::FileTime => Vec::new(),
+        let (mut spans, text_bytes) = match &origin {
+            Origin::Index { index, is_current } => (spans_of_blocks(index, *is_current), index.text_bytes()),
+            Origin::Entries(entries) => (spans_of_entries(entries), last_offset(entries).unwrap_or(0)),
+            Origin::FileTime => (Vec::new(), 0),
         };
         if spans.is_empty() {
             spans.push(Span::at(0, time_of(found), 0));
@@ -103,7 +105,7 @@ impl Timeline {
             span.latest_before_us = latest_us;
             latest_us = latest_us.max(span.latest_us);
         }
-        Self { spans, origin }
+        Self { spans, text_bytes, origin }
     }
 
     /// True if the file has a search index for its present state.
@@ -196,6 +198,12 @@ fn spans_of_entries(file: &File) -> Vec<Span> {
         reader.consume(bytes);
     }
     spans
+}
+
+fn last_offset(entries: &File) -> Option<u64> {
+    let last = (entries.metadata().ok()?.len() / ENTRY_BYTES).checked_sub(1)?;
+    let entry = read_at(entries, last * ENTRY_BYTES, ENTRY_BYTES as usize).ok()?;
+    Some(time_index::parse(&entry).0)
 }
 
 fn time_of(found: &Metadata) -> u64 {
