@@ -9,6 +9,7 @@ pub mod catalog;
 pub mod coverage;
 mod endings;
 pub mod files;
+mod floods;
 mod generation;
 pub mod identity;
 pub mod index;

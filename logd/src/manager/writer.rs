@@ -23,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::files::{Claims, FileError, FileOptions, Files, truncate_uncommitted};
+use super::floods::Shares;
 use super::identity::{ArchiveError, Identity};
 use super::losses::{Losses, is_shortened};
 use super::ownership::{Ownership, Stem, stem_of_file};
@@ -44,8 +45,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RELEASE_AFTER: Duration = Duration::from_secs(60);
 /// The disk counts as full for so long after it has refused a block. Streams try again every second.
 const FULL_FOR: Duration = Duration::from_secs(3);
-/// A larger block is of a log that is flooded or far behind.
-const QUIET_BLOCK_BYTES: usize = 32 << 10;
 /// What the note about a missing archive is about.
 pub(crate) const ARCHIVE: &str = "the archive";
 /// What the note about a full disk is about.
@@ -167,6 +166,7 @@ pub struct Writer {
     /// The mount points below the root that lack their file system.
     unmounted: Vec<PathBuf>,
     losses: Losses,
+    shares: Shares,
 }
 
 /// The blocks of one commit, whose lines are buffered.
@@ -221,6 +221,7 @@ impl Writer {
             closed_since: HashMap::new(),
             ownership,
             losses: Losses::new(notes.clone()),
+            shares: Shares::default(),
             unmounted: Vec::new(),
             notes,
             released: None,
@@ -437,7 +438,8 @@ impl Writer {
                 tracing::debug!(source = ?work.source, "discarded a block that does not start at its source's position");
                 continue;
             }
-            if space.free_bytes < accepted.bytes + work.raw.len() as u64 + kept_bytes(space, &work) {
+            let left = Space { free_bytes: space.free_bytes.saturating_sub(accepted.bytes), ..space };
+            if !self.shares.admit(&work.source.log, work.raw.len() as u64, left) {
                 self.report_full(&root);
                 self.discard(work);
                 continue;
@@ -601,12 +603,6 @@ fn gather(blocks: &mut Vec<Work>, queue: &mut mpsc::Receiver<Work>, max_open: us
         bytes += work.raw.len();
         blocks.push(work);
     }
-}
-
-/// The free space that a block has to leave. The archive uses a part of the reserve, because it frees the journals,
-/// which may have filled the same disk. A flooded log stops first, so that the others go on.
-fn kept_bytes(space: Space, work: &Work) -> u64 {
-    if work.raw.len() > QUIET_BLOCK_BYTES { space.reserve_bytes / 4 * 3 } else { space.reserve_bytes / 2 }
 }
 
 /// What the note about files that cannot be opened is about.
