@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cluster_api::backoff::Backoff;
@@ -428,14 +427,10 @@ impl Stream {
         jump: bool,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Option<oneshot::Receiver<()>>, ClientError> {
-        for gap in &block.gaps {
-            self.shared.writer.metrics.missing_records.fetch_add(gap.records, Ordering::Relaxed);
-            let SourceKey { node, log } = &self.source;
-            tracing::error!(node, log, records = gap.records, what = gap.message, "lines are missing");
-        }
         let refused = |message: String| ClientError::Refused { node: self.source.node.clone(), message };
         let to = JournalPosition { next: block.next, segment_created_us: block.segment_created_us, ..from };
         let more = block.more;
+        let gaps = block.gaps.clone();
         let unpacked = blocking(move || block.unpack()).await;
         let raw = unpacked.map_err(|error| refused(error.to_string()))?.map_err(|error| refused(error.to_string()))?;
         if let Some((time_us, _)) = records(&raw).next() {
@@ -443,7 +438,7 @@ impl Stream {
         }
         let (done, receipt) = oneshot::channel();
         let subcluster = self.client.subcluster().to_owned();
-        let work = Work { source: self.source.clone(), subcluster, from, to, jump, more, raw, done, permit };
+        let work = Work { source: self.source.clone(), subcluster, from, to, jump, more, raw, gaps, done, permit };
         Ok(self.shared.writer.work.send(work).await.is_ok().then_some(receipt))
     }
 }

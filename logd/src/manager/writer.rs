@@ -31,7 +31,7 @@ use super::state::{Changes, SourceKey, State};
 use super::{endings, mounts};
 use crate::notes::Notes;
 use crate::path::{Names, as_regex, render, root};
-use crate::wire::protocol::{JournalPosition, records};
+use crate::wire::protocol::{Gap, JournalPosition, records};
 
 /// Capacity of the queue. The memory of the blocks is limited by the streams' permits, not here.
 const QUEUE_BLOCKS: usize = 1024;
@@ -65,6 +65,8 @@ pub struct Work {
     pub more: bool,
     /// The records, decompressed.
     pub raw: Bytes,
+    /// The records that are missing among them.
+    pub gaps: Vec<Gap>,
     /// Limits the memory of all blocks.
     pub permit: Option<OwnedSemaphorePermit>,
     /// Acknowledges the block once it is on disk; dropped if the block is discarded.
@@ -482,6 +484,12 @@ impl Writer {
     }
 
     fn acknowledge(&self, work: Work) {
+        // Only now, because a discarded block comes again.
+        for gap in &work.gaps {
+            self.metrics.missing_records.fetch_add(gap.records, Ordering::Relaxed);
+            let SourceKey { node, log } = &work.source;
+            tracing::error!(node, log, records = gap.records, what = gap.message, "lines are missing");
+        }
         if work.more {
             let last_us = records(&work.raw).last().map(|(time_us, _)| time_us);
             // The stream removes its entry when it ends.
