@@ -127,7 +127,11 @@ impl Run {
         let mut daemon = self.daemon.open(PROGRAM, wanted, &shutdown).await?;
         cluster_daemon::relocation::stop_daemon_on_move(&daemon, &self.daemon, &shutdown);
         data_owner::claim(&daemon.data, &daemon.node)?;
-        fstab::refuse_unmounted(&daemon.data.join(JOURNALS))?;
+        // A data directory that is in use without its mount shows that /etc/fstab is outdated. A manager may have no
+        // journal there.
+        if fstab::unmounted(&daemon.data).is_none() {
+            fstab::refuse_unmounted(&daemon.data.join(JOURNALS))?;
+        }
         let data = daemon.data.clone();
         match blocking(move || mount::check(&data)).await {
             // Managers must be able to read the journals, or the disk would stay full.

@@ -71,3 +71,16 @@ fn followed_file_on_late_mount_is_no_loss() {
         shell(&lab, "umount -l in");
     });
 }
+
+#[test]
+#[ignore = "system tier"]
+fn manager_without_journals_starts_despite_outdated_fstab() {
+    in_own_network(|| {
+        let mut lab = Lab::new(&["m1"], "[managers.m1]\nlogfile = \"{out}/%{l}\"\n");
+        lab.start("m1");
+        lab.stop("m1");
+        mount_listed(&lab, "m1/data");
+        shell(&lab, "umount m1/data; test ! -e m1/data/journal");
+        lab.start("m1");
+    });
+}

@@ -423,8 +423,8 @@ impl Control {
     pub fn files(&self) -> Result<Files, Failure> {
         // Under one lock, so that the pattern and the logs are of the same configuration.
         let current = self.current();
-        // Without a configuration in use, it is unknown whether this node is a manager.
-        if !current.applied
+        // The refused configuration may be the one that makes this node a manager.
+        if current.manager.is_none()
             && let Some(refusal) = self.notes.text_about(CONFIGURATION)
         {
             return Err(Failure::new(refusal).code("no-manager"));

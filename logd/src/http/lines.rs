@@ -14,6 +14,7 @@ use http::StatusCode;
 use percent_encoding::percent_decode_str;
 
 use super::App;
+use crate::notes::CONFIGURATION;
 use crate::read::Filter;
 use crate::read::known::{Files, check_names};
 use crate::read::matcher::Options;
@@ -112,7 +113,10 @@ fn unavailable(what: &str) -> HttpError {
 /// The pattern of this node's aggregated files, and the names in them.
 pub(super) fn aggregated(app: &App) -> Result<(PathPattern, Files), HttpError> {
     let found = app.control.pattern().zip(app.control.files().ok());
-    found.ok_or_else(|| HttpError::not_found("aggregated files are on managers; this node is not one"))
+    found.ok_or_else(|| match app.control.notes().text_about(CONFIGURATION) {
+        Some(refusal) => unavailable(&refusal),
+        None => HttpError::not_found("aggregated files are on managers; this node is not one"),
+    })
 }
 
 /// Refuses logs, nodes and subclusters that do not exist, and those that the files do not separate.
