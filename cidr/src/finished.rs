@@ -14,11 +14,15 @@ use tokio::sync::Notify;
 use crate::counters::FinishedWindow;
 
 /// About an hour of windows of a minute. With more of them waiting, no further events are accepted.
-pub const MAX_WAITING_WINDOWS: usize = 64;
+const MAX_WAITING_WINDOWS: usize = 64;
+/// Alarms must go on while the disk is full. So three days of windows may wait then, …
+const MAX_STALLED_WINDOWS: usize = 4_320;
+/// … unless they have more addresses than this, which take some tens of MiB.
+const MAX_STALLED_ADDRESSES: usize = 4 << 20;
 
 /// The disk does not keep up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the disk does not keep up: {MAX_WAITING_WINDOWS} windows wait for it; send the events again")]
+#[error("the disk does not keep up: too many windows wait for it; send the events again")]
 pub struct Overloaded;
 
 #[derive(Default)]
@@ -34,12 +38,18 @@ struct State {
     waiting: VecDeque<FinishedWindow>,
     /// Windows that the writer has taken and not written yet.
     in_progress: usize,
+    /// The addresses in `waiting`.
+    addresses: usize,
+    /// The disk takes no windows.
+    is_stalled: bool,
     is_closed: bool,
 }
 
 impl State {
     fn is_full(&self) -> bool {
-        self.waiting.len() + self.in_progress > MAX_WAITING_WINDOWS && !self.is_closed
+        let may_grow = self.is_stalled && self.addresses <= MAX_STALLED_ADDRESSES;
+        let max_windows = if may_grow { MAX_STALLED_WINDOWS } else { MAX_WAITING_WINDOWS };
+        self.waiting.len() + self.in_progress > max_windows && !self.is_closed
     }
 }
 
@@ -49,6 +59,7 @@ impl FinishedWindows {
     pub fn push(&self, windows: Vec<FinishedWindow>) {
         let mut state = locked(&self.state);
         for window in windows {
+            state.addresses += window.counts.len();
             match state.waiting.back_mut() {
                 // While the disk is stalled, the ends of empty windows must not fill the memory.
                 Some(last) if window.counts.is_empty() => last.absorb(window),
@@ -65,9 +76,12 @@ impl FinishedWindows {
         self.freed.notify_waiters();
     }
 
-    /// The number of windows that the writer has not taken.
-    pub fn count(&self) -> usize {
-        locked(&self.state).waiting.len()
+    /// Records whether the writer's last attempt has failed. Returns the former value.
+    pub fn set_stalled(&self, is_stalled: bool) -> bool {
+        let was_stalled = std::mem::replace(&mut locked(&self.state).is_stalled, is_stalled);
+        self.changed.notify_all();
+        self.freed.notify_waiters();
+        was_stalled
     }
 
     pub fn is_closed(&self) -> bool {
@@ -84,6 +98,7 @@ impl FinishedWindows {
             state = self.changed.wait(state).unwrap_or_else(std::sync::PoisonError::into_inner);
         }
         state.in_progress = state.waiting.len();
+        state.addresses = 0;
         Some(state.waiting.drain(..).collect()).filter(|windows: &Vec<_>| !windows.is_empty())
     }
 
@@ -108,5 +123,33 @@ impl FinishedWindows {
             state = self.changed.wait_timeout(state, left).unwrap_or_else(std::sync::PoisonError::into_inner).0;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use cidr_engine::Address;
+    use cidr_engine::live::{EventSink as _, Limits, LiveWindow};
+
+    use super::*;
+    use crate::positions::LogPositions;
+
+    fn window(end: i64) -> FinishedWindow {
+        let mut counts = LiveWindow::new(Limits::default(), 1);
+        let series = counts.series(b"spam").unwrap();
+        counts.add(series, Address::V4(1), 1).unwrap();
+        FinishedWindow { start: end - 1, end, counts, complete_epochs: 0, positions: LogPositions::new() }
+    }
+
+    #[test]
+    fn events_go_on_while_the_disk_is_full() {
+        let finished = FinishedWindows::default();
+        finished.push((1..=65).map(window).collect());
+        assert_eq!(finished.wait_for_space(Duration::ZERO), Err(Overloaded));
+        finished.set_stalled(true);
+        assert_eq!(finished.wait_for_space(Duration::ZERO), Ok(()));
+        finished.push((66..=4_321).map(window).collect());
+        assert_eq!(finished.wait_for_space(Duration::ZERO), Err(Overloaded));
     }
 }

@@ -31,8 +31,6 @@ use crate::settings::Settings;
 pub const SUBSCRIBER: &str = "cidr";
 /// How long a reader waits for lines before it checks whether to stop.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Three days of windows of a minute wait in memory for a full disk. Then the lines wait in their journals.
-const MAX_STALLED_WINDOWS: usize = 4_320;
 /// The journal may not exist yet.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a stopping reader waits until its last counts are durable.
@@ -130,9 +128,8 @@ fn read(service: &Service, log: &str, dir: &Path, is_over: &dyn Fn() -> bool) ->
     tracing::info!(dir = %dir.display(), "following a log");
     service.problems.set(LOG_UNREADABLE, log, None);
     while !is_over() {
-        // The journal keeps the lines, so there is no need to hurry a slow disk. Alarms do not wait for a full one.
-        let skips_wait = super::windows::is_stalled(service) && service.finished.count() < MAX_STALLED_WINDOWS;
-        if !skips_wait && service.finished.wait_for_space(WAIT_TIMEOUT).is_err() {
+        // The journal keeps the lines, so there is no need to hurry a slow disk.
+        if service.finished.wait_for_space(WAIT_TIMEOUT).is_err() {
             continue;
         }
         follower.check_journal()?;

@@ -84,12 +84,13 @@ fn append(service: &Service, batch: &mut Batch, give_up: &CancellationToken) -> 
             tracing::error!(error = %Chain(&error), "windows were lost during shutdown");
             return false;
         }
-        if !is_stalled(service) {
+        if !service.finished.set_stalled(true) {
             tracing::error!(error = %Chain(&error), "windows cannot be written; retrying");
         }
         service.problems.set(UNDELIVERED, OUTBOX, Some(format!("counts wait in memory: {}", Chain(&error))));
         std::thread::sleep(RETRY_DELAY);
     }
+    service.finished.set_stalled(false);
     service.problems.set(UNDELIVERED, OUTBOX, None);
     true
 }
@@ -100,11 +101,6 @@ fn try_append(service: &Service, batch: &mut Batch) -> Result<(), JournalError> 
         service.outbox.admit(batch)?;
     }
     service.outbox.append(batch)
-}
-
-/// True while the disk takes no windows.
-pub(super) fn is_stalled(service: &Service) -> bool {
-    service.problems.get(UNDELIVERED, OUTBOX).is_some()
 }
 
 /// The counts of the series that `as_logger` includes.

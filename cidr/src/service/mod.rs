@@ -294,7 +294,8 @@ impl Service {
                 default_retention::note(self, settings);
             }
             Err(error) if self.store().is_none() || self.settings().version.is_empty() => {
-                self.set_store_problem(Some(Chain(&error).to_string()));
+                let remedy = if self.store().is_some() { "; `systemctl reload cidr` tries again" } else { "" };
+                self.set_store_problem(Some(format!("{}{remedy}", Chain(&error))));
             }
             Err(error) => return Err(error),
         }
@@ -320,7 +321,8 @@ impl Service {
         if self.problems.get(UNDELIVERED, SERVERS).is_some() {
             self.register_servers(&self.settings());
         }
-        if self.store_problem().is_none() {
+        // After a failed move, the former store is in use. Each attempt would copy it again, and stop its queries.
+        if self.store_problem().is_none() || self.store().is_some() {
             return;
         }
         match self.open_store(&self.settings(), stop) {

@@ -348,6 +348,23 @@ mod tests {
     }
 
     #[test]
+    fn failed_move_is_not_repeated() {
+        let top = tempfile::tempdir().unwrap();
+        let data = top.path().join("data");
+        let service = service(&data);
+        let old = top.path().join("old");
+        fill(&old);
+        fs::write(data.join(LOCATION_FILE), old.to_string_lossy().as_bytes()).unwrap();
+        let mut settings = Settings::none();
+        settings.servers = vec!["n1".into()];
+        // The move to the default directory is interrupted.
+        service.apply(settings, &|| true).unwrap();
+        service.retry_storage(&|| false);
+        assert_eq!(service.store().unwrap().dir(), old);
+        assert!(service.store_problem().unwrap().contains("cannot move the counts"));
+    }
+
+    #[test]
     fn stores_of_other_nodes_below_the_directory_stay() {
         let top = tempfile::tempdir().unwrap();
         let (shared, service) = (top.path().join("shared"), service(&top.path().join("data")));
