@@ -15,12 +15,6 @@ enum Fault {
     Unmounted,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Moment {
-    Start,
-    Running,
-}
-
 /// A directory on a disk of its own, and the program that writes it.
 struct Row {
     node: &'static str,
@@ -30,78 +24,60 @@ struct Row {
     work: fn(&Fleet, usize),
     /// Whether it has done all work up to this number, and none twice.
     is_done: fn(&Fleet, usize) -> bool,
-    /// Each with the code of its finding.
-    faults: &'static [(Fault, &'static str)],
 }
 
-const OF_DATA: &[(Fault, &str)] = &[(Fault::Full, "disk-full"), (Fault::ReadOnly, "disk-read-only")];
-const OF_SHARED_DATA: &[(Fault, &str)] =
-    &[(Fault::Full, "disk-full"), (Fault::ReadOnly, "disk-read-only"), (Fault::Unmounted, "disk-not-mounted")];
+const SERVER: Row = Row { node: "n3", unit: "ecconfigd", dir: "n3/ecconfigd", work: commit, is_done: third_server_has };
+const AGENT: Row = Row { node: "web", unit: "eccfg-agent", dir: "web/eccfg-agent", work: commit, is_done: node_has };
+const DURAVIP: Row = Row { node: "web", unit: "duravip", dir: "web/duravip", work: add_address, is_done: serves };
+const JOURNALS: Row = Row { node: "web", unit: "logd", dir: "web/logd", work: log, is_done: archive_has };
+const ARCHIVE: Row = Row { dir: "archive", ..JOURNALS };
+const OUTBOX: Row = Row { node: "web", unit: "cidr", dir: "web/cidr", work: log, is_done: store_has };
+const COUNTS: Row = Row { dir: "counts", ..OUTBOX };
 
-const TABLE: &[Row] = &[
-    Row {
-        node: "n3",
-        unit: "ecconfigd",
-        dir: "n3/ecconfigd",
-        work: commit,
-        is_done: third_server_has,
-        faults: &[(Fault::Full, "server-read-only"), (Fault::ReadOnly, "disk-read-only")],
-    },
-    Row { node: "web", unit: "eccfg-agent", dir: "web/eccfg-agent", work: commit, is_done: node_has, faults: OF_DATA },
-    Row { node: "web", unit: "duravip", dir: "web/duravip", work: add_address, is_done: serves, faults: OF_DATA },
-    Row { node: "web", unit: "logd", dir: "web/logd", work: log, is_done: archive_has, faults: OF_SHARED_DATA },
-    Row {
-        node: "web",
-        unit: "logd",
-        dir: "archive",
-        work: log,
-        is_done: archive_has,
-        faults: &[
-            (Fault::Full, "log-disk-full"),
-            (Fault::ReadOnly, "log-archive-missing"),
-            (Fault::Unmounted, "log-archive-missing"),
-        ],
-    },
-    Row { node: "web", unit: "cidr", dir: "web/cidr", work: log, is_done: store_has, faults: OF_SHARED_DATA },
-    Row {
-        node: "web",
-        unit: "cidr",
-        dir: "counts",
-        work: log,
-        is_done: store_has,
-        faults: &[
-            (Fault::Full, "counts-undelivered"),
-            (Fault::ReadOnly, "counts-undelivered"),
-            (Fault::Unmounted, "counts-undelivered"),
-        ],
-    },
-];
-
-#[test]
-#[ignore = "release tier, alone"]
-fn programs_outlast_the_faults_of_their_disks() {
-    std::thread::scope(|scope| {
-        for row in TABLE {
-            scope.spawn(|| in_own_network(|| play(row)));
+/// Makes a test of each line: its name, the directory, the fault, and the codes of which one has to be found.
+macro_rules! table {
+    ($($name:ident: $row:ident, $fault:ident, $codes:expr;)*) => {$(
+        #[test]
+        #[ignore = "release tier"]
+        fn $name() {
+            in_own_network(|| play(&$row, Fault::$fault, &$codes));
         }
-    });
+    )*};
 }
 
-fn play(row: &Row) {
+// The server and the agent report for their machine. If they cannot start, only their log has the cause.
+table! {
+    server_outlasts_full_disk: SERVER, Full, ["server-read-only", "server-down"];
+    server_outlasts_read_only_disk: SERVER, ReadOnly, ["disk-read-only", "server-down"];
+    agent_outlasts_full_disk: AGENT, Full, ["disk-full"];
+    agent_outlasts_read_only_disk: AGENT, ReadOnly, ["disk-read-only", "node-silent"];
+    duravip_outlasts_full_disk: DURAVIP, Full, ["disk-full"];
+    duravip_outlasts_read_only_disk: DURAVIP, ReadOnly, ["disk-read-only"];
+    journals_outlast_full_disk: JOURNALS, Full, ["disk-full"];
+    journals_outlast_read_only_disk: JOURNALS, ReadOnly, ["disk-read-only"];
+    journals_outlast_missing_mount: JOURNALS, Unmounted, ["disk-not-mounted"];
+    archive_outlasts_full_disk: ARCHIVE, Full, ["log-disk-full"];
+    archive_outlasts_read_only_disk: ARCHIVE, ReadOnly, ["log-archive-missing"];
+    archive_outlasts_missing_mount: ARCHIVE, Unmounted, ["log-archive-missing"];
+    outbox_outlasts_full_disk: OUTBOX, Full, ["disk-full"];
+    outbox_outlasts_read_only_disk: OUTBOX, ReadOnly, ["disk-read-only"];
+    outbox_outlasts_missing_mount: OUTBOX, Unmounted, ["disk-not-mounted"];
+    counts_outlast_full_disk: COUNTS, Full, ["counts-undelivered"];
+    counts_outlast_read_only_disk: COUNTS, ReadOnly, ["counts-undelivered"];
+    counts_outlast_missing_mount: COUNTS, Unmounted, ["counts-undelivered"];
+}
+
+fn play(row: &Row, fault: Fault, codes: &[&str]) {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     lab::ok(std::process::Command::new("mount").args(["--make-rprivate", "/"]));
     let mut fleet = start(row);
-    let mut number = 1;
-    (row.work)(&fleet, number);
-    wait("the first work", || (row.is_done)(&fleet, number).then_some(()));
-    for (fault, code) in row.faults {
-        for moment in [Moment::Start, Moment::Running] {
-            // A file system that is in use cannot be unmounted.
-            if (*fault, moment) != (Fault::Unmounted, Moment::Running) {
-                number += 1;
-                play_cell(&mut fleet, row, (*fault, code), moment, number);
-            }
-        }
+    (row.work)(&fleet, 1);
+    wait_for(&mut fleet, row, "the first work", |fleet| (row.is_done)(fleet, 1));
+    fleet.kill(row.node, row.unit);
+    play_cell(&mut fleet, row, fault, codes, "at the start", 2);
+    // A file system that is in use cannot be unmounted.
+    if fault != Fault::Unmounted {
+        play_cell(&mut fleet, row, fault, codes, "while running", 3);
     }
     fleet.sh(&format!("umount -l disk {}", row.dir));
 }
@@ -121,57 +97,57 @@ fn start(row: &Row) -> Fleet {
     let top = fleet.dir.path().display().to_string();
     if row.unit == "logd" {
         let logs = fleet.logs().replace("'cidr'", "'cidr', 'master'");
-        fleet.commit("web/logd.toml", &format!("{logs}[managers.web]\nlogfile = '{top}/archive/%{{l}}'"));
+        configure(&fleet, "web/logd.toml", &format!("{logs}[managers.web]\nlogfile = '{top}/archive/%{{l}}'"));
     }
     if row.unit == "cidr" {
         let base_dir = if dir == "counts" { format!("base_dir = '{top}/counts/%{{n}}'") } else { String::new() };
-        fleet.commit("web/cidr.toml", &format!("{SERIES}[as_logger]\nlog_interval = '1s'\n{base_dir}"));
+        configure(&fleet, "web/cidr.toml", &format!("{SERIES}[as_logger]\nlog_interval = '1s'\n{base_dir}"));
     }
     fleet.restart(row.node, row.unit);
     fleet
 }
 
-fn play_cell(fleet: &mut Fleet, row: &Row, (fault, code): (Fault, &str), moment: Moment, number: usize) {
-    let cell = format!("{}, {fault:?}, {moment:?}", row.dir);
+/// Commits a document, and waits until `web` has it.
+fn configure(fleet: &Fleet, path: &str, text: &str) {
+    fleet.commit(path, text);
+    wait(path, || (fleet.sh(&format!("cat web/conf/{path} || true")).trim() == text.trim()).then_some(()));
+}
+
+/// Plays a fault during the work with this number.
+fn play_cell(fleet: &mut Fleet, row: &Row, fault: Fault, codes: &[&str], moment: &str, number: usize) {
     let dir = row.dir;
     let (cause, repair) = match fault {
-        Fault::Full => (format!("cat /dev/zero > {dir}/filler || true"), format!("rm {dir}/filler")),
+        Fault::Full => (format!("cat /dev/zero >> {dir}/filler || true"), format!("rm {dir}/filler")),
         Fault::ReadOnly => (format!("mount --bind -o ro {dir} {dir}"), format!("umount -l {dir}")),
         Fault::Unmounted => {
             (format!("umount -l {dir}"), format!("test -z \"$(ls -A {dir})\"; mount --bind disk {dir}"))
         }
     };
-    let silence = silence_of(row.unit).filter(|_| fault == Fault::ReadOnly);
-    let is_expected = |found: &str| found == code || Some(found) == silence;
-    let has_finding =
-        |fleet: &Fleet| fleet.doctor().iter().any(|finding| finding["code"].as_str().is_some_and(is_expected));
-    let wait_for = |fleet: &mut Fleet, what: &str, is_reached: &dyn Fn(&Fleet) -> bool| {
-        wait(&format!("{cell}: {what}"), || {
-            fleet.supervise(row.node, row.unit);
-            is_reached(fleet).then_some(())
-        });
-    };
-    if moment == Moment::Start {
-        fleet.kill(row.node, row.unit);
-    }
     fleet.sh(&cause);
     fleet.supervise(row.node, row.unit);
     (row.work)(fleet, number);
-    wait_for(fleet, code, &has_finding);
+    wait_for(fleet, row, &format!("{moment}: one of {codes:?}"), |fleet| {
+        // A program may free some space, for example when it recovers from the kill.
+        if fault == Fault::Full {
+            fleet.sh(&cause);
+        }
+        has_finding(fleet, codes)
+    });
     fleet.sh(&repair);
-    wait_for(fleet, "the work is done", &|fleet| (row.is_done)(fleet, number));
-    wait_for(fleet, "the finding ends", &|fleet| !has_finding(fleet));
-    println!("{cell}: passed");
+    wait_for(fleet, row, &format!("{moment}: the work is done"), |fleet| (row.is_done)(fleet, number));
+    wait_for(fleet, row, &format!("{moment}: the finding ends"), |fleet| !has_finding(fleet, codes));
 }
 
-/// The server and the agent report for their machine, and cannot start on a read-only disk. Only their log then has the
-/// cause.
-fn silence_of(unit: &str) -> Option<&'static str> {
-    match unit {
-        "ecconfigd" => Some("server-down"),
-        "eccfg-agent" => Some("node-silent"),
-        _ => None,
-    }
+/// Waits for a condition, and restarts the program meanwhile as systemd does.
+fn wait_for(fleet: &mut Fleet, row: &Row, what: &str, is_reached: impl Fn(&Fleet) -> bool) {
+    wait(what, || {
+        fleet.supervise(row.node, row.unit);
+        is_reached(fleet).then_some(())
+    });
+}
+
+fn has_finding(fleet: &Fleet, codes: &[&str]) -> bool {
+    fleet.doctor().iter().any(|finding| codes.iter().any(|code| finding["code"] == *code))
 }
 
 fn commit(fleet: &Fleet, number: usize) {
@@ -185,7 +161,7 @@ fn third_server_has(fleet: &Fleet, number: usize) -> bool {
 }
 
 fn node_has(fleet: &Fleet, number: usize) -> bool {
-    fleet.sh("cat web/app/conf") == format!("work {number}\n")
+    fleet.sh("cat web/app/conf || true") == format!("work {number}\n")
 }
 
 fn add_address(fleet: &Fleet, number: usize) {

@@ -98,7 +98,7 @@ pub(crate) async fn receive(core: &Core, node: &NodeName, condition: Condition, 
 
 /// Reports this server's own condition until it is dropped.
 pub(super) async fn report_own(app: &App) {
-    let mut probe = Probe::new(Vec::new());
+    let mut probe = Probe::new(vec![app.core.data_dir().to_owned()]);
     loop {
         tokio::time::sleep(super::INTERVAL).await;
         // On a machine without an agent, the server asks the daemons.
