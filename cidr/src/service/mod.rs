@@ -294,7 +294,7 @@ impl Service {
                 default_retention::note(self, settings);
             }
             Err(error) if self.store().is_none() || self.settings().version.is_empty() => {
-                let remedy = if self.store().is_some() { "; `systemctl reload cidr` tries again" } else { "" };
+                let remedy = if self.store().is_some() { "; `systemctl restart cidr` tries again" } else { "" };
                 self.set_store_problem(Some(format!("{}{remedy}", Chain(&error))));
             }
             Err(error) => return Err(error),
