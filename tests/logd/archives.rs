@@ -178,12 +178,12 @@ fn emptied_older_segment_is_a_finding_counted_once() {
     client.send_until(21);
     fs::write(lab.path("n1/data/journal/mail/0000000000000001.seg"), "").unwrap();
     // The manager cannot open its file, and has to read the block again.
-    fs::remove_file(lab.path("out/mail/n1")).unwrap();
-    fs::create_dir(lab.path("out/mail/n1")).unwrap();
+    fs::remove_dir_all(lab.path("out/mail")).unwrap();
+    std::os::unix::fs::symlink(lab.path("moved"), lab.path("out/mail")).unwrap();
     lab.start("m1");
     lab.wait_for_symptoms("n1", &[("log-loses-lines", "mail")]);
     eventually("a failed attempt", || lab.log("m1").contains("cannot write to").then_some(()));
-    fs::remove_dir(lab.path("out/mail/n1")).unwrap();
+    fs::create_dir(lab.path("moved")).unwrap();
     wait_until_delivered(&lab);
     assert_eq!(lab.lines("mail/n1"), ["one 21"]);
     assert_eq!(lab.metric("m1", "logd_manager_missing_records_total{}"), Some(10));

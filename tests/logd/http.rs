@@ -106,3 +106,22 @@ fn only_managers_can_page_and_follow_logs() {
     follow.kill().unwrap();
     follow.wait().unwrap();
 }
+
+#[test]
+#[ignore = "system tier"]
+fn manager_that_cannot_start_says_why() {
+    let conf = "[log.mail]\n[managers.m1]\nlogfile = \"{out}/%{l}\"\n";
+    let mut lab = Lab::new(&["m1", "m2"], conf);
+    lab.issue_identities();
+    lab.start("m2");
+    let get = |lab: &Lab| {
+        let identity = lab.identity("m1");
+        let mut command = curl(lab, "m2", &identity.join("ca.pem"), "/logs/mail/lines");
+        response(command.arg("--cert").arg(identity.join("cert.pem")).arg("--key").arg(identity.join("key.pem")))
+    };
+    lab::eventually("m2 is no manager", || (get(&lab).0 == "404").then_some(()));
+    std::fs::write(lab.path("m2/data/manager"), "no directory").unwrap();
+    lab.configure(&format!("{conf}[managers.m2]\nlogfile = \"{{dir}}/second/%{{l}}\"\n"));
+    let (_, problem) = lab::eventually("the refusal", || Some(get(&lab)).filter(|(status, _)| status == "503"));
+    assert!(problem.to_string().contains("data/manager"), "{problem}");
+}
