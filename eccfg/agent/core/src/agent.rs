@@ -432,7 +432,7 @@ impl Agent {
         Some(match pursuit.next(&self.ledger, self.followed(), seen) {
             Next::Fetch => {
                 self.awaited = Awaited::Fetch;
-                Action::Fetch { from: self.ledger.accepted(), to: target.repos }
+                Action::Fetch { from: self.ledger.accepted(), to: target }
             }
             Next::DropEdits(service) => {
                 self.awaited = Awaited::DropEdits(service.clone());
@@ -478,7 +478,8 @@ impl Agent {
             }
             let from = self.ledger.way_back.running(self.ledger.accepted());
             let from = if running.transition.to.is_whole() { &running.transition.from } else { &from };
-            running.entry = self.ledger.way_back.offer(from, &running.transition.to, &newest, seen.now);
+            let history = self.ledger.record.history_of(serial);
+            running.entry = self.ledger.way_back.offer(from, &running.transition.to, history, &newest, seen.now);
             running.transition.way_back = running.entry.as_ref().map(|entry| entry.number);
             running.transition.in_rings = newest.timers.in_rings;
         }

@@ -16,7 +16,7 @@ pub enum Action {
     Tidy,
     /// Fetches the objects of a target, and finds its reverts. Answer: [`Event::Fetched`], or [`Event::Postponed`] if
     /// the target is outdated.
-    Fetch { from: NodePlan, to: Heads },
+    Fetch { from: NodePlan, to: Target },
     /// Finds out what ties the services together. Answer: [`Event::Surveyed`].
     Survey(ChangesRequest, Heads),
     /// Lets the next plans replace the edited files of a service. Answer: [`Event::EditsDropped`].

@@ -40,7 +40,12 @@ impl Return {
     ) -> Self {
         let before = entry.before();
         let is_newest = entry.after().runs_like(accepted);
-        let moves_tree = (entry.needs_tree || is_newest) && is_earlier(before.tree(), accepted.tree());
+        let moves_tree = if is_newest {
+            // The update may have led to lower revisions, as after a restore.
+            has_same_repos(before.tree(), accepted.tree())
+        } else {
+            entry.needs_tree && is_earlier(before.tree(), accepted.tree())
+        };
         let is_partial = allows_partial || entry.partial.is_some() || !accepted.is_whole();
         let partial = if !is_partial {
             None
@@ -66,6 +71,11 @@ impl Return {
     pub(crate) fn is_unrecorded(&self) -> bool {
         self.partial.is_none() && !self.moves_tree
     }
+}
+
+/// False for a first installation, and after a move to another subcluster.
+fn has_same_repos(heads: &Heads, other: &Heads) -> bool {
+    !heads.is_empty() && heads.keys().all(|repo| other.contains_key(repo))
 }
 
 fn is_earlier(heads: &Heads, other: &Heads) -> bool {

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use cluster_api::{StepReport, Target, Timers};
+use cluster_api::{StepReport, Target, Timers, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Deadline, Entry, Plans, timer, verified_by};
 use crate::plan::revision_in;
 use crate::returns::Return;
-use crate::{Followed, Heads, NodePlan, Now};
+use crate::{Followed, Heads, History, NodePlan, Now};
 
 /// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its revert
 /// by then.
@@ -64,12 +64,18 @@ impl WayBack {
     }
 
     /// Returns the entry of an update, if its revisions may be taken back. Its services are not known yet.
-    pub(crate) fn offer(&self, from: &NodePlan, to: &NodePlan, newest: &Followed, now: Now) -> Option<Entry> {
+    pub(crate) fn offer(
+        &self,
+        from: &NodePlan,
+        to: &NodePlan,
+        history: History,
+        newest: &Followed,
+        now: Now,
+    ) -> Option<Entry> {
         let moves = from.moves_to(to);
         let mut unconfirmed = Vec::new();
         for one in &newest.timers.unconfirmed {
-            let has_it = |heads: &Heads| revision_in(heads, &one.repo) >= one.revision;
-            if moves.iter().any(|(before, after)| !has_it(before) && has_it(after)) {
+            if moves.iter().any(|(before, after)| brings(one, before, after, history)) {
                 let mut deadline = Deadline { repo: one.repo.clone(), revision: one.revision, at: None, left: None };
                 deadline.set(one.remaining_ms, newest.received, now);
                 unconfirmed.push(deadline);
@@ -190,12 +196,21 @@ impl WayBack {
     }
 }
 
+/// Whether a move between two sets of revisions may bring an unconfirmed one.
+fn brings(unconfirmed: &Unconfirmed, before: &Heads, after: &Heads, history: History) -> bool {
+    let repo = &unconfirmed.repo;
+    let had_it = match history {
+        History::Same => revision_in(before, repo) >= unconfirmed.revision,
+        History::Restored => before.get(repo) == after.get(repo),
+    };
+    !had_it && revision_in(after, repo) >= unconfirmed.revision
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use std::time::SystemTime;
 
-    use cluster_api::Unconfirmed;
     use cluster_api::report::HeldService;
 
     use super::*;
@@ -222,8 +237,12 @@ mod tests {
         let at = |seconds| now.instant + Duration::from_secs(seconds);
         let mut way_back = WayBack::default();
         let first = unconfirmed(Some(600_000), at(0));
-        assert_eq!(way_back.offer(&whole(5), &whole(6), &first, now), None, "an earlier update brought it");
-        way_back.add(way_back.offer(&whole(4), &whole(5), &first, now).unwrap());
+        assert_eq!(
+            way_back.offer(&whole(5), &whole(6), History::Same, &first, now),
+            None,
+            "an earlier update brought it"
+        );
+        way_back.add(way_back.offer(&whole(4), &whole(5), History::Same, &first, now).unwrap());
         way_back.settle(&whole(5));
         assert!(way_back.overdue(at(629)).is_none() && way_back.overdue(at(630)).is_some());
         way_back.follow(&unconfirmed(None, at(10)), now);
@@ -239,11 +258,31 @@ mod tests {
     }
 
     #[test]
+    fn reused_revision_number_gets_a_deadline() {
+        let now = now();
+        let newest = unconfirmed(Some(1), now.instant);
+        let offer = |from: u64| WayBack::default().offer(&whole(from), &whole(5), History::Restored, &newest, now);
+        assert_eq!(offer(7).unwrap().deadline(), Some(now.instant + Duration::from_millis(1)));
+        assert_eq!(offer(5), None, "the node has had that very commit");
+    }
+
+    #[test]
+    fn update_to_a_lower_revision_is_taken_back_whole() {
+        let now = now();
+        let newest = unconfirmed(Some(1), now.instant);
+        let entry = WayBack::default().offer(&whole(7), &whole(5), History::Restored, &newest, now).unwrap();
+        let failure = crate::Failure { message: String::new(), steps: Vec::new() };
+        assert_eq!(Return::new(entry, &whole(5), failure, None, false).plan(), whole(7));
+    }
+
+    #[test]
     fn held_service_gets_its_deadline_when_it_follows() {
         let now = now();
         let mut partial = whole(5);
         partial.held.insert("firewall".into(), HeldService { runs: heads(4), ..HeldService::default() });
-        let entry = WayBack::default().offer(&partial, &whole(5), &unconfirmed(Some(1), now.instant), now).unwrap();
+        let entry = WayBack::default()
+            .offer(&partial, &whole(5), History::Same, &unconfirmed(Some(1), now.instant), now)
+            .unwrap();
         assert_eq!((entry.unconfirmed.len(), entry.before()), (1, partial));
     }
 }

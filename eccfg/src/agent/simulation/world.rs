@@ -94,8 +94,7 @@ fn is_partial(seed: u64) -> bool {
     seed % 5 != 4
 }
 
-/// Three of seven seeds have restores and lagging servers. They have no misspelt declarations: a node takes a lower revision
-/// for a revert, which may leave a service without files.
+/// Three of seven seeds have restores and lagging servers.
 pub(super) fn has_server_faults(seed: u64) -> bool {
     seed % 7 >= 4
 }
@@ -171,7 +170,7 @@ impl World {
             22..26 => self.pass(pause_ms),
             26..28 => self.act(node, Some(fault_point))?,
             28..32 => self.act(node, None)?,
-            32..34 if has_server_faults(self.seed) => self.back_up(),
+            33 if has_server_faults(self.seed) => self.back_up(),
             32..34 => self.redeclare(user, node),
             34 => self.regroup(user),
             35..37 => self.rotate(user),
@@ -620,10 +619,6 @@ impl World {
         self.model.deadlines.retain(|(name, ..), _| *name != node.name);
         for one in &timed.timers.unconfirmed {
             let repo = usize::from(one.repo == REPOS[1]);
-            // An agent keeps no way back for a revision whose number it has had already.
-            if one.revision <= self.model.reused[repo] {
-                continue;
-            }
             let key = (node.name.clone(), repo, one.revision);
             // What the cluster is about to revert for another reason needed no confirmation when the node got it.
             let due_ms =

@@ -242,31 +242,38 @@ impl Effects {
     async fn fetch(
         &mut self,
         from: &NodePlan,
-        to: &Heads,
+        to: &Target,
         ledger: &Ledger,
         servers: &impl Servers,
     ) -> Result<Event, UpdaterError> {
-        if !self.is_current(from, to, servers).await? {
+        if !self.is_current(from, to, ledger, servers).await? {
             return Ok(Event::Postponed(OUTDATED_PAUSE));
         }
-        if !servers.fetch(&self.tree.wc, &update::targets_of(&self.tree.wc, to)?).await? {
+        if !servers.fetch(&self.tree.wc, &update::targets_of(&self.tree.wc, &to.repos)?).await? {
             return Ok(Event::Interrupted);
         }
         tracing::debug!("fetched the target's objects");
         fault::point("agent.fetched");
-        Ok(Event::Fetched(self.reverted(from, to, ledger.way_back(), servers).await?))
+        Ok(Event::Fetched(self.reverted(from, to, ledger, servers).await?))
     }
 
-    /// False for a target from a server that is behind. Serials rule those out, unless the node has taken revisions that it
-    /// could not record, as with a full disk. So a working copy that is ahead of the record goes back only on a fresh answer.
-    async fn is_current(&self, from: &NodePlan, to: &Heads, servers: &impl Servers) -> Result<bool, UpdaterError> {
+    /// False for a target from a server that is behind. The last followed serial rules those out, unless a full disk or a
+    /// power cut has lost it. So a node that has had later targets than it knows goes back only on a fresh answer.
+    async fn is_current(
+        &self,
+        from: &NodePlan,
+        to: &Target,
+        ledger: &Ledger,
+        servers: &impl Servers,
+    ) -> Result<bool, UpdaterError> {
         let base = self.tree.base()?;
-        if !is_ahead(&base, to) || !is_ahead(&base, from.tree()) {
+        let is_doubtful = is_ahead(&base, from.tree()) || to.serial < ledger.record().applied_serial;
+        if !is_ahead(&base, &to.repos) || !is_doubtful {
             return Ok(true);
         }
         let Some(mut current) = servers.current_target(&self.tree.node).await? else { return Ok(false) };
         current.keep_frozen(&base);
-        Ok(current.repos == *to)
+        Ok(current.repos == to.repos)
     }
 
     async fn survey(

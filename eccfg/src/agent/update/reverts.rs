@@ -2,14 +2,15 @@
 //!
 //! The servers decide which revisions are reverts. They are asked only if a commit's message calls it one, so other
 //! updates wait for no further request. A target with a lower revision, as after a rollout has stopped, is a revert too.
+//! So is the loss of commits in a restore, but not what has been committed since.
 //!
 //! Invariant: a revert counts only for the services whose own plans it changes, and only if they ran what it undoes.
 
 use std::collections::BTreeSet;
 
 use cluster_api::changes::WORKING_COPY;
-use cluster_api::{Head, Revert};
-use eccfg_agent_core::{Heads, NodePlan, Reverted, WayBack};
+use cluster_api::{Head, Revert, Target};
+use eccfg_agent_core::{Heads, History, Ledger, NodePlan, Reverted};
 
 use super::driver::Servers;
 use super::effects::Effects;
@@ -33,14 +34,15 @@ impl Effects {
     pub(super) async fn reverted(
         &mut self,
         accepted: &NodePlan,
-        target: &Heads,
-        way_back: &WayBack,
+        target: &Target,
+        ledger: &Ledger,
         servers: &impl Servers,
     ) -> Result<Reverted, UpdaterError> {
         let mut reverted = Reverted::default();
         let mut all_paths = BTreeSet::new();
+        let history = ledger.record().history_of(target.serial);
         for runs in accepted.distinct() {
-            for undoing in undoings(&self.tree, runs, target, servers).await? {
+            for undoing in undoings(&self.tree, runs, &target.repos, history, servers).await? {
                 let paths = self.tree.changed_paths(&undoing.before, &undoing.after)?;
                 for (name, files) in self.managed.files_changed(&undoing.before, &undoing.after, paths.clone()).await? {
                     if accepted.of(&name) == runs {
@@ -57,7 +59,7 @@ impl Effects {
                 *after = undoing.after_revision.min(*after);
             }
         }
-        for entry in way_back.entries().iter().filter(|_| !all_paths.is_empty()) {
+        for entry in ledger.way_back().entries().iter().filter(|_| !all_paths.is_empty()) {
             let before = entry.before();
             for from in before.distinct().into_iter().chain(before.is_empty().then_some(&entry.from)) {
                 if !self.tree.changed_paths(from, &entry.to)?.is_disjoint(&all_paths) {
@@ -74,6 +76,7 @@ async fn undoings(
     tree: &Tree,
     runs: &Heads,
     target: &Heads,
+    history: History,
     servers: &impl Servers,
 ) -> Result<Vec<Undoing>, UpdaterError> {
     let mut undoings = Vec::new();
@@ -81,7 +84,12 @@ async fn undoings(
         return Ok(undoings);
     }
     for (repo, head) in target {
-        let Some(running) = runs.get(repo) else { continue };
+        let Some(mut running) = runs.get(repo) else { continue };
+        let fork = if history == History::Restored { fork(tree, repo, running, head)? } else { None };
+        if let Some(fork) = &fork {
+            undoings.push(Undoing::new(target, repo, fork.revision, &running.commit, &fork.commit));
+            running = fork;
+        }
         if head.revision < running.revision {
             undoings.push(Undoing::new(target, repo, head.revision, &running.commit, &head.commit));
         } else if head.revision > running.revision && claims_revert(tree, repo, running, head)? {
@@ -104,6 +112,24 @@ impl Undoing {
         after.insert(repo.to_owned(), Head { revision: 0, commit: commit.to_owned() });
         Self { repo: repo.to_owned(), after_revision, before, after }
     }
+}
+
+/// Returns the last common commit, if a restore has lost commits of `running` and `target` has new ones.
+///
+/// Its revision may be too low, because one revision can have several commits.
+fn fork(tree: &Tree, repo: &str, running: &Head, target: &Head) -> Result<Option<Head>, UpdaterError> {
+    let reader = tree.wc.objects(repo).map_err(|error| tree.failed(error))?.reader()?;
+    let ours = commit_of(running)?;
+    let theirs = commit_of(target)?;
+    if !reader.contains(ours) {
+        return Ok(None);
+    }
+    let Some(common) = reader.merge_base(ours, theirs)? else { return Ok(None) };
+    if common == ours || common == theirs {
+        return Ok(None);
+    }
+    let lost = reader.ancestors(ours, &[common])?.len() as u64;
+    Ok(Some(Head { revision: running.revision.saturating_sub(lost), commit: common.to_string() }))
 }
 
 /// False if no commit after `from` up to `to` calls itself a revert.
