@@ -471,6 +471,9 @@ impl Agent {
 
     fn update(&mut self, serial: u64, to: NodePlan, seen: &Observed) -> Action {
         let mut running = Running::new(self.transition(Course::Update, serial, to));
+        let pursuit = self.pursuit();
+        running.transition.reverted = pursuit.reverted.clone().unwrap_or_default();
+        running.skips_debounce = pursuit.has_tried;
         if let Some(mut newest) = self.followed().cloned() {
             // The deadline of a commit that stays out must not take back others.
             for part in self.attempt.held_commits.iter().flat_map(|commit| &commit.parts) {
@@ -478,14 +481,11 @@ impl Agent {
             }
             let from = self.ledger.way_back.running(self.ledger.accepted());
             let from = if running.transition.to.is_whole() { &running.transition.from } else { &from };
-            let history = self.ledger.record.history_of(serial);
-            running.entry = self.ledger.way_back.offer(from, &running.transition.to, history, &newest, seen.now);
+            let forked = &running.transition.reverted.forked;
+            running.entry = self.ledger.way_back.offer(from, &running.transition.to, forked, &newest, seen.now);
             running.transition.way_back = running.entry.as_ref().map(|entry| entry.number);
             running.transition.in_rings = newest.timers.in_rings;
         }
-        let pursuit = self.pursuit();
-        running.transition.reverted = pursuit.reverted.clone().unwrap_or_default();
-        running.skips_debounce = pursuit.has_tried;
         self.run(running)
     }
 

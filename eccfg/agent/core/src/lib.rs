@@ -33,6 +33,6 @@ pub use protocol::{
     Action, Affected, Ending, Event, Followed, Now, Observed, Planned, Refusal, Rest, ServiceTies, Situation, Survey,
     Switched,
 };
-pub use record::{Failure, History, PendingUpdate, Record, RejectedTarget};
+pub use record::{Failure, PendingUpdate, Record, RejectedTarget};
 pub use transition::{Course, Reverted, ServiceRevert, Transition};
 pub use way_back::{GRACE, WayBack};

@@ -4,7 +4,7 @@
 //! updates are absent unless the node has one.
 
 use cluster_api::report::Report;
-use cluster_api::{FailureCause, NodeFailure, NodeReport, ReportState, StepReport, epoch};
+use cluster_api::{FailureCause, NodeFailure, NodeReport, ReportState, StepReport};
 use serde::{Deserialize, Serialize};
 
 use crate::{Heads, NodePlan};
@@ -72,22 +72,7 @@ pub struct RejectedTarget {
     pub left_at: Heads,
 }
 
-/// How the revisions of a target relate to those that the node has accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum History {
-    /// A revision number names the same commit in both.
-    Same,
-    /// The cluster was restored. It may have given the node's revision numbers to other commits.
-    Restored,
-}
-
 impl Record {
-    /// `serial` is that of a target.
-    pub fn history_of(&self, serial: u64) -> History {
-        let is_same = epoch::of_serial(serial) == epoch::of_serial(self.applied_serial);
-        if is_same { History::Same } else { History::Restored }
-    }
-
     /// Returns what the services have accepted.
     pub fn accepted(&self) -> NodePlan {
         self.partial.clone().unwrap_or_else(|| NodePlan::whole(self.applied.clone()))

@@ -73,7 +73,7 @@ impl Return {
     }
 }
 
-/// False for a first installation, and after a move to another subcluster.
+/// False for a first installation.
 fn has_same_repos(heads: &Heads, other: &Heads) -> bool {
     !heads.is_empty() && heads.keys().all(|repo| other.contains_key(repo))
 }

@@ -83,6 +83,9 @@ pub struct Reverted {
     pub after: Revisions,
     /// The numbers of the ways back whose updates have changed one of the paths.
     pub entries: BTreeSet<u64>,
+    /// The repositories in which the node runs commits that a restore has lost, and the target has others. A revision
+    /// number means different commits on the two sides.
+    pub forked: BTreeSet<String>,
 }
 
 /// What reverts do to one service.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::entry::{Deadline, Entry, Plans, timer, verified_by};
 use crate::plan::revision_in;
 use crate::returns::Return;
-use crate::{Followed, Heads, History, NodePlan, Now};
+use crate::{Followed, Heads, NodePlan, Now};
 
 /// How long after the cluster's deadline a node goes back that hears no leader. A cluster that works has sent its revert
 /// by then.
@@ -63,19 +63,20 @@ impl WayBack {
         self.returning.is_some()
     }
 
-    /// Returns the entry of an update, if its revisions may be taken back. Its services are not known yet.
+    /// Returns the entry of an update, if its revisions may be taken back. Its services are not known yet. `forked`
+    /// is [`Reverted::forked`](crate::Reverted::forked).
     pub(crate) fn offer(
         &self,
         from: &NodePlan,
         to: &NodePlan,
-        history: History,
+        forked: &BTreeSet<String>,
         newest: &Followed,
         now: Now,
     ) -> Option<Entry> {
         let moves = from.moves_to(to);
         let mut unconfirmed = Vec::new();
         for one in &newest.timers.unconfirmed {
-            if moves.iter().any(|(before, after)| brings(one, before, after, history)) {
+            if moves.iter().any(|(before, after)| brings(one, before, after, forked.contains(&one.repo))) {
                 let mut deadline = Deadline { repo: one.repo.clone(), revision: one.revision, at: None, left: None };
                 deadline.set(one.remaining_ms, newest.received, now);
                 unconfirmed.push(deadline);
@@ -197,12 +198,10 @@ impl WayBack {
 }
 
 /// Whether a move between two sets of revisions may bring an unconfirmed one.
-fn brings(unconfirmed: &Unconfirmed, before: &Heads, after: &Heads, history: History) -> bool {
+fn brings(unconfirmed: &Unconfirmed, before: &Heads, after: &Heads, is_forked: bool) -> bool {
     let repo = &unconfirmed.repo;
-    let had_it = match history {
-        History::Same => revision_in(before, repo) >= unconfirmed.revision,
-        History::Restored => before.get(repo) == after.get(repo),
-    };
+    let had_it =
+        if is_forked { before.get(repo) == after.get(repo) } else { revision_in(before, repo) >= unconfirmed.revision };
     !had_it && revision_in(after, repo) >= unconfirmed.revision
 }
 
@@ -227,6 +226,10 @@ mod tests {
         Followed { target, timers: Timers { unconfirmed, ..Timers::default() }, received }
     }
 
+    fn forked() -> BTreeSet<String> {
+        BTreeSet::from(["default".to_owned()])
+    }
+
     fn now() -> Now {
         Now { instant: Instant::now(), wall: SystemTime::UNIX_EPOCH }
     }
@@ -238,11 +241,11 @@ mod tests {
         let mut way_back = WayBack::default();
         let first = unconfirmed(Some(600_000), at(0));
         assert_eq!(
-            way_back.offer(&whole(5), &whole(6), History::Same, &first, now),
+            way_back.offer(&whole(5), &whole(6), &BTreeSet::new(), &first, now),
             None,
             "an earlier update brought it"
         );
-        way_back.add(way_back.offer(&whole(4), &whole(5), History::Same, &first, now).unwrap());
+        way_back.add(way_back.offer(&whole(4), &whole(5), &BTreeSet::new(), &first, now).unwrap());
         way_back.settle(&whole(5));
         assert!(way_back.overdue(at(629)).is_none() && way_back.overdue(at(630)).is_some());
         way_back.follow(&unconfirmed(None, at(10)), now);
@@ -261,7 +264,7 @@ mod tests {
     fn reused_revision_number_gets_a_deadline() {
         let now = now();
         let newest = unconfirmed(Some(1), now.instant);
-        let offer = |from: u64| WayBack::default().offer(&whole(from), &whole(5), History::Restored, &newest, now);
+        let offer = |from: u64| WayBack::default().offer(&whole(from), &whole(5), &forked(), &newest, now);
         assert_eq!(offer(7).unwrap().deadline(), Some(now.instant + Duration::from_millis(1)));
         assert_eq!(offer(5), None, "the node has had that very commit");
     }
@@ -270,7 +273,7 @@ mod tests {
     fn update_to_a_lower_revision_is_taken_back_whole() {
         let now = now();
         let newest = unconfirmed(Some(1), now.instant);
-        let entry = WayBack::default().offer(&whole(7), &whole(5), History::Restored, &newest, now).unwrap();
+        let entry = WayBack::default().offer(&whole(7), &whole(5), &forked(), &newest, now).unwrap();
         let failure = crate::Failure { message: String::new(), steps: Vec::new() };
         assert_eq!(Return::new(entry, &whole(5), failure, None, false).plan(), whole(7));
     }
@@ -281,7 +284,7 @@ mod tests {
         let mut partial = whole(5);
         partial.held.insert("firewall".into(), HeldService { runs: heads(4), ..HeldService::default() });
         let entry = WayBack::default()
-            .offer(&partial, &whole(5), History::Same, &unconfirmed(Some(1), now.instant), now)
+            .offer(&partial, &whole(5), &BTreeSet::new(), &unconfirmed(Some(1), now.instant), now)
             .unwrap();
         assert_eq!((entry.unconfirmed.len(), entry.before()), (1, partial));
     }

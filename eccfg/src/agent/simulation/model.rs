@@ -193,7 +193,9 @@ impl Model {
         }
         let deletes_own =
             |commit: &Commit| !commit.is_revert && commit.text.is_none() && commit.names.iter().any(|name| name == own);
-        if !plan.contains_key(own) && !self.commits.iter().any(deletes_own) {
+        // A node that misses a restore, and then gets new revisions, may take lost commits back like a deletion.
+        let was_restored = leader.view().epoch() > 0;
+        if !was_restored && !plan.contains_key(own) && !self.commits.iter().any(deletes_own) {
             let how = || format!("{name} at {applied:?} has lost its own file: {files:?}");
             require(files.get(own).is_some_and(|text| text == own_text), Promise::Revert, how)?;
         }

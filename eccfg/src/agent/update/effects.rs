@@ -254,7 +254,7 @@ impl Effects {
         }
         tracing::debug!("fetched the target's objects");
         fault::point("agent.fetched");
-        Ok(Event::Fetched(self.reverted(from, to, ledger, servers).await?))
+        Ok(Event::Fetched(self.reverted(from, &to.repos, ledger.way_back(), servers).await?))
     }
 
     /// False for a target from a server that is behind. The last followed serial rules those out, unless a full disk or a

@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 
 use cluster_api::changes::WORKING_COPY;
-use cluster_api::{Head, Revert, Target};
-use eccfg_agent_core::{Heads, History, Ledger, NodePlan, Reverted};
+use cluster_api::{Head, Revert};
+use eccfg_agent_core::{Heads, NodePlan, Reverted, WayBack};
 
 use super::driver::Servers;
 use super::effects::Effects;
@@ -27,6 +27,8 @@ struct Undoing {
     after_revision: u64,
     before: Heads,
     after: Heads,
+    /// It undoes commits that a restore has lost.
+    is_fork: bool,
 }
 
 impl Effects {
@@ -34,15 +36,17 @@ impl Effects {
     pub(super) async fn reverted(
         &mut self,
         accepted: &NodePlan,
-        target: &Target,
-        ledger: &Ledger,
+        target: &Heads,
+        way_back: &WayBack,
         servers: &impl Servers,
     ) -> Result<Reverted, UpdaterError> {
         let mut reverted = Reverted::default();
         let mut all_paths = BTreeSet::new();
-        let history = ledger.record().history_of(target.serial);
         for runs in accepted.distinct() {
-            for undoing in undoings(&self.tree, runs, &target.repos, history, servers).await? {
+            for undoing in undoings(&self.tree, runs, target, servers).await? {
+                if undoing.is_fork {
+                    reverted.forked.insert(undoing.repo.clone());
+                }
                 let paths = self.tree.changed_paths(&undoing.before, &undoing.after)?;
                 for (name, files) in self.managed.files_changed(&undoing.before, &undoing.after, paths.clone()).await? {
                     if accepted.of(&name) == runs {
@@ -59,7 +63,7 @@ impl Effects {
                 *after = undoing.after_revision.min(*after);
             }
         }
-        for entry in ledger.way_back().entries().iter().filter(|_| !all_paths.is_empty()) {
+        for entry in way_back.entries().iter().filter(|_| !all_paths.is_empty()) {
             let before = entry.before();
             for from in before.distinct().into_iter().chain(before.is_empty().then_some(&entry.from)) {
                 if !self.tree.changed_paths(from, &entry.to)?.is_disjoint(&all_paths) {
@@ -76,7 +80,6 @@ async fn undoings(
     tree: &Tree,
     runs: &Heads,
     target: &Heads,
-    history: History,
     servers: &impl Servers,
 ) -> Result<Vec<Undoing>, UpdaterError> {
     let mut undoings = Vec::new();
@@ -85,9 +88,10 @@ async fn undoings(
     }
     for (repo, head) in target {
         let Some(mut running) = runs.get(repo) else { continue };
-        let fork = if history == History::Restored { fork(tree, repo, running, head)? } else { None };
+        let fork = fork(tree, repo, running, head);
         if let Some(fork) = &fork {
-            undoings.push(Undoing::new(target, repo, fork.revision, &running.commit, &fork.commit));
+            let lost = Undoing::new(target, repo, fork.revision, &running.commit, &fork.commit);
+            undoings.push(Undoing { is_fork: true, ..lost });
             running = fork;
         }
         if head.revision < running.revision {
@@ -110,26 +114,21 @@ impl Undoing {
         before.insert(repo.to_owned(), Head { revision: 0, commit: replaced.to_owned() });
         let mut after = target.clone();
         after.insert(repo.to_owned(), Head { revision: 0, commit: commit.to_owned() });
-        Self { repo: repo.to_owned(), after_revision, before, after }
+        Self { repo: repo.to_owned(), after_revision, before, after, is_fork: false }
     }
 }
 
 /// Returns the last common commit, if a restore has lost commits of `running` and `target` has new ones.
 ///
-/// Its revision may be too low, because one revision can have several commits.
-fn fork(tree: &Tree, repo: &str, running: &Head, target: &Head) -> Result<Option<Head>, UpdaterError> {
-    let reader = tree.wc.objects(repo).map_err(|error| tree.failed(error))?.reader()?;
-    let ours = commit_of(running)?;
-    let theirs = commit_of(target)?;
-    if !reader.contains(ours) {
-        return Ok(None);
-    }
-    let Some(common) = reader.merge_base(ours, theirs)? else { return Ok(None) };
-    if common == ours || common == theirs {
-        return Ok(None);
-    }
-    let lost = reader.ancestors(ours, &[common])?.len() as u64;
-    Ok(Some(Head { revision: running.revision.saturating_sub(lost), commit: common.to_string() }))
+/// Git does not know its revision, so that is the highest possible one: too little then counts as undone, never too much.
+fn fork(tree: &Tree, repo: &str, running: &Head, target: &Head) -> Option<Head> {
+    let reader = tree.wc.objects(repo).ok()?.reader().ok()?;
+    let ours = commit_of(running).ok()?;
+    let theirs = commit_of(target).ok()?;
+    // A store that was fetched anew lacks lost commits.
+    let common = reader.merge_base(ours, theirs).ok()??;
+    let revision = running.revision.min(target.revision).saturating_sub(1);
+    (common != ours && common != theirs).then(|| Head { revision, commit: common.to_string() })
 }
 
 /// False if no commit after `from` up to `to` calls itself a revert.
