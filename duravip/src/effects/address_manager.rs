@@ -18,8 +18,9 @@ use super::{address, route, spread};
 const CHUNK: usize = 8;
 /// Number of attempts to remove everything while another program changes addresses concurrently.
 const MAX_PASSES: usize = 200;
-/// How long the kernel may take to accept packets for a new IPv6 address. It usually needs microseconds.
-const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the kernel may take to accept packets for a new IPv6 address. It usually needs microseconds. No other
+/// address is renewed or removed meanwhile, so this stays well below a lifetime, which is at least a second.
+const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How an address is installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
