@@ -72,9 +72,8 @@ pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectatio
 async fn follow_run(runs: Arc<Mutex<Runs>>) {
     loop {
         let runs = Arc::clone(&runs);
-        match blocking(move || locked(&runs).last()).await {
-            Ok(Some(run)) if run.state == RunState::Running => {}
-            _ => return,
+        if !blocking(move || locked(&runs).holds_packages()).await.unwrap_or(false) {
+            return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -135,9 +134,19 @@ impl Machine {
 }
 
 impl Runs {
+    /// Releases the packages of a run that has ended. Returns true if some are still held.
+    fn holds_packages(&self) -> bool {
+        self.last();
+        self.record().is_some_and(|record| !record.held.is_empty())
+    }
+
+    fn record(&self) -> Option<Record> {
+        serde_json::from_slice(&std::fs::read(self.0.join(RECORD)).ok()?).ok()
+    }
+
     /// Returns the last run, and releases its packages if it has ended.
     fn last(&self) -> Option<MaintenanceRun> {
-        let mut record: Record = serde_json::from_slice(&std::fs::read(self.0.join(RECORD)).ok()?).ok()?;
+        let mut record = self.record()?;
         // In this order: the script writes its status before it ends.
         let is_alive = record.boot == boot_id() && self.has_process();
         let state = match self.read("status").trim().parse() {
