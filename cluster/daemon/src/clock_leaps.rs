@@ -52,9 +52,13 @@ fn store(path: &Path, record: Record) {
 
 impl Record {
     fn advanced_to(self, now_s: i64) -> Self {
-        if now_s.saturating_sub(self.seen_s) > LEAP_S {
+        let step_s = now_s.saturating_sub(self.seen_s);
+        if step_s > LEAP_S {
             Self { seen_s: now_s, leapt_to_s: Some(now_s) }
-        } else if now_s.abs_diff(self.seen_s) >= DAY_S.unsigned_abs() {
+        } else if step_s < -LEAP_S {
+            // Without a leap to return from, the machine has booted in the past. Its correction is no leap.
+            if self.leapt_to_s.is_some() { Self { seen_s: now_s, leapt_to_s: None } } else { self }
+        } else if step_s.abs() >= DAY_S {
             Self { seen_s: now_s, ..self }
         } else {
             self
@@ -82,6 +86,11 @@ mod tests {
     fn leap_pauses_the_retention_for_a_week() {
         assert_eq!(paused_days(&[1_000, 1_035, 1_200, 1_365]), [0_i64; 0]);
         assert_eq!(paused_days(&[1_000, 2_826, 2_832, 2_833]), [2_826, 2_832]);
+    }
+
+    #[test]
+    fn boot_in_the_past_pauses_nothing() {
+        assert_eq!(paused_days(&[1_000, 0, 1_001, 0, 1_008]), [0_i64; 0]);
     }
 
     #[test]
