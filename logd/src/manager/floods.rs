@@ -38,6 +38,13 @@ impl Shares {
         }
         fits
     }
+
+    /// Returns the share of an admitted block that was not written.
+    pub(super) fn refund(&mut self, log: &str, bytes: u64) {
+        if let Some(taken) = self.taken.get_mut(log).filter(|_| bytes > SMALL_BLOCK_BYTES) {
+            *taken = taken.saturating_sub(bytes);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -56,5 +63,7 @@ mod tests {
         assert!(!admit("mail", 1, 2_048), "half of the reserve stays free");
         assert!(admit("flood", 512, 9_000));
         assert!(admit("flood", 256, 3_000), "it has a new share");
+        shares.refund("flood", 256 << 10);
+        assert!(shares.admit("flood", 256 << 10, Space { free_bytes: 3_000 << 10, reserve_bytes: 4 << 20 }));
     }
 }

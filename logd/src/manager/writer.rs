@@ -450,6 +450,7 @@ impl Writer {
             let is_owner = self.ownership.claim(&output.pattern, &names_of(&work)).is_ok();
             let runs = self.runs_of(&work, &output.pattern);
             if !is_owner || !self.open_files(&work.source, &runs, output) {
+                self.shares.refund(&work.source.log, work.raw.len() as u64);
                 self.discard(work);
                 continue;
             }
