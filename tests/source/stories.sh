@@ -355,20 +355,47 @@ stopped_rollout_reverts_its_deployments_together() {
 
 deployment_waits_for_its_confirmation() {
   server
+  eccfg subcluster create production
   put default/a one
+  node a
   project
-  deploy --confirm 1h --json | has '"unchanged": true'
+  result() { deploy --confirm 1h --json | tr -d ' \n'; }
+  promote() { eccfg deploy project --repo production --after default --force; }
+  result > said
+  has '"unchanged":true' < said
+  has '"unconfirmed":[]' < said
   write default/a two
   save Two
   deploy --confirm 1h
-  kept=$(revision)
-  eccfg confirm "$kept" --repo default
+  first=$(revision | tr -d r)
+
+  # The job runs again, and a commit of a secret has become the head meanwhile.
+  eccfg secret set db --generate --service app --group all --repo default
+  deploy --confirm 1h 2>&1 | has "eccfg confirm $first --repo default"
+  result | has "\"unconfirmed\":[$first]"
+  eccfg source show default > said
+  has "the deployment r$first awaits its confirmation" < said
+  fails grep 'nothing differs' said
+  fails promote > said
+  has "r$first awaits its confirmation there" < said
+  has "eccfg confirm $first --repo default" < said
+
+  # The next job has to confirm both deployments.
+  write default/b one
+  save 'Two and more'
+  result > said
+  second=$(revision | tr -d r)
+  has "\"unconfirmed\":[$first,$second]" < said
+  for kept in "$first" "$second"; do eccfg confirm "$kept" --repo default; done
+  shows 'nothing differs'
+  promote | has Committed
+
   write default/a three
   save Three
   deploy --confirm 1h
   risky=$(revision)
   eccfg rollout abort "$risky" --repo default
-  shows '(Two) of its source'
+  shows '(Two and more) of its source'
   fails deploy | has 'unchanged since the cluster reverted'
 }
 
@@ -395,6 +422,8 @@ reverts_keep_track_of_direct_commits() {
   write default/a four
   save Four
   deploy | has already
+  shows "the direct commit $(revision) awaits its confirmation"
+  deploy --json | has '"unconfirmed": []'
   eccfg rollout abort "$(revision)" --repo default
   is_reverted
   fails deploy | has 'unchanged since the cluster reverted'

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::text::names;
+use crate::units::HumanDuration;
 use crate::{ChangeEffect, ChangeRequest, Finding, RepoChanges, RevisionSpec};
 
 /// The most ancestors that a [`DeployRequest`] names.
@@ -99,6 +100,9 @@ pub struct SourceStatus {
     pub direct_commits: Vec<DirectCommit>,
     /// The nodes with an agent that are not healthy with these files.
     pub lagging_nodes: Vec<String>,
+    /// The revisions with files of the source that the cluster reverts unless they are confirmed. Oldest first.
+    #[serde(default)]
+    pub unconfirmed: Vec<UnconfirmedRevision>,
 }
 
 /// A commit of the source that was deployed.
@@ -125,6 +129,31 @@ pub struct DirectCommit {
     /// `Name <mail>`.
     pub author: String,
     pub title: String,
+}
+
+/// A revision that awaits its confirmation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct UnconfirmedRevision {
+    pub revision: u64,
+    /// True if it is a direct commit, and no deployment.
+    pub direct: bool,
+    /// The time that is left. Absent while that time does not run.
+    #[cfg_attr(feature = "schema", schema(value_type = Option<String>))]
+    pub within: Option<HumanDuration>,
+}
+
+impl UnconfirmedRevision {
+    /// Says in a line what happens to the revision, and which command keeps it.
+    pub fn describe(&self, repo: &str) -> String {
+        let revision = self.revision;
+        let kind = if self.direct { "direct commit" } else { "deployment" };
+        let within = self.within.map(|left| format!(" in {left}")).unwrap_or_default();
+        format!(
+            "the {kind} r{revision} awaits its confirmation: the cluster reverts it{within} unless \
+             `eccfg confirm {revision} --repo {repo}` keeps it"
+        )
+    }
 }
 
 impl DeployedCommit {

@@ -8,7 +8,7 @@ mod preview;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cluster_api::source::{DeployRequest, SourceStatus};
+use cluster_api::source::{DeployRequest, SourceStatus, UnconfirmedRevision};
 use cluster_api::units::HumanDuration;
 use cluster_api::version::Feature;
 use cluster_api::{ClientError, CommitResponse, Finding, RevisionSpec, Rollout};
@@ -75,6 +75,9 @@ struct Deployed<'a> {
     /// What became of the revision on the nodes. Absent if no server has answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     rollout: Option<&'a Rollout>,
+    /// The revisions that the job has to confirm. Absent if no server has answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unconfirmed: Option<Vec<u64>>,
 }
 
 pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> {
@@ -168,18 +171,35 @@ async fn deploy(
     let served = ServedAddresses::during(repo, &changes, client).await;
     let until = Until::new(true, args.timeout).of_whole_nodes();
     let rollout = wait::until_done(client, repo, &revision, until, cx).await;
+    let status = client.check_deployment(repo).await;
     if cx.ui.json() {
         // Also when waiting has failed: the commit is durable.
         let source_commit = &checkout.head.id;
-        cx.ui.json_document(&Deployed { source_commit, answer: &answer, rollout: rollout.as_ref().ok() })?;
+        let unconfirmed = status.as_ref().ok().map(|status| to_confirm(status, answer.revision));
+        cx.ui.json_document(&Deployed {
+            source_commit,
+            answer: &answer,
+            rollout: rollout.as_ref().ok(),
+            unconfirmed,
+        })?;
     }
     let rollouts = [rollout?];
     served.verify(&rollouts, client, until.deadline, cx.ui).await?;
     wait::conclude_for(Origin::Source, &rollouts, true, cx)?;
 
-    let status = client.check_deployment(repo).await?;
+    let status = status?;
     require_running(&status, &checkout.head)?;
+    for waiting in &status.unconfirmed {
+        cx.ui.note(waiting.describe(repo));
+    }
     Ok(cx.ui.progress(status.headline())?)
+}
+
+/// Returns the unconfirmed deployments that a revision contains. An earlier job may have left some, and their revert would
+/// take this deployment along.
+fn to_confirm(status: &SourceStatus, revision: u64) -> Vec<u64> {
+    let is_contained = |waiting: &&UnconfirmedRevision| !waiting.direct && waiting.revision <= revision;
+    status.unconfirmed.iter().filter(is_contained).map(|waiting| waiting.revision).collect()
 }
 
 async fn send(
@@ -214,7 +234,9 @@ fn announce(
     }
     cx.ui.progress(format!("Committed {id:.10} ({title}) as revision {} of {repo}", answer.revision))?;
     if let Some(within) = confirm {
-        cx.ui.note(format!("the cluster reverts the deployment in {within}; `eccfg confirm --repo {repo}` keeps it"));
+        // The time may end before all rings have.
+        let waiting = UnconfirmedRevision { revision: answer.revision, direct: false, within: Some(*within) };
+        cx.ui.note(waiting.describe(repo));
     }
     Ok(())
 }

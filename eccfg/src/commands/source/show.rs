@@ -51,7 +51,11 @@ pub(in crate::commands) fn print(source: &SourceStatus, cx: &mut Context<'_>) ->
         let line = cx.ui.styled(Style::Red, deviation);
         cx.ui.line(format!("  {line}"))?;
     }
-    if deviations.is_empty() && source.current.is_some() {
+    for waiting in &source.unconfirmed {
+        let line = cx.ui.styled(Style::Yellow, &waiting.describe(&source.repo));
+        cx.ui.line(format!("  {line}"))?;
+    }
+    if deviations.is_empty() && source.unconfirmed.is_empty() && source.current.is_some() {
         cx.ui.line("  nothing differs")?;
     }
     if let Some(account) = &source.account {

@@ -3,7 +3,7 @@
 use cluster_api::source::SourceStatus;
 use maud::{Markup, html};
 
-use crate::parts::{Tone, badge, repo_address};
+use crate::parts::{Tone, badge, repo_address, with_code};
 
 pub(super) fn list(sources: &[SourceStatus]) -> Markup {
     html! { ul.plain { @for source in sources { li { (item(source)) } } } }
@@ -17,6 +17,8 @@ fn item(source: &SourceStatus) -> Markup {
             (badge(Tone::Warn, "differs")) " "
         } @else if !deviations.is_empty() {
             (badge(Tone::Busy, "not on all nodes")) " "
+        } @else if !source.unconfirmed.is_empty() {
+            (badge(Tone::Busy, "unconfirmed")) " "
         } @else if source.current.is_some() {
             (badge(Tone::Good, "nothing differs")) " "
         }
@@ -26,5 +28,6 @@ fn item(source: &SourceStatus) -> Markup {
         }
         @if let Some(url) = web_address { " " a href=(url) rel="noreferrer" { "Open the source" } }
         @for deviation in &deviations { p.quiet { (deviation) } }
+        @for waiting in &source.unconfirmed { p.quiet { (with_code(&waiting.describe(&source.repo))) } }
     }
 }

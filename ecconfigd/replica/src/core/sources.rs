@@ -12,7 +12,7 @@ use crate::applied::{Agent, Contacts, parse_reports};
 use crate::commit::{CommitRequest, Propose as _, RepoChange, TriedDeployment, try_deployment};
 use crate::entry::{Op, RepoName, SourceChange};
 use crate::error::{Error, Result};
-use crate::source::Standing;
+use crate::source::{Standing, unconfirmed_revisions};
 use crate::state::View;
 
 #[derive(Clone, Copy)]
@@ -77,7 +77,7 @@ impl Sources<'_> {
         Ok(Some(Standing::read(state, &self.core.view(), repo)?.status(record)))
     }
 
-    /// The same with the nodes, for those of these repositories that have a source.
+    /// The same with the nodes and the confirmations, for those of these repositories that have a source.
     pub async fn statuses(self, repos: Vec<RepoName>) -> Result<Vec<SourceStatus>> {
         Ok(self.examine_all(repos).await?.into_iter().map(|examined| examined.status).collect())
     }
@@ -116,6 +116,7 @@ impl Sources<'_> {
         let view = self.core.view();
         let standing = Standing::read(state, &view, repo)?;
         let mut status = standing.status(state.source(repo)?.unwrap_or_default());
+        status.unconfirmed = unconfirmed_revisions(state, &view, repo)?;
         let Some(revision) = standing.revision_to_run() else { return Ok(Examined { status, newly_healthy: None }) };
 
         let mut has_healthy_node = false;

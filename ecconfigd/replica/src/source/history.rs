@@ -19,6 +19,45 @@ pub(super) struct History<'a> {
     deployments: Vec<DeploymentRecord>,
 }
 
+/// Why a repository is no proof that a commit works.
+pub(super) enum Flaw {
+    NotDeployed,
+    Reverted,
+    /// The revision and the author of a later direct commit.
+    ChangedBy(u64, String),
+    /// This revision awaits its confirmation.
+    Unconfirmed(u64),
+    Replaced,
+    NotAccepted,
+}
+
+impl Flaw {
+    pub(super) fn reason(&self) -> String {
+        match self {
+            Self::NotDeployed => "it was not deployed there".to_owned(),
+            Self::Reverted => "the cluster has reverted it there".to_owned(),
+            Self::ChangedBy(revision, author) => {
+                format!("the direct commit r{revision} by {author} has changed its files there")
+            }
+            Self::Unconfirmed(revision) => format!("r{revision} awaits its confirmation there"),
+            Self::Replaced => {
+                "a later deployment replaced it before it was healthy on all nodes and confirmed".to_owned()
+            }
+            Self::NotAccepted => "not all of its nodes have accepted it, or it has none".to_owned(),
+        }
+    }
+
+    pub(super) fn remedy(&self, repo: &RepoName) -> String {
+        match self {
+            Self::Unconfirmed(revision) => format!("test it there, then run `eccfg confirm {revision} --repo {repo}`"),
+            Self::Replaced => "run the job of the newest commit".to_owned(),
+            Self::NotDeployed | Self::Reverted | Self::ChangedBy(..) | Self::NotAccepted => {
+                format!("deploy this commit to {repo} first")
+            }
+        }
+    }
+}
+
 impl<'a> History<'a> {
     pub(super) fn read(state: &'a State, view: &'a View, repo: &'a RepoName) -> Result<Self> {
         let mut deployments = Vec::new();
@@ -37,30 +76,37 @@ impl<'a> History<'a> {
     }
 
     /// Says why the repository is no proof that the commit works. `None` if it is one.
-    pub(super) fn why_unproven(&self, commit: Oid) -> Result<Option<String>> {
+    pub(super) fn why_unproven(&self, commit: Oid) -> Result<Option<Flaw>> {
         let mut newest_reason = None;
         for record in self.deployments.iter().filter(|record| record.commit == commit) {
             let Some(why) = self.flaw(record)? else { return Ok(None) };
             newest_reason = newest_reason.or(Some(why));
         }
-        Ok(Some(newest_reason.unwrap_or_else(|| "it was not deployed there".to_owned())))
+        Ok(Some(newest_reason.unwrap_or(Flaw::NotDeployed)))
     }
 
-    fn flaw(&self, record: &DeploymentRecord) -> Result<Option<String>> {
+    fn flaw(&self, record: &DeploymentRecord) -> Result<Option<Flaw>> {
         if rollout::is_taken_back(self.state, self.view, self.repo, record)? {
-            return Ok(Some("the cluster has reverted it there".to_owned()));
+            return Ok(Some(Flaw::Reverted));
         }
         // Any direct commit may be the repair of what the deployment has broken.
         let later = rollout::changes_after(self.state, self.view, self.repo, record.head.revision)?;
         if let Some(direct) = later.iter().find(|later| changes_source(later) && !self.is_deployment(later)) {
-            let RevisionRecord { revision, author, .. } = direct;
-            return Ok(Some(format!("the direct commit r{revision} by {author} has changed its files there")));
+            return Ok(Some(Flaw::ChangedBy(direct.revision, direct.author.clone())));
         }
-        Ok((!record.was_healthy).then(|| "not all of its nodes have accepted it, or it has none".to_owned()))
+        if record.was_healthy {
+            return Ok(None);
+        }
+        // Only the newest deployment can still become healthy, and only while no confirmation is awaited.
+        if self.deployments.first() != Some(record) {
+            return Ok(Some(Flaw::Replaced));
+        }
+        let awaited = self.view.reverts.confirmations.iter().find_map(|waiting| waiting.revisions.get(self.repo));
+        Ok(Some(awaited.copied().map_or(Flaw::NotAccepted, Flaw::Unconfirmed)))
     }
 
     /// A deployment that changes no file has the head of another commit, whose message does not name it.
-    fn is_deployment(&self, revision: &RevisionRecord) -> bool {
+    pub(super) fn is_deployment(&self, revision: &RevisionRecord) -> bool {
         let mut at_revision = self.deployments.iter().filter(|record| record.head.revision == revision.revision);
         at_revision.any(|record| revision.message.contains(&record.commit.to_string()))
     }

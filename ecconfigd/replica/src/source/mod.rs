@@ -16,8 +16,10 @@ mod lineage;
 mod objections;
 mod owned;
 mod standing;
+mod unconfirmed;
 
 pub(crate) use self::lineage::{KEPT_ANCESTORS, new_revert};
 pub(crate) use self::objections::{Case, Judgement};
 pub(crate) use self::owned::{deployed_tree, differences, is_owned};
 pub(crate) use self::standing::Standing;
+pub(crate) use self::unconfirmed::unconfirmed_revisions;

@@ -210,9 +210,9 @@ impl Case<'_> {
             return Err(Error::no_repo(earlier));
         }
         let history = History::read(self.state, self.view, earlier)?;
-        let Some(why) = history.why_unproven(self.deployment.commit)? else { return Ok(None) };
-        let message = format!("{} has not been healthy in {earlier}: {why}", self.commit());
-        Ok(Some(self.objection("", message, &format!("deploy this commit to {earlier} first"))))
+        let Some(flaw) = history.why_unproven(self.deployment.commit)? else { return Ok(None) };
+        let message = format!("{} has not been healthy in {earlier}: {}", self.commit(), flaw.reason());
+        Ok(Some(self.objection("", message, &flaw.remedy(earlier))))
     }
 
     fn ignored_files(&self, draft: &Draft) -> Result<Vec<Finding>> {

@@ -81,7 +81,7 @@ impl Standing {
         Some(if is_untouched { deployed } else { self.head.revision })
     }
 
-    /// The standing as the API shows it, without the nodes.
+    /// The standing as the API shows it, without the nodes and the confirmations.
     pub(crate) fn status(&self, SourceRecord { account, url }: SourceRecord) -> SourceStatus {
         let direct_commits = self.direct_commits.iter().filter(|_| !self.differences.is_empty());
         SourceStatus {
@@ -93,6 +93,7 @@ impl Standing {
             differences: self.differences.iter().cloned().collect(),
             direct_commits: direct_commits.map(direct_commit).collect(),
             lagging_nodes: Vec::new(),
+            unconfirmed: Vec::new(),
         }
     }
 }
