@@ -69,6 +69,7 @@ stories! {
     preview_includes_the_change_of_global,
     #[ignore = "release tier"]
     reverted_deployment_waits_for_its_correction,
+    corrected_deployment_is_never_healthy,
     #[ignore = "release tier"]
     stopped_rollout_reverts_its_deployments_together,
     deployment_waits_for_its_confirmation,

@@ -335,6 +335,40 @@ reverted_deployment_waits_for_its_correction() {
   fails eccfg wait "$risky" | has reverted
 }
 
+corrected_deployment_is_never_healthy() {
+  web_and_mail
+  canary 0s
+  project
+  committed() { sed -n 's/^Committed .* as revision \([0-9]*\) of default$/\1/p'; }
+  write default/web/conf two
+  save Good
+  good=$(deploy | committed)
+
+  # The correction arrives before the canary has tried the mistake.
+  stop a
+  write default/web/conf BAD
+  save Bad
+  deploy > said 2>&1 &
+  job=$!
+  eventually 'has Committed < said'
+  bad=$(committed < said)
+  eventually "eccfg rollout $bad | has 'is running'"
+  write default/web/conf mended
+  save Correction
+  correction=$(fails eccfg deploy project --repo default --timeout 100ms | committed)
+  agent a
+  fails wait $job
+  verdict="revision $bad of default has failed, and the nodes get revision $correction instead"
+  has "$verdict" < said
+
+  deploy | has 'default runs commit'
+  eccfg wait "$good" | has "Revision $good of default is healthy"
+  stop n1
+  server
+  fails eccfg wait "$bad" | has "$verdict"
+  eccfg rollout "$bad" | has 'is replaced: ring ring1: a: verify of web failed'
+}
+
 stopped_rollout_reverts_its_deployments_together() {
   web_and_mail
   canary 1h

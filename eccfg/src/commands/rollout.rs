@@ -204,6 +204,7 @@ fn stages(rollout: &Rollout) -> Vec<SubclusterRollout> {
         changes: Vec::new(),
         unconfirmed: Vec::new(),
         from: None,
+        corrected_by: None,
     }]
 }
 
@@ -236,6 +237,7 @@ fn show(
     let state = match (stage.state, nodes.values().filter(is_missing).count()) {
         (RolloutStage::Done, missing @ 1..) => format!("not healthy on {missing} of its nodes"),
         (RolloutStage::Done, _) if rollout.confirm_within.is_some() => "done, but not confirmed".to_owned(),
+        _ if stage.corrected_by.is_some() => "replaced".to_owned(),
         (state, _) => state.to_string(),
     };
     let title = format!("Revision {} of {}{at} is {state}", rollout.revision, rollout.repo);

@@ -24,7 +24,8 @@ pub const DEFAULT_TIMEOUT: &str = "2m";
 /// rings that have begun, and says what is still to come, unless you ask for all rings.
 ///
 /// With REV, only the services count that this revision changes. Without it, a node counts only if none of its services
-/// has failed. A revision that the cluster or a user has reverted is never healthy.
+/// has failed. A revision that the cluster or a user has reverted is never healthy. Neither is one that has failed in
+/// its rings, and that a waiting commit has corrected.
 ///
 /// Exits with 0 if all are healthy; with 1 if a node has failed, is silent or did not finish in time, and names
 /// it with the reason.
@@ -197,6 +198,12 @@ pub(super) fn conclude_for(
     let (mut nodes, mut messages, mut first) = (Vec::new(), Vec::new(), None);
     for rollout in rollouts {
         let (repo, revision) = (&rollout.repo, rollout.revision);
+        if let Some(correction) = rollout.subclusters.iter().find_map(|stage| stage.corrected_by) {
+            let message =
+                format!("revision {revision} of {repo} has failed, and the nodes get revision {correction} instead");
+            let hint = format!("`eccfg wait {correction} --repo {repo}` shows whether the correction is healthy");
+            return Err(CommandError::failed(message).or_hint(&hint));
+        }
         rollout.warnings().for_each(|warning| cx.ui.warning(warning));
         let followers: Vec<_> = rollout.nodes.iter().filter(|(_, node)| node.state != NodeHealth::Manual).collect();
         let (count, by_hand) = (followers.len(), rollout.nodes.len() - followers.len());

@@ -169,6 +169,10 @@ pub struct SubclusterRollout {
     /// While its rollout runs: the revision that the nodes had before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
+    /// The revision has failed, and the nodes get this later one instead, which changes the same lines. The state is
+    /// `reverted` then, although the cluster has committed no revert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub corrected_by: Option<u64>,
 }
 
 /// A revision in the history of rollouts.

@@ -50,8 +50,8 @@ pub use names::{BadName, NodeName, RepoName};
 pub use paths::{BadPattern, PathSet};
 pub use rebuild::RebuildRecord;
 pub use rollout::{
-    ConfirmationRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord, Rollout, RolloutRecord,
-    WitnessRecord,
+    ConfirmationRecord, CorrectionRecord, JoinedRing, Obstacle, Phase, RevertRecord, RevertsRecord, RingRecord,
+    Rollout, RolloutRecord, WitnessRecord,
 };
 pub use secrets::{SecretChange, SecretId, SecretRecord};
 pub use snapshot::SnapshotFile;

@@ -160,6 +160,22 @@ pub struct Obstacle {
     pub heads: BTreeMap<RepoName, u64>,
 }
 
+/// A revision that has failed, and that the cluster has not reverted because a waiting one changed the same lines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CorrectionRecord {
+    pub repo: RepoName,
+    pub revision: u64,
+    /// The correcting revision of the same repository.
+    pub by: u64,
+    /// Why the rollout has stopped, without any output of a node.
+    pub why: String,
+}
+
+impl CorrectionRecord {
+    /// The name under which a JSON list of these records stands among the reports of the failed node. Oldest first.
+    pub const NAME: &'static str = "+corrections";
+}
+
 /// A commit that the cluster reverts unless it is confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmationRecord {

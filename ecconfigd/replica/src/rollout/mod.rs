@@ -23,6 +23,7 @@
 mod assessment;
 mod changes;
 mod confirm;
+mod corrections;
 mod deployments;
 mod doubts;
 mod history;

@@ -9,13 +9,13 @@ use super::confirm::confirm_within;
 use super::history::{counts_at, open_changes, why_reverted};
 use super::step::is_blocked;
 use super::timers::hold_end_ms;
-use super::{stop_reasons, undoing, witnesses};
+use super::{corrections, stop_reasons, undoing, witnesses};
 use crate::entry::{Head, Phase, RepoName, RevertRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
 /// The state of a revision in the subclusters that get it: in those with rollouts, and in all if it is one of `global`,
-/// was reverted, or a revert waits for an operator. Blocks.
+/// was reverted, or a revert waits for an operator. Also in those where it has failed and was corrected. Blocks.
 pub fn stages(
     state: &State,
     view: &View,
@@ -51,6 +51,9 @@ pub fn stages(
             stage.from = Some(rollout.range(repo).0);
         }
         stages.insert(name.clone(), stage);
+    }
+    if reverted.is_none() {
+        stages.extend(corrections::stages(state, view, repo, revision)?);
     }
     Ok(stages)
 }
@@ -107,6 +110,7 @@ fn status(
             changes: Vec::new(),
             unconfirmed: Vec::new(),
             from: None,
+            corrected_by: None,
         };
     };
     let newest = record.newest.as_ref();
@@ -145,6 +149,7 @@ fn status(
         changes: Vec::new(),
         unconfirmed: Vec::new(),
         from: None,
+        corrected_by: None,
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::assessment::Halt;
 use super::history::{STOPPED, open_changes, other_parts};
 use super::step::{Ranges, overlaps, running, set, set_reverts};
-use super::stop_reasons;
 use super::verdict::{Case, Parts, ToRevert};
+use super::{corrections, stop_reasons};
 use crate::entry::{Op, Phase, RepoName, RevertRecord, RevertsRecord, Rollout, RolloutRecord, TargetRecord};
 use crate::error::Result;
 use crate::state::{State, View};
@@ -21,9 +21,9 @@ pub(super) fn stopped(view: &View, name: &RepoName, record: &RolloutRecord, roll
 /// Stops the rollout of a subcluster, and those of others that bring what is to be reverted.
 pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> Result<Vec<Op>> {
     let Some(rollout) = view.rollouts.get(name).and_then(|record| running(record)) else { return Ok(Vec::new()) };
-    let reverts = match (Case { state, view, subcluster: name, rollout }).judge(&halt.failed)? {
-        ToRevert::All => all_changes(state, view, rollout)?,
-        ToRevert::Only(commits) => some_changes(state, view, &commits)?,
+    let (reverts, corrected) = match (Case { state, view, subcluster: name, rollout }).judge(halt)? {
+        ToRevert::All => (all_changes(state, view, rollout)?, Vec::new()),
+        ToRevert::Only { blamed, corrected } => (some_changes(state, view, &blamed)?, corrected),
     };
     let mut ops = Vec::new();
     // First: if it is refused, the rollouts go on until the next decision, and none stops without its revert.
@@ -40,6 +40,7 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
         }
     }
     ops.extend(stop_reasons::record(state, view, rollout, halt)?);
+    ops.extend(corrections::record(view, halt, corrected)?);
     Ok(ops)
 }
 

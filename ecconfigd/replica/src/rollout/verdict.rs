@@ -15,12 +15,12 @@ use cluster_plan::Planner;
 use cluster_plan::inputs::Inputs;
 use repos::{Content, TreeChange};
 
-use super::assessment::FailedNode;
+use super::assessment::{FailedNode, Halt};
 use super::changes::{changed_services, commit_effects, is_partial};
 use super::history::open_changes;
 use super::trees::{self, Heads};
 use super::{deployments, revert};
-use crate::entry::{NodeRecord, RepoName, RevisionRecord, Rollout};
+use crate::entry::{CorrectionRecord, NodeRecord, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::request::RepoChange;
 use crate::state::{State, View};
@@ -29,11 +29,19 @@ use crate::tree_files::in_working_copy;
 /// The revisions of one commit, by repository.
 pub(super) type Parts = BTreeMap<RepoName, u64>;
 
+/// Revisions by repository, oldest first.
+type Records = BTreeMap<RepoName, Vec<RevisionRecord>>;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ToRevert {
     All,
-    /// Oldest first. The other commits begin again. None is reverted if waiting commits correct all failures.
-    Only(Vec<Parts>),
+    /// The other commits begin again.
+    Only {
+        /// Oldest first. Empty if waiting commits correct all failures.
+        blamed: Vec<Parts>,
+        /// The failed revisions that waiting commits correct.
+        corrected: Vec<CorrectionRecord>,
+    },
 }
 
 /// A failed rollout of a subcluster.
@@ -45,11 +53,13 @@ pub(super) struct Case<'a> {
 }
 
 impl Case<'_> {
-    pub(super) fn judge(&self, failed: &[FailedNode]) -> Result<ToRevert> {
+    pub(super) fn judge(&self, halt: &Halt) -> Result<ToRevert> {
+        let failed = &halt.failed;
         if failed.is_empty() || failed.iter().any(|node| node.services.is_empty()) {
             return Ok(ToRevert::All);
         }
         let mut blamed: Vec<Parts> = Vec::new();
+        let mut corrected = Vec::new();
         for FailedNode { name, services, .. } in failed {
             let Some(node) = self.view.nodes.get(name) else { return Ok(ToRevert::All) };
             let brought = self.effects(node, &self.rollout.from, &self.rollout.target.repos)?;
@@ -59,7 +69,11 @@ impl Case<'_> {
                 if commits.is_empty() {
                     return Ok(ToRevert::All);
                 }
-                if !self.is_corrected(&commits, &self.open_commits(&waiting, service)?)? {
+                let suspects = self.records(&commits)?;
+                let later = self.records(&self.open_commits(&waiting, service)?)?;
+                if self.is_corrected(&suspects, &later)? {
+                    corrected.extend(self.corrections(&suspects, &later, &halt.summary)?);
+                } else {
                     blamed.extend(commits);
                 }
             }
@@ -72,7 +86,11 @@ impl Case<'_> {
         // Revisions of one repository keep their order.
         blamed.sort();
         blamed.dedup();
-        if blamed.is_empty() || self.can_revert_only(&blamed)? { Ok(ToRevert::Only(blamed)) } else { Ok(ToRevert::All) }
+        if blamed.is_empty() || self.can_revert_only(&blamed)? {
+            Ok(ToRevert::Only { blamed, corrected })
+        } else {
+            Ok(ToRevert::All)
+        }
     }
 
     fn effects(&self, node: &NodeRecord, from: &Heads, to: &Heads) -> Result<Vec<CommitEffect>> {
@@ -101,8 +119,8 @@ impl Case<'_> {
     }
 
     /// Returns the revisions of these commits by repository, oldest first.
-    fn records(&self, commits: &[Parts]) -> Result<BTreeMap<RepoName, Vec<RevisionRecord>>> {
-        let mut records: BTreeMap<RepoName, Vec<RevisionRecord>> = BTreeMap::new();
+    fn records(&self, commits: &[Parts]) -> Result<Records> {
+        let mut records = Records::new();
         for (repo, revision) in commits.iter().flatten() {
             records.entry(repo.clone()).or_default().extend(self.open_change(repo, *revision)?);
         }
@@ -113,17 +131,33 @@ impl Case<'_> {
     }
 
     /// Whether a waiting commit has changed the same lines as the failed ones.
-    fn is_corrected(&self, failed: &[Parts], waiting: &[Parts]) -> Result<bool> {
-        let waiting = self.records(waiting)?;
-        for (repo, records) in self.records(failed)? {
-            let Some(later) = waiting.get(&repo) else { continue };
-            let Err(conflicts) = revert::reverted(self.state, self.view, &repo, &records)? else { continue };
-            let paths: BTreeSet<&String> = later.iter().flat_map(|record| &record.paths).collect();
-            if conflicts.iter().any(|conflict| paths.contains(&conflict.path.to_string())) {
+    fn is_corrected(&self, failed: &Records, waiting: &Records) -> Result<bool> {
+        for (repo, records) in failed {
+            if self.correction_of(repo, records, waiting)?.is_some() {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Returns those of the revisions whose own lines are corrected. The others may be good.
+    fn corrections(&self, failed: &Records, waiting: &Records, why: &str) -> Result<Vec<CorrectionRecord>> {
+        let mut corrections = Vec::new();
+        for record in failed.values().flatten() {
+            let Some(by) = self.correction_of(&record.repo, std::slice::from_ref(record), waiting)? else { continue };
+            let repo = record.repo.clone();
+            corrections.push(CorrectionRecord { repo, revision: record.revision, by, why: why.to_owned() });
+        }
+        Ok(corrections)
+    }
+
+    /// Returns the newest waiting revision that has changed a file in which the revert of these revisions conflicts.
+    fn correction_of(&self, repo: &RepoName, failed: &[RevisionRecord], waiting: &Records) -> Result<Option<u64>> {
+        let Some(later) = waiting.get(repo) else { return Ok(None) };
+        let Err(conflicts) = revert::reverted(self.state, self.view, repo, failed)? else { return Ok(None) };
+        let paths: BTreeSet<String> = conflicts.iter().map(|conflict| conflict.path.to_string()).collect();
+        let correction = later.iter().rfind(|record| record.paths.iter().any(|path| paths.contains(path)));
+        Ok(correction.map(|record| record.revision))
     }
 
     fn can_revert_only(&self, blamed: &[Parts]) -> Result<bool> {

@@ -15,8 +15,9 @@ use repos::{RefMap, Store};
 
 use crate::applied::AGENT;
 use crate::entry::{
-    AuthorityRecord, BackupRecord, Head, KeyRecord, MemberRecord, NodeName, NodeRecord, RebuildRecord, RefusedRecord,
-    RepoName, RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord, WitnessRecord,
+    AuthorityRecord, BackupRecord, CorrectionRecord, Head, KeyRecord, MemberRecord, NodeName, NodeRecord,
+    RebuildRecord, RefusedRecord, RepoName, RepoRecord, ReportRecord, RestoreRecord, RevertsRecord, RolloutRecord,
+    WitnessRecord,
 };
 use crate::environment::Environment;
 use crate::raft::{LogId, StoredMembership};
@@ -85,6 +86,8 @@ pub struct View {
     pub declarations: Arc<BTreeMap<NodeName, Arc<Declarations>>>,
     /// The unconfirmed revisions that nodes have rolled back by themselves.
     pub went_back: Arc<BTreeMap<NodeName, Vec<RolledBack>>>,
+    /// The revisions that have failed on a node, and that later ones have corrected. Oldest first.
+    pub corrections: Arc<BTreeMap<NodeName, Vec<CorrectionRecord>>>,
     /// The desired members of the Raft group.
     pub members: Arc<BTreeMap<NodeName, Arc<MemberRecord>>>,
     /// The targets by subcluster, of the nodes that no rollout has reached.
@@ -143,6 +146,7 @@ impl View {
             nodes: Arc::default(),
             declarations: Arc::default(),
             went_back: Arc::default(),
+            corrections: Arc::default(),
             members: Arc::default(),
             targets: Arc::default(),
             rollouts: Arc::default(),
@@ -152,17 +156,19 @@ impl View {
         }
     }
 
-    /// Takes over what an agent reports about its node's services.
+    /// Takes over what an agent reports about its node's services, and the corrections that the leader has recorded.
     pub(super) fn note_report(&mut self, report: &ReportRecord) {
-        if report.program != AGENT {
-            return;
+        if report.program == AGENT {
+            self.set_plan(&report.node, Report::from_stored(&report.json));
+        } else if report.program == CorrectionRecord::NAME {
+            replace(&mut self.corrections, &report.node, serde_json::from_slice(&report.json).ok());
         }
-        self.set_plan(&report.node, Report::from_stored(&report.json));
     }
 
     /// Forgets what a node has reported.
     pub(super) fn forget_reports(&mut self, node: &NodeName) {
         self.set_plan(node, None);
+        replace(&mut self.corrections, node, None);
     }
 
     fn set_plan(&mut self, node: &NodeName, report: Option<Report>) {
