@@ -97,6 +97,15 @@ nothing_is_hidden() {
   [ ! -e job ] || nodes_run_main || [ "$(cat job)" != 0 ] || eventually differs
 }
 
+# Staging has reverted a commit that main still has. Production has never seen it.
+unrelated_preview_fails() {
+  check_out main preview
+  echo other > site/default/other
+  git add --all
+  git commit --quiet -m Unrelated
+  fails sh preview.sh | has 'unchanged since the cluster reverted'
+}
+
 after_section() {
   case $1 in
     'Give the jobs their accounts')
@@ -113,6 +122,7 @@ after_section() {
     'When the cluster reverts a change')
       eventually differs
       for name in st1 web1 web2; do has 'workers 8' < $name/shop/shop.conf; done
+      (unrelated_preview_fails)
       cp web2/shop/db.conf former-secret
       ;;
     'Rotate a secret, and add a node')

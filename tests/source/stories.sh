@@ -476,6 +476,15 @@ preview_runs_nothing_and_held_service_fails() {
   write default/web/more.j2 '{% if %}'
   save Template
   fails as_dev eccfg deploy project --repo default --dry-run | has default/web/more.j2:1
+  git -C project reset --quiet --hard HEAD~1
+
+  # The gate accepts a service without files, and the node does not. A title does not make a revert.
+  git -C project rm --quiet default/mail/conf
+  write default/other new
+  save 'Revert nothing'
+  fails as_dev eccfg deploy project --repo default --dry-run --markdown > preview
+  has '#### The deployment would be refused' < preview
+  has 'a would refuse it: default/mail/conf: mail would be left without any file' < preview
   fails as_dev deploy | has 'may not commit'
   test "$(revision)" = "$before"
   reloaded a
@@ -493,6 +502,16 @@ preview_runs_nothing_and_held_service_fails() {
   write default/web/conf two
   save Correction
   deploy | has 'default runs commit'
+
+  # A revert may remove the only file of a service.
+  write a/services.toml "$(service web a; service mail a; service new a)"
+  save Declared
+  deploy
+  write default/new/conf one
+  save 'First file'
+  deploy
+  git -C project revert --no-edit HEAD
+  as_dev eccfg deploy project --repo default --dry-run | has 'D  default/new/conf'
 }
 
 copy_keeps_secrets_and_lists_removals() {

@@ -62,7 +62,7 @@ pub struct DeploymentPreview {
     pub modified: Vec<String>,
     /// Those that would be deleted.
     pub deleted: Vec<String>,
-    /// Why the deployment would be refused.
+    /// Why the servers or nodes would refuse the deployment.
     pub findings: Vec<Finding>,
     /// What would be accepted, and may be a mistake.
     pub notes: Vec<Finding>,

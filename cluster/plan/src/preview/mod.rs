@@ -50,6 +50,8 @@ pub struct Mistake {
     pub finding: Finding,
     /// The change has made it, so the gate refuses the change.
     pub is_new: bool,
+    /// The node accepts it from a revert.
+    pub spares_reverts: bool,
 }
 
 impl Content {
@@ -149,7 +151,8 @@ impl Preview {
         {
             let name = plan.service.name();
             let message = format!("{name} would be left without any file, which nodes accept only from a revert");
-            self.mistakes.push(Mistake { finding: Finding::whole(&last.source.path, message), is_new: false });
+            let finding = Finding::whole(&last.source.path, message);
+            self.mistakes.push(Mistake { finding, is_new: false, spares_reverts: true });
         }
         Ok(())
     }
@@ -220,7 +223,7 @@ impl Preview {
         let known = former.map(PlanError::findings).transpose()?.unwrap_or(&none);
         for finding in error.findings()? {
             let is_new = is_new_mistake(comparison, finding, known)?;
-            self.mistakes.push(Mistake { finding: finding.clone(), is_new });
+            self.mistakes.push(Mistake { finding: finding.clone(), is_new, spares_reverts: false });
         }
         Ok(())
     }

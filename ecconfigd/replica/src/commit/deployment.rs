@@ -22,7 +22,7 @@ use crate::source::{self, Case, Judgement, KEPT_ANCESTORS, Standing};
 pub(super) struct Prepared {
     standing: Standing,
     pub(super) candidate: Candidate,
-    message: String,
+    pub(super) message: String,
     pub(super) judgement: Judgement,
 }
 

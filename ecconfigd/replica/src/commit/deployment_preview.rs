@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_api::Finding;
+use cluster_api::{Finding, Revert};
 use cluster_plan::gate::GateLimits;
 use repos::{Change, Draft, Oid};
 
 use super::access::Client;
-use super::build::BatchBuilder;
+use super::build::{BatchBuilder, Candidate};
 use super::deployment::{Prepared, only_part};
 use super::gate_check::file_finding;
 use super::types::{CommitRequest, RepoChange};
@@ -42,6 +42,8 @@ pub struct TriedTrees {
     pub draft: Draft,
     pub present: Oid,
     pub deployed: Oid,
+    /// The deployment is known to be a revert.
+    pub is_revert: bool,
 }
 
 /// `global` is the tree that the same commit has for that repository. `reader` must be allowed to read all that the gate
@@ -89,16 +91,26 @@ impl BatchBuilder {
 
         self.client = self.deployer(repo, reader)?;
         let present = self.pending_repo(repo)?.tree;
-        let Prepared { candidate, judgement, .. } = self.prepare(repo, change, &request.author, deployment)?;
+        let Prepared { candidate, message, judgement, .. } = self.prepare(repo, change, &request.author, deployment)?;
+        let is_revert = self.is_revert(repo, &candidate, &message)?;
         tried.changes = candidate.changes.clone();
         tried.findings = judgement.objections;
         tried.notes.extend(judgement.notes);
         let deployed = candidate.tree;
         let candidates = BTreeMap::from([(repo.clone(), candidate)]);
         tried.notes.extend(self.ask_gate(&candidates, false, None)?.unwrap_or_default());
-        tried.trees = self.take_trees(repo, [present, deployed]);
-        tried.global_trees = global_change.and_then(|trees| self.take_trees(&RepoName::global(), trees));
+        tried.trees = self.take_trees(repo, [present, deployed], is_revert);
+        tried.global_trees = global_change.and_then(|trees| self.take_trees(&RepoName::global(), trees, false));
         rollout::check_unconfirmed(&self.state, &self.view, &request.author, repo, &tried.changes)
+    }
+
+    /// Whether nodes would get the candidate as a revert.
+    fn is_revert(&mut self, repo: &RepoName, candidate: &Candidate, message: &str) -> Result<bool> {
+        if candidate.changes.is_empty() || !Revert::is_claimed_by(message) {
+            return Ok(false);
+        }
+        let state = self.state.clone();
+        rollout::would_undo(&state, &mut self.pending_repo(repo)?.draft, repo, candidate.head)
     }
 
     /// Returns the present and the deployed tree of `global`, if they differ in more than what the cluster owns.
@@ -132,7 +144,7 @@ impl BatchBuilder {
         Client::of(&self.state, Actor::Client(Arc::new(ActorRecord { user, ..ActorRecord::default() })))
     }
 
-    fn take_trees(&mut self, repo: &RepoName, [present, deployed]: [Oid; 2]) -> Option<TriedTrees> {
-        self.pending.remove(repo).map(|pending| TriedTrees { draft: pending.draft, present, deployed })
+    fn take_trees(&mut self, repo: &RepoName, [present, deployed]: [Oid; 2], is_revert: bool) -> Option<TriedTrees> {
+        self.pending.remove(repo).map(|pending| TriedTrees { draft: pending.draft, present, deployed, is_revert })
     }
 }

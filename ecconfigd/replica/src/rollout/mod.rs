@@ -60,5 +60,5 @@ pub(crate) use step::{Work, adopt, begin_policy, is_due, needs_nodes, next, reco
 pub(crate) use stop_reasons::expand as whole_reason;
 pub use timers::timers;
 pub(crate) use trees::{Heads, files, heads_of, paths_of};
-pub(crate) use undoing::reverts;
+pub(crate) use undoing::{reverts, would_undo};
 pub(crate) use witnesses::is_used;

@@ -10,7 +10,7 @@ use cluster_api::Revert;
 use repos::{Change, Draft, MergeMode, Oid, Reader};
 
 use super::history::{is_by_cluster, reverted_after, reverted_by};
-use crate::entry::{RepoName, RevisionRecord, Rollout};
+use crate::entry::{Head, RepoName, RevisionRecord, Rollout};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 
@@ -116,6 +116,16 @@ pub(super) fn undone_by(state: &State, view: &View, record: &RevisionRecord, flo
     let mut draft = Draft::new(&known.store).map_err(Error::internal)?;
     let Some(previous) = earlier.last() else { return Ok(Vec::new()) };
     search(&mut draft, (previous.commit, record.commit), &earlier).map_err(Error::internal)
+}
+
+/// Whether the next revision of a repository, which only a draft has, would undo earlier ones. Blocks.
+pub(crate) fn would_undo(state: &State, draft: &mut Draft, repo: &RepoName, next: Head) -> Result<bool> {
+    if next.revision <= 1 {
+        return Ok(false);
+    }
+    let earlier = state.revisions(repo, next.revision.saturating_sub(SEARCHED).max(1), next.revision - 1)?;
+    let Some(previous) = earlier.last() else { return Ok(false) };
+    Ok(!search(draft, (previous.commit, next.commit), &earlier).map_err(Error::internal)?.is_empty())
 }
 
 /// The reverts among the commits of a revision that has several, each with the revisions that it undoes. Blocks.

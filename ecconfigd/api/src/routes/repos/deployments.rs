@@ -7,9 +7,9 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::source::{DeployRequest, DeploymentPreview, MAX_ANCESTORS, SourceStatus};
 use cluster_api::sync::blocking;
-use cluster_api::text::printable_with;
+use cluster_api::text::{names, printable_with};
 use cluster_api::units::HumanDuration;
-use cluster_api::{CommitResponse, Problem, RepoChanges};
+use cluster_api::{ChangeEffect, CommitResponse, Finding, Problem, RepoChanges};
 use ecconfigd_replica::commit::{CommitRequest, Deployment, Purpose, RepoChange, TriedDeployment, TriedTrees};
 use ecconfigd_replica::entry::{BadName, RepoName};
 use http::{HeaderMap, StatusCode};
@@ -236,11 +236,33 @@ fn preview(app: &App, caller: &Caller, repo: &RepoName, tried: TriedDeployment) 
         list.push(change.path.to_string());
     }
     if let Some(trees) = &trees {
-        preview.effect = Some(compare(app, caller, repo, compared(trees), global_trees.as_ref().map(compared))?);
+        let effect = compare(app, caller, repo, compared(trees), global_trees.as_ref().map(compared))?;
+        preview.findings.extend(refusals_of_nodes(repo, &effect));
+        preview.effect = Some(effect);
     }
     Ok(preview)
 }
 
+/// The gate accepts some trees that nodes refuse. A deployment fails with those too.
+fn refusals_of_nodes(repo: &RepoName, effect: &ChangeEffect) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for group in &effect.groups {
+        let nodes: Vec<&str> = group.nodes.iter().map(String::as_str).collect();
+        for problem in &group.problems {
+            let message = format!("{} would refuse it: {problem}", names(&nodes));
+            findings.push(Finding {
+                repo: repo.to_string(),
+                file: String::new(),
+                line: 0,
+                column: 0,
+                message,
+                hint: None,
+            });
+        }
+    }
+    findings
+}
+
 fn compared(tried: &TriedTrees) -> Trees<'_> {
-    Trees { reader: &tried.draft, before: tried.present, after: tried.deployed }
+    Trees { reader: &tried.draft, before: tried.present, after: tried.deployed, is_revert: tried.is_revert }
 }

@@ -69,7 +69,8 @@ async fn of_revisions(
     let (shared, name) = (app.clone(), repo.clone());
     let work = move |reader: &Reader| {
         let before = from.or(reader.predecessor(to)?).map(|from| reader.tree_of(from)).transpose()?;
-        let trees = Trees { reader, before: before.unwrap_or(Oid::EMPTY_TREE), after: reader.tree_of(to)? };
+        let before = before.unwrap_or(Oid::EMPTY_TREE);
+        let trees = Trees { reader, before, after: reader.tree_of(to)?, is_revert: false };
         compare(&shared, &caller, &name, trees, None)
     };
     app.with_reader(&repo, work).await.map(JsonBody)
@@ -104,7 +105,7 @@ async fn of_change(
         let merged = draft.merge(Some(base), head, edited, &MergeMode::Refuse)?.tree;
         let merged =
             merged.ok_or_else(|| ApiError::new(Code::Conflict, "later commits have changed the same lines"))?;
-        compare(&shared, &caller, &repo, Trees { reader: &draft, before: head, after: merged }, None)
+        compare(&shared, &caller, &repo, Trees { reader: &draft, before: head, after: merged, is_revert: false }, None)
     };
     app.blocking(work).await.map(JsonBody)
 }
@@ -115,6 +116,8 @@ pub(super) struct Trees<'a> {
     pub(super) reader: &'a Reader,
     pub(super) before: Oid,
     pub(super) after: Oid,
+    /// The change is known to be a revert, from which nodes accept more.
+    pub(super) is_revert: bool,
 }
 
 impl<'a> Trees<'a> {
@@ -167,7 +170,12 @@ pub(super) fn compare(
         for node in &nodes {
             let in_time = change.as_ref().filter(|_| Instant::now() < deadline);
             match in_time.map(|change| Preview::of(&change.diff_or_whole(node)?, comparison)) {
-                Some(Ok(preview)) => groups.add(groups::of_node(&node.name, preview)),
+                Some(Ok(mut preview)) => {
+                    if own.is_revert {
+                        preview.mistakes.retain(|mistake| !mistake.spares_reverts);
+                    }
+                    groups.add(groups::of_node(&node.name, preview));
+                }
                 Some(Err(error)) => return Err(ApiError::internal(&cluster_api::error::Chain(&error))),
                 None => unknown.push(node.name.clone()),
             }
