@@ -431,6 +431,14 @@ deployment_waits_for_its_confirmation() {
   eccfg rollout abort "$risky" --repo default
   shows '(Two and more) of its source'
   fails deploy | has 'unchanged since the cluster reverted'
+
+  # The job of the commit before comes late.
+  git -C project checkout --quiet HEAD~1
+  status=0
+  deploy 2> said || status=$?
+  test $status = 3
+  has '(Three); the cluster has reverted that commit' < said
+  has 'hint: correct or revert the newer commit' < said
 }
 
 reverts_keep_track_of_direct_commits() {
@@ -494,6 +502,7 @@ preview_runs_nothing_and_held_service_fails() {
   fails deploy > said
   has 'verify of web failed' < said
   has 'revert the change in the source' < said
+  has 'eccfg node retry a' < said
   write default/mail/conf two
   save Unrelated
   fails deploy | has 'verify of web failed'

@@ -2,7 +2,9 @@
 
 use cluster_api::released_texts::Unsupported;
 use cluster_api::units::HumanDuration;
-use cluster_api::{ClientError, FailureCause, NodeHealth, RevisionSpec, Rollout, RolloutStage, RolloutState};
+use cluster_api::{
+    ClientError, FailureCause, NodeHealth, RevisionSpec, Rollout, RolloutNode, RolloutStage, RolloutState,
+};
 use cluster_daemon::client::Incoming;
 use tokio::time::Instant;
 
@@ -245,12 +247,18 @@ pub(super) fn conclude_for(
         let error = CommandError::failed(format!("revision {revision} of {repo} has not reached all rings in time"));
         return Err(error.or_hint("`eccfg rollout` shows how far it is"));
     };
+    let hint = hint(origin, rollouts, first, node);
+    Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
+}
+
+/// Says what to do about `first`, the first node that is not healthy.
+fn hint(origin: Origin, rollouts: &[Rollout], first: &str, node: &RolloutNode) -> String {
     let in_rings = rollouts.iter().find(|rollout| rollout.subclusters.iter().any(|stage| stage.rings.len() > 1));
     let is_reverted = |rollout: &Rollout| rollout.subclusters.iter().any(|stage| stage.state == RolloutStage::Reverted);
     let blames_change = node.failure.as_ref().is_some_and(|failure| matches!(failure.cause, FailureCause::Change));
-    let hint = match in_rings {
-        None if origin == Origin::Source && rollouts.iter().all(is_reverted) => {
-            "it was reverted; correct it in the source, or deploy it again with --retry".to_owned()
+    match in_rings {
+        _ if origin == Origin::Source && rollouts.iter().all(has_stopped_for_revert) => {
+            "the cluster reverts it; correct it in the source, or deploy it again with --retry".to_owned()
         }
         None if rollouts.iter().all(is_reverted) => "it was reverted, so commit it again if you need it".to_owned(),
         Some(Rollout { repo, revision, .. }) => {
@@ -259,16 +267,37 @@ pub(super) fn conclude_for(
         None if rollouts.iter().any(|rollout| rollout.confirm_within.is_some()) => format!(
             "`eccfg status --node {first}` shows more; the change is not confirmed, and `eccfg rollout abort` reverts it now"
         ),
-        None if origin == Origin::Source && blames_change => format!(
-            "`eccfg status --node {first}` shows more; correct or revert the change in the source; if the cause is on \
-             {first}, remove it and run `eccfg node retry {first}`"
-        ),
+        None if origin == Origin::Source && blames_change => {
+            let retry = if rollouts.iter().any(reverts_on_failure) {
+                "deploy it again with --retry".to_owned()
+            } else {
+                format!("run `eccfg node retry {first}`")
+            };
+            format!(
+                "`eccfg status --node {first}` shows more; correct or revert the change in the source; if the cause is \
+                 on {first}, remove the cause and {retry}"
+            )
+        }
         None => {
             let remedy = node.failure.as_ref().map(|failure| format!("; {}", failure.remedy(first)));
             format!("`eccfg status --node {first}` shows more{}", remedy.unwrap_or_default())
         }
-    };
-    Err(CommandError::Unhealthy { message: messages.join("; "), nodes, hint })
+    }
+}
+
+/// Whether the revision is reverted, or is about to be.
+fn has_stopped_for_revert(rollout: &Rollout) -> bool {
+    rollout.subclusters.iter().any(|stage| match stage.state {
+        RolloutStage::Reverted => true,
+        RolloutStage::Stopped => !stage.blocked,
+        RolloutStage::Waiting | RolloutStage::Running | RolloutStage::Paused | RolloutStage::Done => false,
+    })
+}
+
+/// Whether the revision is still in a ring. A client may see a node's failure there before the leader stops the rollout.
+fn reverts_on_failure(rollout: &Rollout) -> bool {
+    let mut with_rings = rollout.subclusters.iter().filter(|stage| !stage.at_once);
+    with_rings.any(|stage| matches!(stage.state, RolloutStage::Running | RolloutStage::Paused))
 }
 
 /// Says which rings have not begun, and which nodes have joined an earlier one.

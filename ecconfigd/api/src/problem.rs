@@ -228,7 +228,7 @@ impl IntoResponse for ApiError {
 
 impl From<ecconfigd_replica::error::Error> for ApiError {
     fn from(error: ecconfigd_replica::error::Error) -> Self {
-        use ecconfigd_replica::error::{Error, KEY_REUSED, OLDER_COMMIT, USE_THE_SOURCE};
+        use ecconfigd_replica::error::{Error, KEY_REUSED, OLDER_COMMIT, OLDER_THAN_REVERTED, USE_THE_SOURCE};
         let message = error.to_string();
         match error {
             Error::Conflict { paths } => {
@@ -242,6 +242,8 @@ impl From<ecconfigd_replica::error::Error> for ApiError {
             Error::NotPossible(text) if text.ends_with(OLDER_COMMIT) => Self::new(Code::NotPossible, message).hint(
                 "a late job needs no action; to go back, push a `git revert`, or a new commit after a reset of the branch",
             ),
+            Error::NotPossible(text) if text.ends_with(OLDER_THAN_REVERTED) => Self::new(Code::NotPossible, message)
+                .hint("correct or revert the newer commit in the source; the next job then deploys this change too"),
             Error::NotPossible(_) => Self::new(Code::NotPossible, message),
             Error::Forbidden(_) => match message.strip_suffix(USE_THE_SOURCE) {
                 Some(refusal) => Self::new(Code::Forbidden, refusal.trim_end_matches([';', ' '])).hint(USE_THE_SOURCE),

@@ -67,6 +67,9 @@ pub const KEY_REUSED: &str = "this idempotency key was used for another request"
 /// Ends the text of an [`Error::NotPossible`] for an ancestor of the deployed commit. The API adds a hint.
 pub const OLDER_COMMIT: &str = "it is older, so nothing was changed";
 
+/// Takes the place of [`OLDER_COMMIT`] if the cluster has reverted the deployed commit.
+pub const OLDER_THAN_REVERTED: &str = "the cluster has reverted that commit, and this older one has changed nothing";
+
 /// Ends the text of an [`Error::Forbidden`] for a direct commit to a repository with a source. The API makes it the hint.
 pub const USE_THE_SOURCE: &str = "make the change there, or use `eccfg commit --emergency REASON`";
 
