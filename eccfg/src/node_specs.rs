@@ -16,6 +16,10 @@ use crate::context::Context;
 
 /// A command that can do without a server does not wait longer for one.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for `eccfg render`, which scripts call for one file after another.
+const RENDER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The operating system of a node that no server has described.
+const ASSUMED_SYSTEM: &str = "debian";
 
 /// What a server knows about the nodes of a subcluster.
 #[derive(Clone)]
@@ -53,6 +57,13 @@ impl Context<'_> {
         }
         let nodes = nodes.iter().map(with_directories).collect();
         Some(Reported { nodes, cluster_version: version::known(), has_only_directories: true, is_behind })
+    }
+
+    /// Asks a server about one node. `None` if none answers soon, or if the node's agent has reported no service.
+    pub async fn node_if_reachable(&mut self, wc: &WorkingCopy, subcluster: &str, node: &str) -> Option<NodeSpec> {
+        let client = self.connect(Some(wc), Access::Unprompted).await.ok()?;
+        let specs = tokio::time::timeout(RENDER_TIMEOUT, client.node_specs(subcluster)).await.ok()?.ok()?;
+        specs.nodes.into_iter().find(|spec| spec.name == node && !spec.declarations.is_empty())
     }
 
     /// Says what a commit of the local edits does that plans from this working copy cannot show.
@@ -93,6 +104,12 @@ fn with_directories(node: &NodeInfo) -> NodeSpec {
     NodeSpec::new(&node.name, &node.subcluster, Declarations { services, systems: None })
 }
 
+/// Returns a node that no server has described. It is assumed to have the services that the tree declares for Debian.
+pub fn assumed_managed(node: &str, subcluster: &str) -> NodeSpec {
+    let systems = Some(vec![ASSUMED_SYSTEM.to_owned()]);
+    NodeSpec::new(node, subcluster, Declarations { services: Vec::new(), systems })
+}
+
 /// Returns the nodes of `cluster.toml`, for a preview without a server. Each is assumed to install every directory with
 /// templates, and to be a managed Debian machine if the tree declares services.
 pub fn assumed(files: &dyn Files, subcluster: &str) -> Result<Vec<NodeSpec>, ConfError> {
@@ -101,7 +118,7 @@ pub fn assumed(files: &dyn Files, subcluster: &str) -> Result<Vec<NodeSpec>, Con
     for path in files.list("")? {
         let Some((_, name)) = path.split_once('/') else { continue };
         if name == services::FILE {
-            declarations.systems = Some(vec!["debian".to_owned()]);
+            declarations.systems = Some(vec![ASSUMED_SYSTEM.to_owned()]);
         }
         if let Some((directory, _)) = rendered_name(name).and_then(|name| name.split_once('/')) {
             directories.insert(directory.to_owned());

@@ -17,9 +17,24 @@ preview_shows_what_leaves_with_a_secret() {
   echo "{{ secret('pw') }}" | tee me/default/{web,mail}/key.j2
   commit
 
+  # No preview shows a file with the secret of another service.
+  eccfg secret set foreign=value --service mail --node a
+  eccfg pull --wc me
+  echo "{{ secret('foreign') }}" > me/default/web/foreign.j2
+  refusal='default/web/foreign.j2: the secret foreign is not granted to the service web'
+  fails preview | has "$refusal"
+  fails eccfg render web/foreign --node a --wc me | has "$refusal"
+  fails eccfg render me/default/web/foreign.j2 --node a --wc me | has "$refusal"
+  rm me/default/web/foreign.j2
+
   # One service no longer names the file, and the other one is removed.
   service web a | sed "s/from = 'web'/&, files = ['conf']/" > me/a/services.toml
   preview > shown
+  eccfg render web/key --node a --wc me 2> notes | has '<secret pw@'
+  has 'a does not install web/key: `files`' < notes
+  eventually "eccfg render mail/key --node a --wc me 2>&1 | has 'a does not install mail/key: none of its services'"
+  eccfg render web/conf --node a --wc me 2> notes | has one
+  test ! -s notes
   has '--- a/web/key' < shown
   has '--- a/mail/key' < shown
   fails grep 'stays on the machine\|mail/conf' shown

@@ -118,6 +118,21 @@ impl<'a> PlannedFile<'a> {
         secret.refusal(self.tree.renderer().conf(), service, &self.source.path)
     }
 
+    /// Returns the same for each of its secrets that no grant allows, by name. A template that fails has no secret.
+    pub(crate) fn secret_refusals(&self, service: &str) -> BTreeMap<String, Finding> {
+        let mut refusals = BTreeMap::new();
+        if self.key.usage != Usage::Installed || !self.is_template() {
+            return refusals;
+        }
+        let Ok(content) = self.content() else { return refusals };
+        for secret in &content.secrets {
+            if let Some(finding) = self.secret_refusal(secret, service) {
+                refusals.insert(secret.name.clone(), finding);
+            }
+        }
+        refusals
+    }
+
     /// Renders it with the values of its secrets. An error has only file and line.
     pub fn reveal(&self, values: BTreeMap<String, SecretBytes>) -> Result<RevealedBytes, PlanError> {
         self.tree.evaluate(|renderer| renderer.reveal_bytes(&self.source, values))

@@ -8,39 +8,44 @@ use cluster_documents::{EffectiveFile, FileKind};
 use cluster_templates::{EXTENSION, LayerFile, rendered_name};
 
 use crate::tree::{NodeTree, below, name_in_layer};
-use crate::{FileKey, Names, NodeSpec, PlanError, PlannedFile, Planner, Usage};
+use crate::{FileKey, Names, NodeSpec, PlanError, PlannedFile, Planner, Service, Usage};
 
 /// What a node has under a name of the layers.
 pub enum Found<'a> {
     /// The file of that name, or those that `.files.toml` makes of it under other names.
     Files(Vec<PlannedFile<'a>>),
-    /// A layer has this file, but `.files.toml` or `files` keeps it from the node.
+    /// The same, but `files` of the node's services leaves them out.
+    LeftOut(Vec<PlannedFile<'a>>),
+    /// A layer has this file, but `.files.toml` keeps it from the node.
     Withheld(String),
     Nothing,
 }
 
 impl<'a> Planner<'a> {
     /// Finds what a node gets under a name such as `nginx/nginx.conf`. If none of the node's known services installs the
-    /// name, the result is what a service would get that did.
+    /// name, the result is what a service would get that did. Fails for a file with a secret that its service may not use.
     pub fn find(&self, spec: &NodeSpec, name: &str) -> Result<Found<'a>, PlanError> {
         let tree = self.tree(&spec.name, &spec.subcluster);
         let Some(source) = most_specific(&tree, name)? else {
-            return Ok(found_or(self.made_of(spec, &tree, name, None)?, Found::Nothing));
+            let files = self.made_of(spec, &tree, name, None)?;
+            return self.found_or(spec, files, Found::Nothing);
         };
         if self.directories_above(spec, &tree, name)?.is_empty() {
             return Ok(Found::Files(vec![lone_file(&tree, name, source)]));
         }
         let files = self.made_of(spec, &tree, name, Some(&source.path))?;
-        Ok(found_or(files, Found::Withheld(source.path)))
+        self.found_or(spec, files, Found::Withheld(source.path))
     }
 
     /// Returns what a node makes of the template at a path of the working copy, even if another layer's file covers it.
     pub fn render(&self, spec: &NodeSpec, path: &str) -> Result<Vec<PlannedFile<'a>>, PlanError> {
         let tree = self.tree(&spec.name, &spec.subcluster);
         let name = name_in_layer(path).and_then(rendered_name).unwrap_or(path);
-        // Only `each` gives a template more than its own text.
         let mut files = self.made_of(spec, &tree, name, Some(path))?;
-        files.retain(|file| file.source.path == path && file.source.item.is_some());
+        files.retain(|file| file.source.path == path);
+        self.require_grants(spec, &files)?;
+        // Only `each` gives a template more than its own text.
+        files.retain(|file| file.source.item.is_some());
         if files.is_empty() {
             files.push(lone_file(&tree, name, LayerFile::new(path.to_owned(), FileKind::File { executable: false })));
         }
@@ -58,7 +63,42 @@ impl<'a> Planner<'a> {
         Ok(self.tree(&spec.name, &spec.subcluster).renderer().conf().file(name)?)
     }
 
-    /// Returns the installed file of a name. Without one, returns the files that are made of `source`.
+    /// `files` are a result of [`Planner::made_of`].
+    fn found_or(
+        &self,
+        spec: &NodeSpec,
+        files: Vec<PlannedFile<'a>>,
+        otherwise: Found<'a>,
+    ) -> Result<Found<'a>, PlanError> {
+        self.require_grants(spec, &files)?;
+        Ok(match files.first().map(|file| file.key.usage) {
+            None => otherwise,
+            Some(Usage::LeftOut) => Found::LeftOut(files),
+            Some(_) => Found::Files(files),
+        })
+    }
+
+    /// Fails if one of the node's services installs one of these files with a secret that it may not use.
+    fn require_grants(&self, spec: &NodeSpec, files: &[PlannedFile<'a>]) -> Result<(), PlanError> {
+        let mut findings = BTreeSet::new();
+        for service in self.services(spec).iter().filter(|service| service.has_real_name()) {
+            for file in files.iter().filter(|file| self.is_installed_by(service, file)) {
+                findings.extend(file.secret_refusals(service.name()).into_values());
+            }
+        }
+        if findings.is_empty() { Ok(()) } else { Err(PlanError::Mistake(Vec::from_iter(findings).into())) }
+    }
+
+    fn is_installed_by(&self, service: &Service, file: &PlannedFile<'_>) -> bool {
+        let name = file.name();
+        service.declared.directories.iter().any(|directory| {
+            let Some(inner) = below(&name, &directory.from) else { return false };
+            directory.files.as_ref().is_none_or(|patterns| self.patterns.any(patterns, inner))
+        })
+    }
+
+    /// Returns the file of a name. Without one, returns the files that are made of `source`. Those that `files` leaves out
+    /// are returned only if none is installed.
     fn made_of(
         &self,
         spec: &NodeSpec,
@@ -66,23 +106,28 @@ impl<'a> Planner<'a> {
         name: &str,
         source: Option<&str>,
     ) -> Result<Vec<PlannedFile<'a>>, PlanError> {
+        let mut left_out = Vec::new();
         for directory in self.directories_above(spec, tree, name)? {
             let mut names = Names::All;
             if !tree.renderer().has_file_rules(&directory.from)? {
                 names = Names::Only(BTreeSet::from_iter(below(name, &directory.from).map(str::to_owned)));
             }
             let mut files = self.directory_files(tree, &directory, 0, &names)?;
-            files.retain(|file| file.key.usage == Usage::Installed && !file.source.is_absent);
+            files.retain(|file| !file.source.is_absent);
             if files.iter().any(|file| file.name() == name && file.source.item.is_none()) || source.is_none() {
                 files.retain(|file| file.name() == name);
             } else {
                 files.retain(|file| Some(file.source.path.as_str()) == source || file.name() == name);
             }
-            if !files.is_empty() {
+            if files.iter().any(|file| file.key.usage == Usage::Installed) {
+                files.retain(|file| file.key.usage == Usage::Installed);
                 return Ok(files);
             }
+            if left_out.is_empty() {
+                left_out = files;
+            }
         }
-        Ok(Vec::new())
+        Ok(left_out)
     }
 
     /// Returns the node's entries of `install` that have a name. Without any, returns the nearest directory above the
@@ -121,10 +166,6 @@ pub fn text_of(files: &[PlannedFile<'_>], asked: &str) -> Result<Vec<u8>, PlanEr
         text.extend(&file.content()?.data);
     }
     Ok(text)
-}
-
-fn found_or<'a>(files: Vec<PlannedFile<'a>>, otherwise: Found<'a>) -> Found<'a> {
-    if files.is_empty() { otherwise } else { Found::Files(files) }
 }
 
 /// Returns the file or the template that the node's layers have for a name, before any rules.

@@ -11,7 +11,7 @@ use cluster_documents::{Files, FilesError, Finding, secrets};
 use cluster_templates::{LayerFile, PlannedContent};
 
 use crate::error::unless_mistake;
-use crate::{Comparison, Names, NodeSpec, PlanError, PlannedFile, Planner, Usage};
+use crate::{Comparison, FileDiff, Names, NodeSpec, PlanError, PlannedFile, Planner, Usage};
 
 /// A file of a plan that has secrets.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,17 +95,35 @@ impl SecretSearch {
         let from = file.key.from.clone();
         Ok(Some(SecretFile { from, name: file.key.name.clone(), source: file.source.clone(), content }))
     }
+}
 
-    /// Returns the secrets of a file that its service may not use, by name.
-    fn refusals(&self, file: &PlannedFile<'_>, service: &str) -> Result<BTreeMap<String, Finding>, FilesError> {
-        let mut refusals = BTreeMap::new();
-        let Some(found) = self.in_file(file)? else { return Ok(refusals) };
-        for secret in &found.content.secrets {
-            if let Some(finding) = file.secret_refusal(secret, service) {
-                refusals.insert(secret.name.clone(), finding);
+/// The uses of secrets in a file that no grant allows after a change.
+#[derive(Default)]
+pub(crate) struct Refusals {
+    /// The change has made these, so the gate refuses it.
+    pub(crate) new: Vec<Finding>,
+    /// The same template was refused these secrets before.
+    pub(crate) old: Vec<Finding>,
+}
+
+impl Refusals {
+    /// Renders the file if it is a template.
+    pub(crate) fn of(file: &FileDiff<'_>, service: &str) -> Self {
+        let mut refusals = Self::default();
+        let Some(after) = &file.after else { return refusals };
+        let before = file.before.as_ref().filter(|before| before.source.path == after.source.path);
+        for (secret, finding) in after.secret_refusals(service) {
+            if before.is_some_and(|before| before.secret_refusals(service).contains_key(&secret)) {
+                refusals.old.push(finding);
+            } else {
+                refusals.new.push(finding);
             }
         }
-        Ok(refusals)
+        refusals
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.new.is_empty() && self.old.is_empty()
     }
 }
 
@@ -127,7 +145,6 @@ pub fn ungranted(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Fi
     if after.is_empty() {
         return Ok(Vec::new());
     }
-    let before = SecretSearch::new(comparison.before)?;
     let Some(change) = unless_mistake(comparison.change())? else { return Ok(Vec::new()) };
     let mut found: BTreeMap<Finding, BTreeSet<&str>> = BTreeMap::new();
     for node in comparison.nodes.iter().take_while(|_| Instant::now() < deadline) {
@@ -135,13 +152,10 @@ pub fn ungranted(comparison: Comparison<'_>, deadline: Instant) -> Result<Vec<Fi
             let name = service.service().name();
             for file in service.files() {
                 let Some(later) = &file.after else { continue };
-                let mut refusals = after.refusals(later, name)?;
-                let earlier = file.before.as_ref().filter(|earlier| earlier.source.path == later.source.path);
-                if let Some(earlier) = earlier.filter(|_| !refusals.is_empty()) {
-                    let known = before.refusals(earlier, name)?;
-                    refusals.retain(|secret, _| !known.contains_key(secret));
+                if after.in_file(later)?.is_none() {
+                    continue;
                 }
-                for finding in refusals.into_values() {
+                for finding in Refusals::of(&file, name).new {
                     found.entry(finding).or_default().insert(&node.name);
                 }
             }

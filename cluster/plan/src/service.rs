@@ -53,6 +53,11 @@ impl Service {
     pub fn name(&self) -> &str {
         &self.declared.name
     }
+
+    /// False if only a directory is known. The service that installs it may have any name, so no grant can be judged.
+    pub(crate) fn has_real_name(&self) -> bool {
+        self.declared.origin != DeclaredBy::Directory
+    }
 }
 
 /// Returns what a service uses of the repository. `explicit_modes` says for each entry of `install` whether it sets

@@ -13,6 +13,7 @@ use repos::worktree::WorkingCopy;
 use super::effective::refused;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::node_specs;
 use crate::trees::{self, CommittedFiles};
 use crate::working_copy::CopyMetadata;
 
@@ -51,6 +52,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
             .into_iter()
             .find_map(|base| below(&root, &base.join(&args.file))),
     };
+    let reported = match &wc {
+        Some(wc) => cx.node_if_reachable(wc, or_default(&subcluster), &node).await,
+        None => None,
+    };
     let committed = wc.as_ref().map(CommittedFiles::open).transpose()?;
     let edited = match &wc {
         Some(wc) => trees::edited_paths(wc).await?,
@@ -64,17 +69,26 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if !subcluster.is_empty() {
         require_own_node(&*files, &node, &subcluster)?;
     }
+    let knows_services = reported.is_some();
     // The subcluster counts only for a node that `cluster.toml` does not name.
-    let subcluster = if subcluster.is_empty() { crate::context::DEFAULT_SUBCLUSTER.to_owned() } else { subcluster };
-    let spec = NodeSpec { name: node.clone(), subcluster, ..NodeSpec::default() };
+    let spec = reported.unwrap_or_else(|| node_specs::assumed_managed(&node, or_default(&subcluster)));
     if let Some(path) = typed.filter(|path| rendered_name(path).is_some())
         && matches!(files.kind(&path).map_err(|error| refused(error.into()))?, Some(FileKind::File { .. }))
     {
-        return show_template(&planner, &spec, &path, cx);
+        return show_template(&planner, &spec, knows_services, &path, cx);
     }
     let name = args.file.strip_suffix(EXTENSION).unwrap_or(&args.file);
     match planner.find(&spec, name).map_err(refused_template)? {
-        Found::Files(found) => show(&node, &found, name, cx),
+        Found::Files(found) => {
+            if knows_services {
+                note_unless_installed(&planner, &spec, name, cx);
+            }
+            show(&node, &found, name, cx)
+        }
+        Found::LeftOut(found) => {
+            note_left_out(&node, name, cx);
+            show(&node, &found, name, cx)
+        }
         Found::Withheld(path) => {
             Err(CommandError::failed(format!("{node} does not get {name}: .files.toml leaves it out"))
                 .or_hint(&format!("`eccfg render {path}` renders a template anyway")))
@@ -85,6 +99,10 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
                 .or_hint(&format!("templates end in {EXTENSION}; it was looked for in {directories}")))
         }
     }
+}
+
+fn or_default(subcluster: &str) -> &str {
+    if subcluster.is_empty() { crate::context::DEFAULT_SUBCLUSTER } else { subcluster }
 }
 
 /// A working copy lacks the layers of other subclusters.
@@ -99,19 +117,37 @@ fn require_own_node(files: &dyn Files, node: &str, subcluster: &str) -> Result<(
 }
 
 /// Renders the template at a path, and says so if the node gets something else.
-fn show_template(planner: &Planner<'_>, spec: &NodeSpec, path: &str, cx: &mut Context<'_>) -> Result<u8, CommandError> {
+fn show_template(
+    planner: &Planner<'_>,
+    spec: &NodeSpec,
+    knows_services: bool,
+    path: &str,
+    cx: &mut Context<'_>,
+) -> Result<u8, CommandError> {
     let rendered = planner.render(spec, path).map_err(refused_template)?;
     let name = path.split_once('/').and_then(|(_, name)| rendered_name(name)).unwrap_or(path);
     match planner.find(spec, name) {
         Ok(Found::Files(found)) if found.iter().all(|file| file.source.path != path) => {
             cx.ui.note(format!("{} gets {} instead", spec.name, found[0].source.path));
         }
+        Ok(Found::Files(_)) if knows_services => note_unless_installed(planner, spec, name, cx),
+        Ok(Found::LeftOut(_)) => note_left_out(&spec.name, name, cx),
         Ok(Found::Withheld(_)) => {
             cx.ui.note(format!("{} does not get this file: .files.toml leaves it out", spec.name))
         }
         _ => {}
     }
     show(&spec.name, &rendered, name, cx)
+}
+
+fn note_unless_installed(planner: &Planner<'_>, spec: &NodeSpec, name: &str, cx: &mut Context<'_>) {
+    if !planner.installs(spec, name) {
+        cx.ui.note(format!("{} does not install {name}: none of its services has that directory", spec.name));
+    }
+}
+
+fn note_left_out(node: &str, name: &str, cx: &mut Context<'_>) {
+    cx.ui.note(format!("{node} does not install {name}: `files` of its service leaves it out"));
 }
 
 /// The directory with the layers, and the working copy if it is one.

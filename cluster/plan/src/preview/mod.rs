@@ -10,6 +10,7 @@ use cluster_documents::{FileKind, Files, FilesError, Finding, Findings, services
 use self::fields::{Field, file_fields, settings_text};
 use crate::error::unless_mistake;
 use crate::gate::is_new_mistake;
+use crate::secrets::Refusals;
 use crate::{
     Comparison, FileDiff, Patterns, PlanDiff, PlanError, PlannedFile, Service, ServiceDiff, ServicePlan, Usage,
 };
@@ -119,7 +120,7 @@ impl Preview {
                 let leaves =
                     |file: &PlannedFile<'_>| (loses_all && file.key.usage == Usage::Installed) || has_secret(file);
                 for file in service.files().iter().filter(|file| leaves(file.file())) {
-                    self.add_file(comparison, file)?;
+                    self.add_file(comparison, file, service.service())?;
                 }
             }
             (Some(after), None) => self.add_files(comparison, &service.files(), after)?,
@@ -142,7 +143,7 @@ impl Preview {
             if file.after.is_none() && !is_covered && !has_secret(file.file()) {
                 self.add_abandoned(file.file());
             } else {
-                self.add_file(comparison, file)?;
+                self.add_file(comparison, file, &plan.service)?;
             }
         }
         let mut lost = files.iter().filter(|file| file.after.is_none()).map(FileDiff::file);
@@ -157,12 +158,23 @@ impl Preview {
         Ok(())
     }
 
-    fn add_file(&mut self, comparison: Comparison<'_>, file: &FileDiff<'_>) -> Result<(), FilesError> {
+    fn add_file(
+        &mut self,
+        comparison: Comparison<'_>,
+        file: &FileDiff<'_>,
+        service: &Service,
+    ) -> Result<(), FilesError> {
         let before = Side::of(file.before.as_deref());
         let after = match Side::of(file.after.as_deref()) {
             Ok(after) => after,
             Err(error) => return self.add_mistakes(comparison, &error, before.as_ref().err()),
         };
+        let refusals = Refusals::of(file, service.name());
+        if service.has_real_name() && !refusals.is_empty() {
+            self.mistakes.extend(refusals.new.into_iter().map(|finding| Mistake { finding, is_new: true }));
+            self.mistakes.extend(refusals.old.into_iter().map(|finding| Mistake { finding, is_new: false }));
+            return Ok(());
+        }
         // A template that failed before has no former content.
         let before = unless_mistake(before)?.unwrap_or_default();
         let remarks = fields::remarks(&before.fields, &after.fields);
