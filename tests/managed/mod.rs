@@ -136,3 +136,10 @@ fn lost_files_return_without_a_server() {
     tiers::needs(&[tiers::Need::Root]);
     play("lost_files_return_without_a_server");
 }
+
+#[test]
+#[ignore = "system tier"]
+fn checks_change_no_separate_mount() {
+    tiers::needs(&[tiers::Need::Root, tiers::Need::Tool("unshare"), tiers::Need::Tool("mount")]);
+    play("checks_change_no_separate_mount");
+}

@@ -89,3 +89,33 @@ previews_name_what_they_cannot_see() {
   preview > shown
   fails grep 'newer revisions' shown
 }
+
+checks_change_no_separate_mount() {
+  server
+  put default/app/conf one
+  put default/app/sub/conf one
+  put a/services.toml "[service.app]\n$(keys app a app)\ncheck = ['sh', '-c', 'touch $D/a/logs/check && ! grep -r BAD $D/a/app']"
+
+  # Only for the agent, the installed directory, one inside of it, and that of the check's log are mounts.
+  mkdir -p a/{app/sub,logs}
+  cat > mounting <<END
+#!/bin/sh
+exec unshare --mount sh -ec 'for dir in a/app a/app/sub a/logs; do mount --bind \$dir \$dir; done; exec "\$@"' sh "$E" "\$@"
+END
+  chmod +x mounting
+  enroll a --managed
+  E=$D/mounting agent a
+  eventually 'has one < a/app/sub/conf'
+  eccfg wait
+  rm a/logs/check
+
+  eccfg bootstrap --clustername default --wc me
+  echo two | tee me/default/app/{,sub/}conf
+  eccfg try --wc me --node a | has 'a: ok; affected: app'
+  echo BAD > me/default/app/sub/conf
+  fails eccfg try --wc me --node a | has 'a/app/sub/conf:BAD'
+  test ! -e a/logs/check
+
+  fails put default/app/sub/conf BAD --wait | has 'check of app failed'
+  cat a/app/{,sub/}conf | xargs | has 'one one'
+}

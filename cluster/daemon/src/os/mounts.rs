@@ -12,6 +12,8 @@ pub struct Mount {
     pub path: String,
     /// The options of this mount, such as `ro` and `nosuid`. Those of its file system are not included.
     pub options: Vec<String>,
+    /// The type of its file system, such as `ext4` or `fuse.sshfs`.
+    pub file_system: String,
 }
 
 /// The mounts of this process, in the kernel's order. A path occurs twice if one mount hides another.
@@ -39,7 +41,9 @@ fn parse_line(line: &str) -> Option<Mount> {
     let mut fields = line.split(' ').skip(4);
     let path = unescape(fields.next()?);
     let options = fields.next()?.split(',').map(str::to_owned).collect();
-    Some(Mount { path, options })
+    // Optional fields end with a hyphen.
+    let file_system = fields.skip_while(|field| *field != "-").nth(1).unwrap_or_default().to_owned();
+    Some(Mount { path, options, file_system })
 }
 
 #[cfg(test)]
@@ -49,6 +53,7 @@ mod tests {
     #[test]
     fn paths_are_unescaped_and_options_split() {
         let table = "30 1 8:1 / /a\\040b\\134040 ro,nosuid shared:1 - ext4 /dev/sda1 rw\n31 1 8:1\n";
-        assert_eq!(parse(table), [Mount { path: "/a b\\040".into(), options: vec!["ro".into(), "nosuid".into()] }]);
+        let options = vec!["ro".into(), "nosuid".into()];
+        assert_eq!(parse(table), [Mount { path: "/a b\\040".into(), options, file_system: "ext4".into() }]);
     }
 }

@@ -1,5 +1,6 @@
 //! The mount points of this process, and its sockets.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -8,6 +9,19 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 
 pub(super) use cluster_daemon::os::mounts::TABLE;
+
+/// The beginnings of the types of file systems that depend on a server or a program, which may not answer.
+const SERVED: [&str; 7] = ["9p", "autofs", "ceph", "cifs", "fuse", "nfs", "smb"];
+
+/// All mount points, outermost first.
+pub(super) fn all() -> io::Result<BTreeSet<String>> {
+    Ok(mounts::read()?.into_iter().map(|mount| mount.path).collect())
+}
+
+/// The mount points of writable local file systems, outermost first.
+pub(super) fn writable() -> io::Result<BTreeSet<String>> {
+    Ok(writable_in(mounts::read()?))
+}
 
 /// The mount points at a directory or below it, outermost first.
 pub(super) fn at_or_below(directory: &str) -> io::Result<Vec<String>> {
@@ -53,6 +67,20 @@ pub(super) fn sockets_below(directory: &str) -> io::Result<Vec<String>> {
     Ok(paths.filter(|path| path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))).collect())
 }
 
+fn writable_in(table: Vec<Mount>) -> BTreeSet<String> {
+    let mut paths = BTreeSet::new();
+    for mount in table {
+        let is_local = !SERVED.iter().any(|beginning| mount.file_system.starts_with(beginning));
+        // A later mount hides the earlier ones at its path.
+        if is_local && mount.options.iter().any(|option| option == "rw") {
+            paths.insert(mount.path);
+        } else {
+            paths.remove(&mount.path);
+        }
+    }
+    paths
+}
+
 fn paths_within(table: Vec<Mount>, directory: &str) -> Vec<String> {
     let is_within =
         |mount: &String| mount.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
@@ -69,6 +97,13 @@ mod tests {
                      31 1 8:1 /x /etc/hosts rw shared:1 - ext4 /dev/sda1 rw\n32 1 8:1 / /etcetera rw - ext4 x rw\n";
         assert_eq!(paths_within(mounts::parse(table), "/etc"), ["/etc/a b", "/etc/hosts"]);
         assert_eq!(paths_within(mounts::parse(table), "/etc/hosts"), ["/etc/hosts"]);
+    }
+
+    #[test]
+    fn only_local_writable_mounts_count_as_writable() {
+        let table = "30 1 8:1 / /var/log rw shared:1 - ext4 /dev/sda1 rw\n31 1 0:9 / /home rw - nfs4 h:/ rw\n\
+                     32 1 8:2 / /srv rw - xfs /dev/sda2 rw\n33 32 8:2 / /srv ro - xfs /dev/sda2 rw\n";
+        assert_eq!(Vec::from_iter(writable_in(mounts::parse(table))), ["/var/log"]);
     }
 
     #[test]

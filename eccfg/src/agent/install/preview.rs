@@ -4,6 +4,9 @@
 //! overlay is mounted on each directory and the files are installed into it, by the same code as later. So
 //! the check reads what will be live, with the files that exist only on this machine. Where the kernel has no
 //! overlay for a directory, a copy of it in memory takes its place.
+//!
+//! An overlay ends at the mounts below its directory, which stay the real ones. So each mount on which a file
+//! changes needs an overlay of its own.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -66,12 +69,15 @@ pub(super) fn mount_scratch(scratch: &Path) -> Result<(), PreviewError> {
     mounted.map_err(|error| at(error.into()))
 }
 
-/// Covers the directories in which the journal changes something, unless they are in one of `covered`, and
-/// changes them.
+/// Covers the directories in which the journal changes something, unless one of the overlays `covered` has them,
+/// and changes them.
 pub(super) fn install(journal: &Path, scratch: &Path, covered: &[&str]) -> Result<(), PreviewError> {
     let journal = Journal::load(journal)?.ok_or_else(|| PreviewError::Missing(journal.display().to_string()))?;
-    let is_covered = |root: &&String| covered.iter().any(|directory| is_within(root, directory));
-    for (number, root) in mount_roots(&journal)?.iter().filter(|root| !is_covered(root)).enumerate() {
+    let mount_points = mounts::all().map_err(AccessError::io("read", mounts::TABLE))?;
+    let mut roots = mount_roots(&journal)?;
+    roots.extend(changed_mounts_within(&roots, &mount_points, &journal)?);
+    roots.retain(|root| mount_of(root, &mount_points).is_none_or(|mount| !covered.contains(&mount)));
+    for (number, root) in roots.iter().enumerate() {
         let own = scratch.join(number.to_string());
         let failed = |source: io::Error| PreviewError::Mount { directory: root.clone(), source };
         std::fs::create_dir(&own).map_err(failed)?;
@@ -100,6 +106,28 @@ fn mount_roots(journal: &Journal) -> Result<BTreeSet<String>, PreviewError> {
     let all = roots.clone();
     roots.retain(|root| !all.iter().any(|other| other != root && is_within(root, other)));
     Ok(roots)
+}
+
+/// The mount points in these directories below which a file changes.
+fn changed_mounts_within(
+    roots: &BTreeSet<String>,
+    mount_points: &BTreeSet<String>,
+    journal: &Journal,
+) -> Result<Vec<String>, PreviewError> {
+    let mut changed = Vec::new();
+    for mount in mount_points.iter().filter(|mount| roots.iter().any(|root| is_within(mount, root))) {
+        let has_change = journal.plan.changes.iter().any(|change| is_within(&change.path, mount));
+        // The table also lists mounts that others hide.
+        if has_change && access::directory(mount)?.is_some() {
+            changed.push(mount.clone());
+        }
+    }
+    Ok(changed)
+}
+
+/// The innermost mount point at or above a directory. `None` for the root of all.
+fn mount_of<'a>(directory: &str, mount_points: &'a BTreeSet<String>) -> Option<&'a str> {
+    mount_points.iter().map(String::as_str).rfind(|mount| is_within(directory, mount))
 }
 
 /// Covers a directory with a writable one of the same content. `scratch` is an empty directory in memory. Returns

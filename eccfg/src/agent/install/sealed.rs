@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::geteuid;
 
 use super::access;
+use super::change::is_within;
 use super::mounts;
 use super::preview::{self, Otherwise, PreviewError, cover};
 
@@ -44,14 +45,15 @@ pub(crate) fn seal(tree: Tree<'_>, journal: Option<&Path>, scratch: &Path) -> Re
         Tree::Staged(path) => (Some(path), None),
         Tree::Live(path) => (None, Some(path.canonicalize().map_err(failed("the working copy"))?)),
     };
+    let is_root = geteuid().is_root();
+    // First, while the mounts still show which of them are writable.
+    let inner = if is_root { inner_mounts(staged).map_err(failed("/"))? } else { own_directories() };
     mounts::make_read_only(staged).map_err(failed("/"))?;
     preview::mount_scratch(scratch)?;
     let mut covered = Vec::new();
     // Last, because the directory around it may be covered, too.
     let live = live.as_deref().and_then(Path::to_str);
-    let is_root = geteuid().is_root();
-    let owned = if is_root { Vec::new() } else { own_directories() };
-    for (number, directory) in WRITTEN.into_iter().chain(owned.iter().map(String::as_str)).chain(live).enumerate() {
+    for (number, directory) in WRITTEN.into_iter().chain(inner.iter().map(String::as_str)).chain(live).enumerate() {
         // A link leads to another one, or to a place that is read-only.
         if !matches!(access::directory(directory), Ok(Some(_))) {
             continue;
@@ -65,6 +67,20 @@ pub(crate) fn seal(tree: Tree<'_>, journal: Option<&Path>, scratch: &Path) -> Re
     // Directories of other users may be on the way to the installed files.
     let covered = if is_root { covered.as_slice() } else { &[] };
     journal.map_or(Ok(()), |journal| preview::install(journal, scratch, covered))
+}
+
+/// The writable mounts below the directories in which programs write, outermost first. They need overlays of their own,
+/// because an overlay ends at a mount.
+fn inner_mounts(staged: Option<&Path>) -> io::Result<Vec<String>> {
+    let staged = staged.map(Path::canonicalize).transpose()?;
+    let mut inner = Vec::new();
+    for mount in mounts::writable()? {
+        let is_inner = WRITTEN.iter().any(|directory| mount != *directory && is_within(&mount, directory));
+        if is_inner && staged.as_deref() != Some(Path::new(&mount)) {
+            inner.push(mount);
+        }
+    }
+    Ok(inner)
 }
 
 /// The outermost directories of this user in those where programs write. They need overlays of their own: to write a
