@@ -26,6 +26,7 @@ mod findings;
 pub mod fleet;
 mod gate;
 mod git;
+mod hand_edits;
 mod import;
 pub mod local_agent;
 mod machine;

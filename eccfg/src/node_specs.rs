@@ -1,6 +1,6 @@
 //! The nodes for which the command line makes plans from a working copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
@@ -30,6 +30,8 @@ pub struct Reported {
     pub has_only_directories: bool,
     /// The servers have revisions that the working copy lacks.
     pub is_behind: bool,
+    /// The files that were edited by hand, by node. It has only nodes with such files, whose reports the caller may read.
+    pub hand_edits: BTreeMap<String, Vec<String>>,
 }
 
 impl Reported {
@@ -45,18 +47,27 @@ impl Context<'_> {
     pub async fn nodes_if_reachable(&mut self, wc: &WorkingCopy, subcluster: &str) -> Option<Reported> {
         let client = self.connect(Some(wc), Access::Unprompted).await.ok()?;
         let is_behind = tokio::time::timeout(SERVER_TIMEOUT, is_behind(wc, &client)).await.ok()?;
-        if let Ok(specs) = tokio::time::timeout(SERVER_TIMEOUT, client.node_specs(subcluster)).await.ok()? {
+        let specs = tokio::time::timeout(SERVER_TIMEOUT, client.node_specs(subcluster)).await.ok()?;
+        let nodes = tokio::time::timeout(SERVER_TIMEOUT, client.nodes()).await.ok().and_then(Result::ok);
+        let hand_edits = hand_edits_of(nodes.as_deref().unwrap_or_default());
+        if let Ok(specs) = specs {
             let cluster_version = specs.cluster_version;
-            return Some(Reported { nodes: specs.nodes, cluster_version, has_only_directories: false, is_behind });
+            return Some(Reported {
+                nodes: specs.nodes,
+                cluster_version,
+                has_only_directories: false,
+                is_behind,
+                hand_edits,
+            });
         }
-        let mut nodes = tokio::time::timeout(SERVER_TIMEOUT, client.nodes()).await.ok()?.ok()?;
+        let mut nodes = nodes?;
         nodes.retain(|node| node.subcluster == subcluster);
         // A node may see its own reports only.
         if nodes.iter().any(|node| node.role.is_some() && node.health.is_none()) {
             return None;
         }
         let nodes = nodes.iter().map(with_directories).collect();
-        Some(Reported { nodes, cluster_version: version::known(), has_only_directories: true, is_behind })
+        Some(Reported { nodes, cluster_version: version::known(), has_only_directories: true, is_behind, hand_edits })
     }
 
     /// Asks a server about one node. `None` if none answers soon, or if the node's agent has reported no service.
@@ -97,6 +108,11 @@ async fn is_behind(wc: &WorkingCopy, client: &ConfigClient) -> bool {
         }
     }
     false
+}
+
+fn hand_edits_of(nodes: &[NodeInfo]) -> BTreeMap<String, Vec<String>> {
+    let edited = nodes.iter().filter(|node| !node.edited.is_empty());
+    edited.map(|node| (node.name.clone(), node.edited.clone())).collect()
 }
 
 fn with_directories(node: &NodeInfo) -> NodeSpec {

@@ -88,6 +88,16 @@ previews_name_what_they_cannot_see() {
   eccfg pull --wc me
   preview > shown
   fails grep 'newer revisions' shown
+
+  # Only an edit by hand that the change meets is worth a note.
+  eccfg wait
+  echo 'by hand' | tee a/{web,mail}/conf
+  eventually "eccfg node list | grep a/web/conf | has a/mail/conf"
+  echo two > me/default/web/conf
+  preview > shown
+  has "default/web/conf: $D/a/web/conf was edited by hand" < shown
+  fails grep a/mail/conf shown
+  eccfg validate me 2>&1 | has "$D/a/web/conf was edited by hand"
 }
 
 checks_change_no_separate_mount() {

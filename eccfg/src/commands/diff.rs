@@ -17,6 +17,7 @@ use super::effective::refused;
 use crate::connect::Access;
 use crate::context::{Context, blocking};
 use crate::error::{CommandError, finding_line};
+use crate::hand_edits;
 use crate::node_specs;
 use crate::output::Style;
 use crate::trees::{CommittedFiles, edited_paths, with_edits};
@@ -94,6 +95,11 @@ async fn on_nodes(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError>
         Some(reported) => reported.limitation().into_iter().for_each(|limitation| cx.ui.note(limitation)),
     }
     cx.note_blind_spots(&wc, &edited, &subcluster, reported.as_ref());
+    if let Some(reported) = &reported {
+        for note in hand_edits::notes(&wc, &subcluster, reported, args.node.as_deref()).await? {
+            cx.ui.note(finding_line(&note));
+        }
+    }
     let has_services = reported.as_ref().is_some_and(|reported| !reported.has_only_directories);
     let (node, binary) = (args.node.clone(), !cx.ui.coloured());
     let nodes = reported.map(|reported| reported.nodes);

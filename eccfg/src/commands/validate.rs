@@ -9,6 +9,7 @@ use repos::worktree::WorkingCopy;
 use crate::context::{Context, blocking};
 use crate::error::{CommandError, finding_line};
 use crate::gate::{self, Committed};
+use crate::hand_edits;
 use crate::working_copy::CopyMetadata;
 
 /// Check a directory as the server would, without a server
@@ -54,8 +55,12 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         }
     };
     let unchecked = unchecked.filter(|_| gate::has_plans(&dir));
+    let edit_notes = match (&wc, &nodes) {
+        (Some(wc), Some(reported)) => hand_edits::notes(wc, &subcluster, reported, None).await?,
+        _ => Vec::new(),
+    };
     let is_lenient = args.lenient;
-    let (report, newly_refused) = blocking(move || -> Result<_, CommandError> {
+    let (mut report, newly_refused) = blocking(move || -> Result<_, CommandError> {
         let check = |committed| gate::check_whole(&dir, &subcluster, committed, nodes.as_ref());
         let strict = wc.as_ref().map_or(Committed::Nothing, Committed::AsIn);
         let report = check(if is_lenient { Committed::Everything } else { strict })?;
@@ -69,6 +74,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         Ok((report, newly_refused))
     })
     .await?;
+    report.notes.extend(edit_notes);
     let count = error_count(&report);
     if cx.ui.json() {
         let of = |findings: Vec<Finding>| findings.into_iter().map(Into::into).collect::<Vec<cluster_api::Finding>>();

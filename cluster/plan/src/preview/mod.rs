@@ -5,6 +5,8 @@
 mod fields;
 mod lasting;
 
+use std::collections::BTreeMap;
+
 use cluster_documents::{FileKind, Files, FilesError, Finding, Findings, services};
 
 use self::fields::{Field, file_fields, settings_text};
@@ -24,6 +26,8 @@ pub struct Preview {
     pub items: Vec<Item>,
     /// Why files cannot be installed after the change, or why the node refuses it.
     pub mistakes: Vec<Mistake>,
+    /// The paths of the machine at which a file is written or removed, each with the file of the tree that it is made of.
+    pub written: BTreeMap<String, String>,
     /// True if files differ whose paths, owners and modes the node's agent does not report.
     pub lacks_destinations: bool,
 }
@@ -182,6 +186,9 @@ impl Preview {
             return Ok(());
         }
         self.lacks_destinations |= file.file().key.usage == Usage::Installed && file.file().destination.is_none();
+        if let Some(path) = file.file().path() {
+            self.written.insert(path, file.file().source.path.clone());
+        }
         self.items.push(Item { name: file.file().name(), before: before.content, after: after.content, remarks });
         Ok(())
     }
