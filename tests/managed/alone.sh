@@ -43,6 +43,8 @@ failed_service_holds_back_only_its_ties() {
   echo three > me/default/mail/conf
   echo three > me/default/web/more
   fails eccfg commit --wc me --add-all -m Both --wait | has "blocked by $bad"
+  both=$(revision)
+  fails put default/mail/more four --wait | has "mail waits for web, because $both of default changes both"
   has two < a/mail/conf
 
   put default/web/conf mended --wait

@@ -19,7 +19,7 @@ use super::Core;
 use crate::applied::Agent;
 use crate::entry::{Head, NodeName, NodeRecord, RepoName};
 use crate::error::{Error, Result};
-use crate::rollout::{self, Heads};
+use crate::rollout::{self, Heads, Ties};
 use crate::state::View;
 
 /// Results of each kind, enough for the waiting revisions of several nodes. With one more, all are forgotten.
@@ -70,22 +70,31 @@ impl Effects<'_> {
             if blockers.is_empty() {
                 node.state = NodeHealth::Healthy;
                 node.warnings.push(format!("another change has failed: {}", node.reason.as_deref().unwrap_or("")));
-            } else if let Some((other, reason)) = blockers.first().and_then(|service| agent.failure_of(service)) {
+            } else if let Some((failed, waiting)) = blockers.first_key_value()
+                && let Some((other, reason)) = agent.failure_of(failed)
+            {
                 failure = other;
-                node.reason = Some(reason);
+                let mut parts = vec![reason];
+                if waiting != failed {
+                    let ties = self.ties(record, agent, failed).unwrap_or_default();
+                    parts.extend(ties.chain(waiting).iter().map(ToString::to_string));
+                }
+                node.reason = Some(parts.join("; "));
             }
         }
         RolloutNode { failure: Some(self.blame(record, agent, failure)), ..node }
     }
 
     /// Returns the failed services that keep a revision from a node. `None` if the node's failure is not limited to some.
+    ///
+    /// Each comes with a service that the revision changes: itself, or else one that waits for it.
     fn blockers(
         self,
         node: &NodeRecord,
         agent: &Agent,
         repo: &RepoName,
         revision: u64,
-    ) -> Result<Option<BTreeSet<String>>> {
+    ) -> Result<Option<BTreeMap<String, String>>> {
         let (Some(held), Some(tried)) = (agent.held(), agent.tried()) else { return Ok(None) };
         let Some(mut to) = rollout::heads_of(node, tried).filter(|_| revision > 0) else { return Ok(None) };
         to.insert(repo.clone(), self.head_at(repo, revision)?);
@@ -99,14 +108,40 @@ impl Effects<'_> {
             }
         }
         let changed = self.changed_services(node, &from, &to)?;
-        let mut blockers = BTreeSet::new();
+        let mut blockers = BTreeMap::new();
         for (name, service) in held {
             let lacks_it = service.runs.get(repo.as_str()).is_none_or(|head| head.revision < revision);
             if changed.contains(name) && (lacks_it || Some(&service.runs) == agent.tried()) {
-                blockers.insert(service.behind.clone().unwrap_or_else(|| name.clone()));
+                let failed = service.behind.as_ref().unwrap_or(name);
+                if failed == name || !blockers.contains_key(failed) {
+                    blockers.insert(failed.clone(), name.clone());
+                }
             }
         }
         Ok(Some(blockers))
+    }
+
+    /// Returns the commits that tie services of a node to a failed one.
+    fn ties(self, node: &NodeRecord, agent: &Agent, failed: &str) -> Result<Ties> {
+        let (Some(held), Some(tried)) = (agent.held(), agent.tried()) else { return Ok(Ties::default()) };
+        let Some(to) = rollout::heads_of(node, tried) else { return Ok(Ties::default()) };
+        // The commits begin after the oldest revisions that a held service runs.
+        let mut from = to.clone();
+        let mut runs = Vec::new();
+        for (name, service) in held {
+            let Some(heads) = rollout::heads_of(node, &service.runs) else { continue };
+            runs.push((name.clone(), compact(&heads)));
+            for (repo, head) in heads {
+                if from.get(&repo).is_some_and(|oldest| head.revision < oldest.revision) {
+                    from.insert(repo, head);
+                }
+            }
+        }
+        let key = (node.name.clone(), failed.to_owned(), runs, compact(&to));
+        self.core.inner.effects.ties.get(&self.core.view(), key, || {
+            let commits = self.commit_effects(node, &from, &to)?.unwrap_or_default();
+            Ok(Ties::find(failed, held, tried, &commits))
+        })
     }
 
     /// Attributes a node's failure to the first revision that the failed service does not run, that changes its plan,
@@ -192,10 +227,14 @@ fn compact(heads: &Heads) -> CompactHeads {
 /// A node, its failed service, and the revisions that it runs, that it has tried, and that are the newest.
 type Failed = (NodeName, Option<String>, [CompactHeads; 3]);
 
+/// A node, its failed service, the revisions that each held service runs, and those that the node has tried.
+type Held = (NodeName, String, Vec<(String, CompactHeads)>, CompactHeads);
+
 #[derive(Default)]
 pub(super) struct KnownEffects {
     services: Memo<(NodeName, CompactHeads, CompactHeads), BTreeSet<String>>,
     blamed: Memo<Failed, Option<BlamedRevision>>,
+    ties: Memo<Held, Ties>,
     used: Memo<(CompactHeads, CompactHeads), bool>,
 }
 
