@@ -97,6 +97,9 @@ trial_checks_new_services_and_installs_nothing() {
   put default/services.toml '[service]'
   node a --managed
   eccfg bootstrap --clustername default --wc me
+  echo new > me/default/app/new
+  eccfg try --wc me 2>&1 | has 'nothing to try; untracked files need --add-all'
+  rm me/default/app/new
   printf '[service.app]\n%s\ncheck = ["false"]\n' "$(keys app a app)" > me/default/services.toml
   fails eccfg try --wc me --node a | has 'check of app failed'
   echo 'packages = ["eccluster-test-absent"]' >> me/default/services.toml

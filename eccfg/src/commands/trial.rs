@@ -58,7 +58,7 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
         sent = answer?.map(|command| (client, command));
     }
     let Some((client, command)) = sent else {
-        cx.ui.note("there is nothing to try");
+        cx.ui.note("there is nothing to try; untracked files need --add-all, and missing files need --delete-all");
         return Ok(0);
     };
     let (ended, _) = delegation::watch(&client, &command, args.timeout.get(), print, cx).await?;
