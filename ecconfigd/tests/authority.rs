@@ -7,8 +7,8 @@ use cluster_api::authority::{CaRotation, RotationStep};
 use cluster_api::error::Chain;
 use cluster_daemon::client::{ApiClient, node_connection};
 use cluster_daemon::enroll::reissue::reissue;
-use cluster_daemon::enroll::{fetch_trust, renew};
-use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
+use cluster_daemon::enroll::{fetch_trust, refusal_hint, renew};
+use cluster_daemon::identity::{Ca, Identity, IdentityError, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
 use ecconfigd::server::renew_now;
 use ecconfigd_replica::actor::Actor;
 use ecconfigd_replica::certificates::certificate_record;
@@ -22,9 +22,9 @@ use crate::join;
 use crate::support::{DEADLINE, TestServer, problem};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-const ROTATION: &str = "/api/v1/ca/rotation";
+pub const ROTATION: &str = "/api/v1/ca/rotation";
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let waiting = async {
         while !holds().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -34,29 +34,29 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// A server whose cluster has keys on record.
-async fn start() -> TestServer {
+pub async fn start() -> TestServer {
     let server = TestServer::start().await;
     let core = &server.server.app().core;
     until("the newest version", async || core.version().version == cluster_api::version::NEWEST).await;
     server
 }
 
-fn client(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> ApiClient {
+pub fn client(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> ApiClient {
     ApiClient::as_node(vec![server.url("").parse().unwrap()], identity.clone()).unwrap()
 }
 
-fn stored(server: &TestServer, identity: &Identity) -> Arc<ReloadingIdentity> {
+pub fn stored(server: &TestServer, identity: &Identity) -> Arc<ReloadingIdentity> {
     let dir = server.dir.path().join(identity.peer().fingerprint.to_string());
     identity.store(&dir).unwrap();
     ReloadingIdentity::load(dir).unwrap()
 }
 
-async fn is_accepted(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> bool {
+pub async fn is_accepted(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> bool {
     client(server, identity).get_json::<Value>("/api/v1/whoami").await.is_ok()
 }
 
 /// Authenticates with an identity, and waits until that is on record.
-async fn use_key(server: &TestServer, identity: &Arc<ReloadingIdentity>) {
+pub async fn use_key(server: &TestServer, identity: &Arc<ReloadingIdentity>) {
     let authority = server.server.app().core.authority();
     let is_recorded = async || {
         assert!(is_accepted(server, identity).await);
@@ -77,8 +77,14 @@ async fn expired(server: &TestServer, identity: &Identity, days: u32) -> Identit
     key.into_identity(&chain.pem, &chain.ca_pem).unwrap()
 }
 
-async fn reissued(server: &TestServer, identity: &Identity) -> Result<Identity, String> {
-    reissue(vec![server.url("").parse().unwrap()], identity).await.map_err(|error| Chain(&error).to_string())
+pub async fn reissued(server: &TestServer, identity: &Identity) -> Result<Identity, String> {
+    reissue(vec![server.url("").parse().unwrap()], identity).await.map_err(|error| refusal(&error))
+}
+
+/// The text of a refusal for good, which has to advise a new enrolment.
+pub fn refusal(error: &IdentityError) -> String {
+    assert!(refusal_hint(error).is_some_and(|hint| hint.contains("eccfg node enroll --replace")), "{error:?}");
+    Chain(error).to_string()
 }
 
 /// What a holder of a CA's key can make: any name and role, for a key of its own.
@@ -106,7 +112,7 @@ async fn is_peer(server: &TestServer, identity: &Arc<ReloadingIdentity>) -> bool
     answer.contains("build") && !answer.contains("refused")
 }
 
-async fn rotation(server: &TestServer) -> CaRotation {
+pub async fn rotation(server: &TestServer) -> CaRotation {
     serde_json::from_value(server.json(ROTATION).await).unwrap()
 }
 
@@ -153,7 +159,7 @@ async fn copy_of_a_former_key_renews_nothing() {
     identity.replace(&renew(&client(&server, &identity), &identity.current()).await.unwrap()).unwrap();
     use_key(&server, &identity).await;
     let refused = renew(&client(&server, &copied), &copied.current()).await.unwrap_err();
-    assert!(Chain(&refused).to_string().contains("has used a newer key"), "{refused:?}");
+    assert!(refusal(&refused).contains("has used a newer key"), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,6 +20,7 @@ mod limits;
 mod node_entries;
 mod openapi;
 mod reissue;
+mod restore;
 mod steps;
 mod subclusters;
 mod subscription;

@@ -16,8 +16,8 @@ use cluster_api::backoff::Backoff;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_daemon::client::ServerUrl;
-use cluster_daemon::enroll::lock_renewal;
 use cluster_daemon::enroll::reissue::reissue;
+use cluster_daemon::enroll::{lock_renewal, refusal_hint};
 use cluster_daemon::identity::{DEFAULT_VALIDITY, Identity, IdentityError, NodeCert, ReloadingIdentity};
 use ecconfigd_replica::ca_keys;
 use ecconfigd_replica::core::Core;
@@ -44,12 +44,21 @@ pub(crate) async fn watch(core: Core, identity: Arc<ReloadingIdentity>, stop: Ca
             continue;
         }
         let Some(replaced) = stop.run_until_cancelled(replace(&core, &identity)).await else { return };
-        let why = replaced.err().map(|error| Chain(&error).to_string()).unwrap_or_default();
+        let why = replaced.err().map(|error| describe(&error, &core)).unwrap_or_default();
         if !why.is_empty() && why != failed {
             tracing::error!("this server's certificate is not valid by its clock, and cannot be replaced: {why}");
         }
         pause = if why.is_empty() { CHECK_INTERVAL } else { backoff.next_delay() };
         failed = why;
+    }
+}
+
+/// The hint in a refusal is for clients. A server cannot enrol.
+fn describe(error: &IdentityError, core: &Core) -> String {
+    let why = Chain(error);
+    match refusal_hint(error) {
+        Some(_) => format!("{why}; to use this machine again, run `eccfg node replace {}`", core.node_name()),
+        None => why.to_string(),
     }
 }
 

@@ -59,6 +59,8 @@ fn other_port(server: &ServerUrl) -> String {
 
 /// The `why` of a [`ClientError::Certificate`] whose dates the server refuses. TLS has one alert for both dates.
 const REFUSED_DATES: &str = "it has expired, or a clock is wrong";
+/// The same for one whose CA the server does not know.
+const REFUSED_CA: &str = "it was issued by another cluster";
 
 /// Servers renew their certificates in time, so one with the wrong dates points to a clock.
 fn wrong_clock(error: &reqwest::Error) -> &'static str {
@@ -149,6 +151,20 @@ impl ClientError {
         }
     }
 
+    /// True when client or server refuses the other's certificate because it does not know the CA.
+    #[doc(hidden)]
+    pub fn is_about_ca(&self) -> bool {
+        match self {
+            Self::Certificate { why, .. } => why == REFUSED_CA,
+            Self::Connect { cause, .. } => matches!(
+                tls_cause(&**cause),
+                Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
+            ),
+            Self::Unreachable { attempts } => attempts.iter().any(|attempt| attempt.error.is_about_ca()),
+            _ => false,
+        }
+    }
+
     /// Returns how to open the server's port, if the connection has failed as it does at a firewall.
     pub fn firewall_hint(&self) -> Option<String> {
         match self {
@@ -234,7 +250,7 @@ fn refused_certificate(error: &dyn std::error::Error) -> Option<String> {
     let is = |alert| message == rustls::Error::AlertReceived(alert).to_string();
     let bad = [Alert::BadCertificate, Alert::UnsupportedCertificate, Alert::CertificateUnknown, Alert::DecryptError];
     if is(Alert::UnknownCA) {
-        Some("it was issued by another cluster".into())
+        Some(REFUSED_CA.into())
     } else if is(Alert::CertificateExpired) {
         Some(REFUSED_DATES.into())
     } else {

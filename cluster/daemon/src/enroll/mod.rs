@@ -3,6 +3,7 @@
 
 pub mod installed_units;
 mod names;
+mod refusal;
 pub mod reissue;
 mod trust;
 
@@ -13,6 +14,8 @@ use time::OffsetDateTime;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+#[doc(hidden)]
+pub use self::refusal::refusal_hint;
 use self::reissue::reissue;
 #[doc(hidden)]
 pub use self::trust::fetch_trust;
@@ -213,8 +216,11 @@ impl Renewer {
 
     fn log_failure(&self, error: &IdentityError) {
         let until = self.identity.current().peer().not_after;
+        let hint = refusal_hint(error);
         let error = Chain(error);
-        if until <= OffsetDateTime::now_utc() {
+        if let Some(hint) = hint {
+            tracing::error!(%error, hint, %until, "the servers refuse to renew the certificate");
+        } else if until <= OffsetDateTime::now_utc() {
             tracing::error!(%error, %until, "the certificate has expired, or this machine's clock is ahead; will retry");
         } else {
             tracing::warn!(%error, %until, "cannot renew the certificate, will retry");

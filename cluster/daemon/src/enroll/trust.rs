@@ -8,6 +8,7 @@ use cluster_api::backoff::Backoff;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 
+use super::refusal::{OTHER_CA_HINT, is_of_other_ca};
 use super::{Renewer, renew};
 use crate::client::{ApiClient, Call, StatusCode};
 use crate::identity::{Identity, IdentityError, ReloadingIdentity};
@@ -21,11 +22,19 @@ impl Renewer {
     /// Never returns.
     pub(super) async fn follow_trust(&self, client: &ApiClient) {
         let mut backoff = Backoff::new(CHECK_INTERVAL, MAX_PAUSE);
+        let mut has_warned = false;
         loop {
             let pause = match self.update_trust(client).await {
                 Ok(()) => {
                     backoff.reset();
+                    has_warned = false;
                     CHECK_INTERVAL
+                }
+                // The next renewal would say so too, but it may be months away.
+                Err(error) if !has_warned && is_of_other_ca(&error) => {
+                    tracing::warn!(error = %Chain(&error), hint = OTHER_CA_HINT, "a server has another CA");
+                    has_warned = true;
+                    backoff.next_delay()
                 }
                 // Other tasks report missing servers, and the servers report a node that lacks a new CA.
                 Err(error) => {

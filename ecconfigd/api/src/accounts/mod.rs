@@ -184,7 +184,7 @@ impl Caller {
 }
 
 /// The way back for a node that was removed or replaced.
-const ENROL_AGAIN: &str = "to use the machine again, run `eccfg node enroll --replace` on it with a token of \
+pub(crate) const ENROL_AGAIN: &str = "to use the machine again, run `eccfg node enroll --replace` on it with a token of \
      `eccfg node token --client --node NAME`";
 
 /// How long a server may take to catch up with the majority before it rejects a caller that it does not know.
@@ -367,11 +367,13 @@ impl Accounts {
     /// Identifies the node behind an expired certificate, for its renewal. Only the node's present key counts.
     pub(crate) async fn expired_node(&self, peer: &Peer, address: IpAddr) -> Result<Caller, ApiError> {
         self.catch_up().await?;
-        let caller = self.registered(peer, address)?;
+        let caller = self.registered_or_readmitted(peer, address).await?;
         if !self.core.authority().view().has_present_key(peer) {
             let message = format!("this certificate has expired, and node {} has a newer key", peer.node);
             return Err(ApiError::new(Code::Forbidden, message).hint(ENROL_AGAIN));
         }
+        // After a restore, this supersedes the key that the node had at the time of the backup.
+        self.core.authority().record_use(peer).await?;
         Ok(caller)
     }
 
@@ -408,7 +410,8 @@ impl Accounts {
         }
         if !view.believes_issuer(peer) {
             let message = format!("this certificate of node {name} is of a CA that is being replaced, or has ended");
-            return Err(ApiError::new(Code::Unauthorized, message).hint("connect with the renewed certificate"));
+            let hint = format!("connect with the renewed certificate; if there is none, {ENROL_AGAIN}");
+            return Err(ApiError::new(Code::Unauthorized, message).hint(hint));
         }
         // A certificate keeps its role when its server is promoted or demoted, so the member's record decides.
         let role = match self.core.members().get(&name) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_api::NodeRole;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
@@ -112,7 +113,7 @@ impl Backups<'_> {
     /// restored from: the nodes return as they are. Returns whether it did.
     ///
     /// Not after the node was removed from this cluster, or got a certificate of it: then another machine may
-    /// have taken over its name.
+    /// have taken over its name. Nor after the node has returned with a newer certificate: then this one is a copy.
     pub async fn readmit(self, actor: &Actor, peer: &Peer) -> Result<bool> {
         let issued_ms = u64::try_from(peer.issued().unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
         let since_backup = |restore: &RestoreRecord| {
@@ -124,6 +125,9 @@ impl Backups<'_> {
         let view = self.core.view();
         // Whoever has the key of the old CA could forge such a certificate.
         if view.is_ca_ending(&peer.issuer.0) || view.has_ca_ended(&peer.issuer.0) {
+            return Ok(false);
+        }
+        if view.is_refused(peer) {
             return Ok(false);
         }
         let Some(restore) = view.restores.iter().find(|restore| since_backup(restore)) else { return Ok(false) };
@@ -144,6 +148,11 @@ impl Backups<'_> {
             }
             // A later enrolment has ended it. Certificates have whole seconds.
             Ok(known) if known.kind == NodeKind::Client && issued_ms / 1000 < known.joined_time_ms / 1000 => {
+                return Ok(false);
+            }
+            Ok(known) if has_returned_with_newer(&known, &certificate) => return Ok(false),
+            // The restored server has taken over this name. A renewal by the lost one would end the new server's key.
+            Ok(known) if known.kind == NodeKind::Server && peer.role != NodeRole::Client && peer.has_expired() => {
                 return Ok(false);
             }
             Ok(_) => self.core.nodes().certificate_issued(actor, &name, certificate).await?,
@@ -167,4 +176,11 @@ impl Backups<'_> {
         tracing::info!(node = %name, "a node returned whose certificate is newer than the restored backup");
         Ok(true)
     }
+}
+
+/// Whether another certificate of the node was readmitted that is at least as new. Only readmitted ones lack a serial.
+fn has_returned_with_newer(node: &NodeRecord, certificate: &CertificateRecord) -> bool {
+    let readmitted = node.certificates.iter().filter(|known| known.serial.is_empty());
+    let mut others = readmitted.filter(|known| known.fingerprint != certificate.fingerprint);
+    others.any(|other| other.issued_time_ms >= certificate.issued_time_ms)
 }

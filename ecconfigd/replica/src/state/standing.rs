@@ -55,6 +55,11 @@ impl View {
         self.key_record(peer).is_some_and(|record| record.state == KeyState::Superseded)
     }
 
+    /// Whether the certificate or its key is of a machine that was removed or replaced.
+    pub fn is_refused(&self, peer: &Peer) -> bool {
+        self.refused.iter().any(|refused| refused.hash == peer.fingerprint.0 || refused.hash == peer.key.0)
+    }
+
     /// Whether the certificate's CA still vouches for it.
     pub fn believes_issuer(&self, peer: &Peer) -> bool {
         let issuer = &peer.issuer.0;

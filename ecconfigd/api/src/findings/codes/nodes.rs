@@ -6,7 +6,8 @@ kinds! {
     NODE_SILENT = bad("node-silent", topic::TARGET,
         "The agent of a node is not heard",
         "Run `systemctl restart eccfg-agent` on {NODE}, and read its log. Check that `servers` in its `boot.toml` \
-         names a server that runs. If the machine is gone, run `eccfg node remove {NODE}`.");
+         names a server that runs. If the log says that the certificate is refused, run `eccfg node enroll --replace` \
+         there. If the machine is gone, run `eccfg node remove {NODE}`.");
     NODE_UNKNOWN = warn("node-unknown", topic::TARGET,
         "It is unknown whether the agent of a node runs",
         "If this lasts, check with `systemctl status eccfg-agent` that {NODE} runs the present version.")
@@ -41,11 +42,14 @@ kinds! {
         .sent_after(10);
     CERTIFICATE_EXPIRING = warn("certificate-expiring", topic::CERTIFICATE,
         "A certificate expires within a week, and was not renewed",
-        "Start eccfg-agent or ecconfigd on {NODE}. They renew it when they reach a server.");
+        "Start eccfg-agent or ecconfigd on {NODE}. It renews the certificate when it reaches a server. If it runs \
+         already, and its log says that the servers refuse the renewal, run `eccfg node enroll --replace` there with a \
+         token for its name. For a server, run `eccfg node replace {NODE}`.");
     CERTIFICATE_EXPIRED = bad("certificate-expired", topic::CERTIFICATE,
         "A certificate has expired",
-        "Start eccfg-agent or ecconfigd on {NODE}, which renew it for up to a year. After that, run `eccfg node \
-         enroll --replace` there with a token for its name.");
+        "Start eccfg-agent or ecconfigd on {NODE}. It renews the certificate for up to a year. If it runs already, \
+         and its log says that the servers refuse the renewal, run `eccfg node enroll --replace` there with a token for \
+         its name. For a server, run `eccfg node replace {NODE}`.");
     NODE_CUT_OFF = bad("node-cut-off", topic::CERTIFICATE,
         "The CA was replaced without a node",
         "Run `eccfg node enroll --replace` on {NODE} with a token for its name. For a server, run `eccfg node replace \

@@ -28,7 +28,7 @@ use http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, header};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::accounts::{Action, Authentication, Caller, Principal, authorize};
+use crate::accounts::{Action, Authentication, Caller, ENROL_AGAIN, Principal, authorize};
 use crate::app::App;
 use crate::app::certify::{CertificateRequest, Issued};
 use crate::extract;
@@ -287,7 +287,7 @@ async fn reissue(
 ) -> Result<Response, ApiError> {
     let from = extract::connection(&extensions)?.remote.ip();
     let claim = identity::reissue::verify(&request, app.identity.current().ca_pem());
-    let claim = claim.map_err(|error| ApiError::new(Code::Forbidden, Chain(&error).to_string()))?;
+    let claim = claim.map_err(|error| ApiError::new(Code::Forbidden, Chain(&error).to_string()).hint(ENROL_AGAIN))?;
     if claim.peer.has_expired() {
         return app.renew_expired(claim, request.csr_pem, from).await;
     }
@@ -308,15 +308,16 @@ async fn reissue(
 
 impl App {
     async fn renew_expired(&self, claim: Claim, csr_pem: String, from: IpAddr) -> Result<Response, ApiError> {
-        let caller = self.accounts.expired_node(&claim.peer, from).await?;
         let end_ms = u64::try_from(claim.peer.not_after.unix_timestamp()).unwrap_or(0) * 1000;
         let detail = format!("it expired at {}", rfc3339(end_ms));
+        // Checked first, because identifying the node may put its certificate on record.
         if Duration::from_millis(now_ms().saturating_sub(end_ms)) > self.limits.current().certificate_grace {
             let message =
-                format!("the certificate of {} is older than certificate_grace allows: {detail}", caller.name());
-            let hint = "check the clock of this server, raise that limit, or enrol the node again";
+                format!("the certificate of {} is older than certificate_grace allows: {detail}", claim.peer.node);
+            let hint = format!("check the clock of the server, or raise that limit; otherwise, {ENROL_AGAIN}");
             return Err(ApiError::new(Code::Forbidden, message).hint(hint));
         }
+        let caller = self.accounts.expired_node(&claim.peer, from).await?;
         let actor = caller.actor();
         self.core
             .audit()

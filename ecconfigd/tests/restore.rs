@@ -1,0 +1,102 @@
+//! What a restored cluster makes of the certificates of the lost one, and what its diagnosis says.
+
+use std::io::Cursor;
+use std::time::Duration;
+
+use cluster_daemon::backup::{Decryption, new_key};
+use cluster_daemon::enroll::renew;
+use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole};
+use cluster_documents::schema::ecconfigd::Limits;
+use ecconfigd::setup::restore::{Options, RestoredCa, restore_with};
+use reqwest::Method;
+use serde_json::json;
+
+use crate::authority::{client, is_accepted, refusal, reissued, start, stored, until, use_key};
+use crate::support::TestServer;
+
+struct Backup {
+    file: Vec<u8>,
+    key: Decryption,
+}
+
+async fn back_up(server: &TestServer) -> Backup {
+    let (key, recipient) = new_key();
+    let key_file = server.dir.path().join("backup.key");
+    std::fs::write(&key_file, key.as_bytes()).unwrap();
+    let response = server.post("/api/v1/backup", &json!({"recipients": [recipient]})).await;
+    assert_eq!(response.status(), 200);
+    Backup { file: response.bytes().await.unwrap().to_vec(), key: Decryption::from_key_file(&key_file).unwrap() }
+}
+
+/// Stops a server, and starts one of the same name from the backup.
+async fn restored(lost: TestServer, backup: Backup, ca: RestoredCa) -> TestServer {
+    let password = lost.password.clone();
+    let dir = lost.stop().await;
+    let data = dir.path().join("data");
+    std::fs::remove_dir_all(&data).unwrap();
+    let options = Options {
+        data: data.clone(),
+        node: "n1".into(),
+        listen: vec!["127.0.0.1:0".parse().unwrap()],
+        advertise: None,
+        subcluster: None,
+        decryption: backup.key,
+        config: None,
+    };
+    restore_with(options, ca, Cursor::new(backup.file)).await.unwrap();
+    std::fs::write(data.join("admin-password"), password).unwrap();
+    TestServer::run(dir, Limits::default()).await
+}
+
+/// A certificate for a new key that no backup has on record, and that expires within a second.
+fn short_lived(server: &TestServer, node: &str, role: NodeRole) -> Identity {
+    let key = KeyRequest::generate(node).unwrap();
+    let contents = NodeCert::new(node, "default", role);
+    let chain = Ca::load(&server.data()).unwrap().issue(key.csr_pem(), &contents, Duration::from_secs(1)).unwrap();
+    key.into_identity(&chain.pem, &chain.ca_pem).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_certificate_newer_than_the_backup_renews() {
+    let lost = start().await;
+    let of_backup = lost.enroll("web1").await;
+    use_key(&lost, &of_backup).await;
+    lost.enroll("web2").await;
+    let backup = back_up(&lost).await;
+    let copy = short_lived(&lost, "web1", NodeRole::Client);
+    let present = short_lived(&lost, "web1", NodeRole::Client);
+    let removed = short_lived(&lost, "web2", NodeRole::Client);
+    let enrolled_later = short_lived(&lost, "web3", NodeRole::Client);
+    let lost_server = short_lived(&lost, "n1", NodeRole::Voter);
+
+    let server = restored(lost, backup, RestoredCa::OfBackup).await;
+    assert_eq!(server.request(Method::DELETE, "/api/v1/nodes/web2").send().await.unwrap().status(), 204);
+    until("the expiry", async || lost_server.peer().has_expired()).await;
+    for identity in [&present, &enrolled_later] {
+        let back = stored(&server, &reissued(&server, identity).await.unwrap());
+        assert!(is_accepted(&server, &back).await);
+    }
+
+    let refused = renew(&client(&server, &of_backup), &of_backup.current()).await.unwrap_err();
+    assert!(refusal(&refused).contains("has used a newer key"), "{refused:?}");
+    assert!(reissued(&server, &copy).await.unwrap_err().contains("not among the newest"));
+    assert!(reissued(&server, &removed).await.unwrap_err().contains("was removed"));
+    assert!(reissued(&server, &lost_server).await.unwrap_err().contains("not among the newest"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_readmits_no_copy_or_removed_machine() {
+    let lost = start().await;
+    // So shortly before the backup that its date does not tell.
+    let removed = lost.enroll("web2").await;
+    assert_eq!(lost.request(Method::DELETE, "/api/v1/nodes/web2").send().await.unwrap().status(), 204);
+    let first = lost.enroll("web1").await;
+    let backup = back_up(&lost).await;
+    let copy = stored(&lost, &renew(&client(&lost, &first), &first.current()).await.unwrap());
+    let present = stored(&lost, &renew(&client(&lost, &copy), &copy.current()).await.unwrap());
+
+    let server = restored(lost, backup, RestoredCa::OfBackup).await;
+    assert!(is_accepted(&server, &present).await);
+    assert!(!is_accepted(&server, &copy).await);
+    assert!(!is_accepted(&server, &removed).await);
+}
