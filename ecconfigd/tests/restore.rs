@@ -4,15 +4,15 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use cluster_daemon::backup::{Decryption, new_key};
-use cluster_daemon::enroll::renew;
+use cluster_daemon::enroll::{enroll, renew};
 use cluster_daemon::identity::{Ca, Identity, KeyRequest, NodeCert, NodeRole};
 use cluster_documents::schema::ecconfigd::Limits;
 use ecconfigd::setup::restore::{Options, RestoredCa, restore_with};
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::authority::{client, is_accepted, refusal, reissued, start, stored, until, use_key};
-use crate::support::TestServer;
+use crate::authority::{ROTATION, client, is_accepted, refusal, reissued, rotation, start, stored, until, use_key};
+use crate::support::{self, TestServer};
 
 struct Backup {
     file: Vec<u8>,
@@ -54,6 +54,10 @@ fn short_lived(server: &TestServer, node: &str, role: NodeRole) -> Identity {
     let contents = NodeCert::new(node, "default", role);
     let chain = Ca::load(&server.data()).unwrap().issue(key.csr_pem(), &contents, Duration::from_secs(1)).unwrap();
     key.into_identity(&chain.pem, &chain.ca_pem).unwrap()
+}
+
+async fn examination(server: &TestServer) -> String {
+    server.get("/api/v1/doctor").await.text().await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,4 +103,45 @@ async fn restore_readmits_no_copy_or_removed_machine() {
     assert!(is_accepted(&server, &present).await);
     assert!(!is_accepted(&server, &copy).await);
     assert!(!is_accepted(&server, &removed).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_ca_cuts_off_nodes_until_they_enrol() {
+    let lost = start().await;
+    let web = lost.enroll("web1").await;
+    let backup = back_up(&lost).await;
+    let server = restored(lost, backup, RestoredCa::New).await;
+
+    assert!(server.has_finding("node-cut-off", "web1").await);
+    let said = examination(&server).await;
+    for once in ["node-cut-off", "it is valid for"] {
+        assert_eq!(said.matches(once).count(), 1, "{once}: {said}");
+    }
+    assert!(!said.contains("certificate-expired"), "{said}");
+    assert!(said.contains("no backup is on record"), "the restored one has the old CA: {said}");
+    let refused = renew(&client(&server, &web), &web.current()).await.unwrap_err();
+    assert!(refusal(&refused).contains("UnknownIssuer"), "{refused:?}");
+
+    let request = json!({"subcluster": "default", "node": "web1", "client": true});
+    let answer: Value = server.post("/api/v1/node-tokens", &request).await.json().await.unwrap();
+    let token = answer["token"].as_str().unwrap().parse().unwrap();
+    enroll(vec![server.url("").parse().unwrap()], &token, "web1").await.unwrap();
+    until("the end of the finding", async || !server.has_finding("node-cut-off", "web1").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_backup_counts_after_a_rotation() {
+    let mut lost = start().await;
+    assert_eq!(lost.request(Method::POST, ROTATION).send().await.unwrap().status(), 200);
+    let both = rotation(&lost).await.ca_pem;
+    lost.client = support::client(&both, None, None);
+    let finish = format!("{ROTATION}/finish");
+    until("the end of the old CA", async || lost.post(&finish, &json!({})).await.status() == 200).await;
+    until("the finding", async || examination(&lost).await.contains("backup-has-old-ca")).await;
+    until("the new key in its place", async || !lost.data().join("ca-next-key.pem").exists()).await;
+
+    let backup = back_up(&lost).await;
+    let said = examination(&restored(lost, backup, RestoredCa::OfBackup).await).await;
+    assert!(said.contains("the newest is of"), "{said}");
+    assert!(!said.contains("backup-has-old-ca") && !said.contains("no-backup"), "{said}");
 }

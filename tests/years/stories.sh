@@ -57,6 +57,9 @@ new_ca_keeps_secrets_and_ends_credentials() {
   fails on desk curl -fsS --cacert "$D/desk/ca.pem" -H "Authorization: Bearer $token" "$(url n1)/api/v1/whoami" | has 401
   fails on a1 curl -fsS --cacert "$D/desk/ca.pem" --cert "$D/a1/etc/identity/cert.pem" \
     --key "$D/a1/etc/identity/key.pem" "$(url n1)/api/v1/whoami" | has 'unknown ca'
+  fails eccfg doctor | has node-cut-off
+  start agent a1
+  eventually "grep 'node enroll --replace' a1/agent.log"
   enroll a1
   fetches_secret a1
   eccfg audit list | has 'with a new CA'

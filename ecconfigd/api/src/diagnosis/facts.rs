@@ -70,7 +70,7 @@ pub(super) struct AuthorityFacts {
     pub lacking: Option<Vec<String>>,
     /// When the last rotation was finished; 0 without one.
     pub rotated_ms: u64,
-    /// The nodes that it has left without a certificate.
+    /// The nodes that it, or a restore with a new CA, has left without a certificate.
     pub cut_off: Vec<String>,
     pub server_names: Vec<ServerNames>,
 }

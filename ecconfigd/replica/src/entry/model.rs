@@ -247,6 +247,11 @@ pub struct CertificateRecord {
     pub not_after_time_ms: u64,
 }
 
+impl CertificateRecord {
+    /// The end of a certificate whose CA a restore has replaced. Former releases take it for an expired one.
+    pub(crate) const ENDED_WITH_CA: u64 = 0;
+}
+
 /// The newest report of a program on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportRecord {

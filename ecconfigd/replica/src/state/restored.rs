@@ -12,7 +12,8 @@
 //! * The cluster clock continues where the backup has it, as after a shutdown. Tokens end by their dates. Advancing it
 //!   by a wall clock that is ahead would remove them for good.
 //! * Rollouts and confirmations are paused, and a maintenance is forgotten.
-//! * With a [`NewCa`], all tokens and all keys of nodes end, and the secrets are encrypted again.
+//! * With a [`NewCa`], all tokens, certificates and keys of nodes end, and the secrets are encrypted again.
+//! * The restored backup is the newest on record, unless the cluster has a new CA, which that backup lacks.
 //! * The audit log continues with an entry about the restore.
 
 use std::collections::BTreeMap;
@@ -193,6 +194,9 @@ impl OldState {
         write(keys::RESTORES, &encode(&restores))?;
         write(&keys::member(&server.name), &encode(&member(server, raft_id)))?;
         write(&keys::node(&server.name), &encode(&self.node(server, raft_id, now_ms)))?;
+        if self.version >= Feature::Diagnosis.version() && self.new_ca.is_none() {
+            write(keys::BACKUP_TAKEN, &encode(&backup_time_ms))?;
+        }
         if self.version >= Feature::Accounts.version() {
             let mut audit = self.audit.clone();
             let mut entry = entry(server, backup_time_ms, now_ms);
@@ -224,13 +228,7 @@ impl OldState {
         }
         if key.starts_with(keys::NODES) {
             let node: NodeRecord = decode(key, value)?;
-            return Ok(match node.kind {
-                _ if node.name == server.name => Change::Drop,
-                NodeKind::Client => Change::Keep,
-                NodeKind::Server => {
-                    Change::To(encode(&NodeRecord { kind: NodeKind::Client, raft_id: None, address: None, ..node }))
-                }
-            });
+            return Ok(if node.name == server.name { Change::Drop } else { Change::To(encode(&self.client(node))) });
         }
         if key.starts_with(keys::TARGETS) {
             let mut target: TargetRecord = decode(key, value)?;
@@ -289,6 +287,16 @@ impl OldState {
             }
         }
         Ok(Change::Keep)
+    }
+
+    /// The record of a node other than the new server.
+    fn client(&self, mut node: NodeRecord) -> NodeRecord {
+        if self.new_ca.is_some() {
+            for certificate in &mut node.certificates {
+                certificate.not_after_time_ms = CertificateRecord::ENDED_WITH_CA;
+            }
+        }
+        NodeRecord { kind: NodeKind::Client, raft_id: None, address: None, ..node }
     }
 
     /// The record of the new server. Its machine may be the one that had the name, whose daemons go on with

@@ -7,7 +7,9 @@ use cluster_api::NodeRole;
 use cluster_daemon::identity::Peer;
 
 use super::View;
-use crate::entry::{KeyRecord, KeyState, NodeKey, NodeKind, NodeName, NodeRecord, RotationRecord, Sha256};
+use crate::entry::{
+    CertificateRecord, KeyRecord, KeyState, NodeKey, NodeKind, NodeName, NodeRecord, RotationRecord, Sha256,
+};
 
 /// The key of a certificate, as it is recorded.
 pub fn node_key(peer: &Peer) -> NodeKey {
@@ -84,12 +86,15 @@ impl View {
         has_moved || (is_renewing && self.is_ca_ending(&issuer)) || record.is_some_and(|record| record.is_reissued)
     }
 
-    /// Whether the end of a CA has left a node without a certificate.
+    /// Whether the end of a CA, by a rotation or a restore, has left a node without a certificate.
     pub fn is_cut_off(&self, node: &NodeRecord) -> bool {
+        let Some(newest) = node.certificates.last() else { return false };
+        if newest.not_after_time_ms == CertificateRecord::ENDED_WITH_CA {
+            return true;
+        }
         let rotated_ms = self.authority.as_ref().map_or(0, |authority| authority.finished_time_ms);
-        let has_old_certificate = node.certificates.last().is_some_and(|newest| newest.issued_time_ms < rotated_ms);
         let keys = self.keys_of(&node.name);
-        has_old_certificate && keys.iter().all(|record| self.has_ca_ended(&record.key.issuer))
+        newest.issued_time_ms < rotated_ms && keys.iter().all(|record| self.has_ca_ended(&record.key.issuer))
     }
 
     /// Whether a node will work without the old CA: it has used a key of the new one, and as a voter has its key.

@@ -24,7 +24,10 @@ const FAILURES: [&codes::Kind; 5] = [
 ];
 
 pub(super) fn judge(facts: &Facts, node: &NodeFacts, verdicts: &mut Verdicts) {
-    certificate(node, facts.now_ms, verdicts);
+    // The dates of a certificate say nothing once its CA has ended.
+    if !facts.authority.cut_off.iter().any(|name| name == node.name()) {
+        certificate(node, facts.now_ms, verdicts);
+    }
     if let Some([one, other]) = node.agents_condition.as_ref().and_then(|stored| stored.twins(facts.clock_ms)) {
         let message = format!("two agents report under this name: on {one}, and on {other}");
         verdicts.add(Found::new(&codes::NODE_CLONED, message).on(node.name()));
