@@ -82,7 +82,7 @@ rotation_survives_the_loss_of_its_first_key() {
   rmdir {n2,n3}/server/ca-next-key.pem
 
   SERVERS=$(url n2),$(url n3)
-  eventually "eccfg cluster rotate-ca | has 'still lack it: n1'"
+  eventually "fails eccfg cluster rotate-ca | has 'still lack it: n1'"
   grep 'goes on with another one' n[23]/server.log
   start server n1
   eventually "eccfg cluster rotate-ca | has 'All nodes have it'"
@@ -160,9 +160,11 @@ cluster_lives_through_its_years() {
   eventually '[ $(grep -c BEGIN n2/server/ca.pem) = 2 ]'
   leader=$(leader)
   stop server "$leader"
-  wait $rotating
+  fails wait $rotating
+  has 'stopped waiting' < desk/rotation
+  fails grep ^Next desk/rotation
   start server "$leader"
-  eventually "eccfg cluster rotate-ca | grep 'still lack it: a4$'"
+  eventually "fails eccfg cluster rotate-ca | grep 'still lack it: a4$'"
   on desk curl -fsS --cacert "$D/desk/ca.pem" "$(url n2)/api/v1/ca" > desk/both.pem
   mv desk/both.pem desk/ca.pem
   fails eccfg cluster rotate-ca --finish < /dev/null | has 'would cut off a4'

@@ -21,7 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(25);
 /// Replace the cluster's CA and the key of the secrets while everything runs
 ///
 /// The first call makes a new CA. All nodes trust both CAs, and get new keys and certificates. The command waits for
-/// that, and lists the nodes that still lack the new CA. Call it again to see the progress.
+/// that, and lists the nodes that still lack the new CA. Its exit status is 0 once all nodes have it, and 1 if it stops
+/// waiting before that. The rotation goes on. Call the command again to see the progress.
 ///
 /// --finish ends the old CA. Nodes that lack the new one have to enrol again, and git, curl and other clients need the
 /// new ca.pem by then.
@@ -56,7 +57,27 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     } else {
         print_progress(&after, cx)?;
     }
+    if !args.finish && !is_complete(&after) {
+        return Err(incomplete(&after));
+    }
     Ok(0)
+}
+
+/// Whether the old CA could end without loss.
+fn is_complete(rotation: &CaRotation) -> bool {
+    rotation.lacking.is_empty() && rotation.secrets_encrypted
+}
+
+/// The failure of a command that has stopped waiting. Its hint advises `--finish` only if the servers would accept it.
+fn incomplete(rotation: &CaRotation) -> CommandError {
+    let hint = if rotation.lacking.is_empty() {
+        "the rotation goes on: run `eccfg cluster rotate-ca` again; the log of the leader says why it waits"
+    } else if rotation.obstacles.is_empty() {
+        "start the nodes that lack it, and run `eccfg cluster rotate-ca` again; `--finish` would cut them off"
+    } else {
+        "start the nodes that lack it, and run `eccfg cluster rotate-ca` again; `eccfg doctor` shows what is down"
+    };
+    CommandError::failed("stopped waiting before the new CA is in use everywhere").or_hint(hint)
 }
 
 async fn begin(
@@ -81,7 +102,7 @@ async fn begin(
 /// Returns when the old CA could end without loss, or when nothing has changed for a while.
 async fn wait_for_nodes(client: &ApiClient, mut rotation: CaRotation) -> CaRotation {
     let mut changed = Instant::now();
-    while !(rotation.lacking.is_empty() && rotation.secrets_encrypted) && changed.elapsed() < PATIENCE {
+    while !is_complete(&rotation) && changed.elapsed() < PATIENCE {
         sleep(POLL_INTERVAL).await;
         // The rotation goes on while the servers elect a leader.
         let Ok(next) = client.get_json::<CaRotation>(ROTATION).await else { continue };
@@ -148,7 +169,10 @@ fn print_progress(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
     for obstacle in &rotation.obstacles {
         cx.ui.line(format!("The old CA cannot end yet: {obstacle}"))?;
     }
-    Ok(cx.ui.line("Next: give the new ca.pem to git and other clients, and run `eccfg cluster rotate-ca --finish`")?)
+    if is_complete(rotation) {
+        cx.ui.line("Next: give the new ca.pem to git and other clients, and run `eccfg cluster rotate-ca --finish`")?;
+    }
+    Ok(())
 }
 
 fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), CommandError> {
@@ -166,4 +190,47 @@ fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
         cx.ui.line(format!("  {}", rotation.tokens.join(", ")))?;
     }
     Ok(cx.ui.line("Next: take a backup. An older one restores the old CA, and all nodes would have to enrol again.")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_api::authority::MadeMeanwhile;
+
+    use super::*;
+    use crate::error::{FAILED, diagnose};
+
+    fn complete() -> CaRotation {
+        CaRotation {
+            step: RotationStep::Renewing,
+            ca_pem: String::new(),
+            fingerprint: String::new(),
+            lacking: Vec::new(),
+            unrecorded: Vec::new(),
+            secrets_encrypted: true,
+            obstacles: Vec::new(),
+            made_meanwhile: MadeMeanwhile::default(),
+            secrets: Vec::new(),
+            accounts: Vec::new(),
+            tokens: Vec::new(),
+        }
+    }
+
+    /// The hint for a rotation that has to end the command with a failure.
+    fn hint(rotation: &CaRotation) -> String {
+        assert!(!is_complete(rotation));
+        let diagnostic = diagnose(&incomplete(rotation));
+        assert_eq!(diagnostic.status, FAILED);
+        diagnostic.hint.unwrap()
+    }
+
+    #[test]
+    fn incomplete_rotation_fails_with_fitting_advice() {
+        assert!(is_complete(&complete()));
+        let node_off = CaRotation { lacking: vec!["a2".into()], ..complete() };
+        assert!(hint(&node_off).contains("`--finish` would cut them off"));
+        let blocked = hint(&CaRotation { obstacles: vec!["no majority".into()], ..node_off });
+        assert!(blocked.starts_with("start the nodes") && !blocked.contains("--finish"), "{blocked}");
+        let encrypting = hint(&CaRotation { secrets_encrypted: false, ..complete() });
+        assert!(encrypting.starts_with("the rotation goes on") && !encrypting.contains("--finish"), "{encrypting}");
+    }
 }
