@@ -34,6 +34,43 @@ failed_setup_is_named_and_changes_nothing() {
   reloaded a app role
 }
 
+# The service app, whose set-up copies its file to `role`. The commands around that one fail while `early` or `late` exists.
+app_with_a_role() {
+  service app a
+  echo "setup = [
+    { run = ['false'], unless = ['test', '!', '-e', '$D/early'] },
+    { run = ['cp', '$D/a/app/conf', '$D/role'], unless = ['cmp', '$D/a/app/conf', '$D/role'], after_reload = true },
+    { run = ['false'], unless = ['test', '!', '-e', '$D/late'], after_reload = true },
+  ]"
+}
+
+rollback_runs_the_former_setup() {
+  web_and_mail "$(app_with_a_role)"
+  fails put default/app/conf BAD --wait | has 'verify of app failed'
+  has one < role
+  revert "$(revision)"
+
+  touch late
+  fails put default/app/conf two --wait | has 'the revision before is back, and setup of app failed'
+  has one < role
+  touch early
+  : > a/steps
+  fails revert "$(revision)" | has 'app has not recovered since its rollback: setup of app failed'
+  reloaded a
+  rm early late role
+  eccfg node retry a
+  is a healthy
+  has one < role
+}
+
+refused_update_runs_the_former_setup() {
+  mode() { echo "setup = [{ run = ['sh', '-c', 'echo $1 > $D/mode'], unless = ['grep', '$1', '$D/mode'] }]"; }
+  web_and_mail "$(service app a)\n$(mode old)"
+  fails put a/services.toml "$(service web a)\n$(service mail a)\n$(service app a)\n$(mode new)\ncheck = ['false']" --wait |
+    has 'check of app failed'
+  has old < mode
+}
+
 # The check of app needs what the reload of web makes.
 first_installation_waits_for_earlier_services() {
   server

@@ -68,6 +68,8 @@ stories! {
     cut_off_node_takes_back_a_removal_too,
     prerequisites_come_once_and_outlive_a_revert,
     failed_setup_is_named_and_changes_nothing,
+    rollback_runs_the_former_setup,
+    refused_update_runs_the_former_setup,
     first_installation_waits_for_earlier_services,
     retired_service_loses_its_files_and_returns,
     renamed_service_is_not_retired,

@@ -14,7 +14,7 @@ use eccfg_agent_core::{Course, Ledger, Transition};
 
 use super::loading::Loaded;
 use super::managed::Managed;
-use super::setup::Moment;
+use super::setup::{Moment, OnFailure};
 use super::tree::Tree;
 use super::uplink::{Reached, Uplink};
 use crate::agent::fault;
@@ -169,7 +169,7 @@ impl Commands {
             }
             failures.push(why);
         }
-        Ok((!failures.is_empty()).then(|| failures.join("; ")))
+        Ok(joined(&failures))
     }
 
     /// Returns the revision after which a transition takes changes of a service back, or 0 for all that it changes.
@@ -239,6 +239,12 @@ impl Commands {
         }
         let turn = self.turns.of(&service.name);
         let _guard = turn.for_update().await;
+        let on_failure = if is_forward { OnFailure::Stop } else { OnFailure::GoOn };
+        let mut failures = Vec::new();
+        if !is_forward {
+            // A way back has no checks, before which these commands would have run.
+            failures = self.set_up(service, Moment::BeforeCheck, on_failure, target, steps).await?;
+        }
         turn.reloaded.notify_one();
         // Without its `reload`, a service that has one is verified against the last.
         if managed.services.0.iter().any(|declared| declared.name == service.name && declared.reload == service.reload)
@@ -249,32 +255,33 @@ impl Commands {
         let units = match self.load(service, activation, managed, steps).await? {
             Loaded::Done(units) => units,
             // There is nothing to verify.
-            Loaded::LeftAlone => return Ok(None),
-            Loaded::Failed(why) => return Ok(Some(why)),
+            Loaded::LeftAlone => return Ok(joined(&failures)),
+            Loaded::Failed(why) => {
+                failures.push(why);
+                return Ok(joined(&failures));
+            }
         };
-        let mut failure = None;
-        if is_forward {
-            failure = self.set_up(service, Moment::AfterReload, target, steps).await?;
-        }
-        if failure.is_none() && (is_upgraded || !service.verify.is_empty()) && !service.is_idle {
+        failures.extend(self.set_up(service, Moment::AfterReload, on_failure, target, steps).await?);
+        let goes_on = failures.is_empty() || on_failure == OnFailure::GoOn;
+        if goes_on && (is_upgraded || !service.verify.is_empty()) && !service.is_idle {
             let mut step = self.verify_step(service, target);
             // No check has seen the new program, so its units at least have to stay up.
             if step.argv.is_empty() {
                 step.argv.push("true".into());
             }
             let report = verify::hold(&step, service.settle, units, &self.stop).await;
-            failure = self.record_step(report, steps).await?;
+            failures.extend(self.record_step(report, steps).await?);
         }
-        if let Some(reached) = reached.filter(|_| failure.is_none())
+        if let Some(reached) = reached.filter(|_| failures.is_empty())
             && let Some(report) = self.uplink.verify(reached, service, &self.stop).await
         {
-            failure = self.record_step(report, steps).await?;
+            failures.extend(self.record_step(report, steps).await?);
         }
-        if failure.is_none() {
+        if failures.is_empty() {
             self.reporter.change_states(|states| drop(states.unverified.remove(&service.name)));
         }
         fault::point("agent.verified");
-        Ok(failure)
+        Ok(joined(&failures))
     }
 
     pub(super) fn step(&self, service: &Service, kind: StepKind, command: &[String], target: &Target) -> Step {
@@ -326,6 +333,11 @@ impl Commands {
         steps.push(report);
         Ok(why)
     }
+}
+
+/// Returns one message for all failures, if there are any.
+pub(super) fn joined(failures: &[String]) -> Option<String> {
+    (!failures.is_empty()).then(|| failures.join("; "))
 }
 
 fn stays_connected(service: &Service, transition: &Transition) -> bool {

@@ -19,7 +19,7 @@ use super::driver::{Servers, Stored};
 use super::edits::Writes;
 use super::error::UpdaterError;
 use super::managed::{self, Managed};
-use super::setup::Moment;
+use super::setup::{Moment, OnFailure};
 use super::stored::LedgerFiles;
 use super::tree::{Tree, log_settled};
 use crate::agent::drift::Expected;
@@ -303,6 +303,29 @@ impl Effects {
     }
 
     async fn check(&mut self, ledger: &Ledger) -> Event {
+        let mut steps = Vec::new();
+        let Ok(failure) = self.set_up_and_check(ledger, &mut steps).await else { return Event::Interrupted };
+        let Some(mut why) = failure else {
+            fault::point("agent.checked");
+            return Event::Ran { steps, failure: None };
+        };
+        let back = Transition { to: ledger.accepted(), ..self.work.transition.clone() };
+        for service in self.managed.accepted_with_other_setup(&back.to) {
+            let target = back.target_of(&service.name);
+            let Ok(problems) = self.commands.set_up_after_refusal(&service, &target, &mut steps).await else {
+                return Event::Interrupted;
+            };
+            why.extend(problems.iter().map(|problem| format!("; with the revision before, {problem}")));
+        }
+        Event::Ran { steps, failure: Some(why) }
+    }
+
+    /// Returns why the first command has failed that did.
+    async fn set_up_and_check(
+        &mut self,
+        ledger: &Ledger,
+        steps: &mut Vec<StepReport>,
+    ) -> Result<Option<String>, Interrupted> {
         let Work { transition, affected, planned, staged, .. } = &self.work;
         // A service that has no file any more has nothing to check.
         let checked: Vec<Service> =
@@ -313,24 +336,15 @@ impl Effects {
         }
         let staged = staged.as_ref().expect("the tree is staged before the checks").path().to_owned();
         let view = View { staged: &staged, over: self.tree.wc.root(), preview: planned.preview.as_ref(), sealed: None };
-        let mut steps = Vec::new();
         for service in &checked {
             let target = transition.target_of(&service.name);
-            match self.commands.set_up(service, Moment::BeforeCheck, &target, &mut steps).await {
-                Ok(None) => {}
-                Ok(failure) => return Event::Ran { steps, failure },
-                Err(Interrupted) => return Event::Interrupted,
+            let mut failures =
+                self.commands.set_up(service, Moment::BeforeCheck, OnFailure::Stop, &target, steps).await?;
+            if let Some(why) = failures.pop() {
+                return Ok(Some(why));
             }
         }
-        match self.commands.check(&checked, view, transition, &self.commands.stop, &mut steps).await {
-            Ok(failure) => {
-                if failure.is_none() {
-                    fault::point("agent.checked");
-                }
-                Event::Ran { steps, failure }
-            }
-            Err(Interrupted) => Event::Interrupted,
-        }
+        self.commands.check(&checked, view, transition, &self.commands.stop, steps).await
     }
 
     async fn begin(&mut self) -> Result<Event, UpdaterError> {

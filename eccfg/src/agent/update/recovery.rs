@@ -1,4 +1,4 @@
-//! Services whose rollback has failed. Their node stays failed until they pass `verify`.
+//! Services whose rollback has failed. Their node stays failed until they pass their set-up and `verify`.
 //!
 //! `verify` may have side effects, so no timer repeats it. It runs once for each target that the node reaches, and when
 //! an operator asks for it.
@@ -21,9 +21,9 @@ impl Commands {
         });
     }
 
-    /// Records that a service has failed with files that it had accepted. `steps` end with the one that failed.
+    /// Records that a service has failed with files that it had accepted. A failed reload is the last of `steps`.
     pub(super) fn mark_unverified(&self, service: &Service, why: String, steps: &[StepReport], target: &Target) {
-        let needs_reload = steps.last().is_some_and(is_reload);
+        let needs_reload = steps.last().is_some_and(|step| is_reload(step) && (!step.ok || step.is_skipped()));
         let unverified = Unverified { why, needs_reload, tried_at: Some(target.serial) };
         self.reporter.change_states(|states| drop(states.unverified.insert(service.name.clone(), unverified)));
     }

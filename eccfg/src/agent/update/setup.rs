@@ -1,11 +1,14 @@
 //! Runs the set-up commands of a service whose conditions are not met.
+//!
+//! Invariant: whichever way a service reaches a plan, the set-up commands of that plan are the last to be evaluated. The
+//! commands of a failed plan may have changed what they had made, such as the password of a database's role.
 
 use std::path::Path;
 
 use cluster_api::{NOT_FOUND_STATUS, StepReport, Target};
 use cluster_documents::schema::prerequisites::Setup;
 
-use super::activation::{Commands, Interrupted};
+use super::activation::{Commands, Interrupted, joined};
 use crate::agent::services::Service;
 use crate::agent::services::step::{Step, StepKind};
 
@@ -16,6 +19,14 @@ pub(super) enum Moment {
     AfterReload,
 }
 
+/// What a failed command means for those after it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnFailure {
+    Stop,
+    /// On a way back, which no rollback follows.
+    GoOn,
+}
+
 enum Condition {
     Met,
     NotMet,
@@ -24,14 +35,16 @@ enum Condition {
 }
 
 impl Commands {
-    /// Returns why the first command has failed that did.
+    /// Returns why commands have failed.
     pub(super) async fn set_up(
         &self,
         service: &Service,
         moment: Moment,
+        on_failure: OnFailure,
         target: &Target,
         steps: &mut Vec<StepReport>,
-    ) -> Result<Option<String>, Interrupted> {
+    ) -> Result<Vec<String>, Interrupted> {
+        let mut failures = Vec::new();
         let is_due = |setup: &&Setup| !service.is_idle && setup.after_reload == (moment == Moment::AfterReload);
         for setup in service.prerequisites.setup.iter().filter(is_due) {
             let report = match self.condition(service, setup, target).await {
@@ -39,11 +52,31 @@ impl Commands {
                 Condition::NotMet => self.setup_step(service, &setup.run, target).run(&self.stop).await,
                 Condition::Unknown(report) => report,
             };
-            if let Some(why) = self.record_step(report, steps).await? {
-                return Ok(Some(why));
+            failures.extend(self.record_step(report, steps).await?);
+            if on_failure == OnFailure::Stop && !failures.is_empty() {
+                break;
             }
         }
-        Ok(None)
+        Ok(failures)
+    }
+
+    /// A refused update has no rollback, but its set-up commands have run. `service` is as its accepted plan declares it,
+    /// and `steps` are those of the update. Returns why commands have failed.
+    pub(super) async fn set_up_after_refusal(
+        &self,
+        service: &Service,
+        target: &Target,
+        steps: &mut Vec<StepReport>,
+    ) -> Result<Vec<String>, Interrupted> {
+        let has_run = steps.iter().any(|step| step.service == service.name && step.step == StepKind::Setup.name());
+        if !has_run {
+            return Ok(Vec::new());
+        }
+        let failures = self.set_up(service, Moment::BeforeCheck, OnFailure::GoOn, target, steps).await?;
+        if let Some(why) = joined(&failures) {
+            self.mark_unverified(service, why, steps, target);
+        }
+        Ok(failures)
     }
 
     async fn condition(&self, service: &Service, setup: &Setup, target: &Target) -> Condition {

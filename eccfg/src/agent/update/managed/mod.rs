@@ -280,6 +280,16 @@ impl Managed {
         revert.empties |= is.is_idle && !was.is_idle;
     }
 
+    /// Returns the accepted services to which the running transition gives other set-up commands.
+    pub(super) fn accepted_with_other_setup(&mut self, accepted: &NodePlan) -> Vec<Service> {
+        let mut services = self.accepted_services(accepted).services.clone();
+        services.retain(|old| {
+            let new = self.services.0.iter().find(|new| new.name == old.name);
+            new.is_some_and(|new| new.prerequisites.setup != old.prerequisites.setup)
+        });
+        services
+    }
+
     fn is_replaced(&self, name: &str) -> bool {
         self.settings.local.0.iter().any(|service| service.name == name)
     }
