@@ -95,7 +95,7 @@ pub(crate) async fn hold(verify: &Step, settle: Duration, mut units: Units, stop
 }
 
 /// The report of a run whose answer does not count.
-fn spoiled(report: StepReport, why: &str) -> StepReport {
+pub(crate) fn spoiled(report: StepReport, why: &str) -> StepReport {
     let output = format!("{}\n{why}", report.output).trim_start().to_owned();
     StepReport { ok: false, exit: None, output, ..report }
 }

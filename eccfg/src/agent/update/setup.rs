@@ -11,6 +11,7 @@ use cluster_documents::schema::prerequisites::Setup;
 use super::activation::{Commands, Interrupted, joined};
 use crate::agent::services::Service;
 use crate::agent::services::step::{Step, StepKind};
+use crate::agent::services::verify::spoiled;
 
 /// When a set-up command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,7 @@ impl Commands {
         for setup in service.prerequisites.setup.iter().filter(is_due) {
             let report = match self.condition(service, setup, target).await {
                 Condition::Met => continue,
-                Condition::NotMet => self.setup_step(service, &setup.run, target).run(&self.stop).await,
+                Condition::NotMet => self.run_setup(service, setup, target).await,
                 Condition::Unknown(report) => report,
             };
             failures.extend(self.record_step(report, steps).await?);
@@ -79,10 +80,20 @@ impl Commands {
         Ok(failures)
     }
 
+    /// `unless` is not asked again, because `["false"]` is how a command runs at each update.
+    async fn run_setup(&self, service: &Service, setup: &Setup, target: &Target) -> StepReport {
+        let report = self.setup_step(service, &setup.run, target).run(&self.stop).await;
+        match &setup.creates {
+            Some(path) if report.ok && !exists(path) => {
+                spoiled(report, &format!("the command has succeeded, but has not made {path}, which `creates` names"))
+            }
+            _ => report,
+        }
+    }
+
     async fn condition(&self, service: &Service, setup: &Setup, target: &Target) -> Condition {
         let Some(unless) = &setup.unless else {
-            let exists = setup.creates.as_ref().is_some_and(|path| Path::new(path).symlink_metadata().is_ok());
-            return if exists { Condition::Met } else { Condition::NotMet };
+            return if setup.creates.as_deref().is_some_and(exists) { Condition::Met } else { Condition::NotMet };
         };
         let report = self.setup_step(service, unless, target).run(&self.stop).await;
         match report.exit {
@@ -96,4 +107,9 @@ impl Commands {
     fn setup_step(&self, service: &Service, command: &[String], target: &Target) -> Step {
         Step { cwd: "/".into(), ..self.step(service, StepKind::Setup, command, target) }
     }
+}
+
+/// A link counts, wherever it leads.
+fn exists(path: &str) -> bool {
+    Path::new(path).symlink_metadata().is_ok()
 }
