@@ -3,7 +3,10 @@
 use lab::machines::{Machines, PACKAGES};
 
 fn play(story: &str, packages: &[&str]) {
-    let machines = Machines::boot(&["n1"], packages);
+    play_on(&Machines::boot(&["n1"], packages), story);
+}
+
+fn play_on(machines: &Machines, story: &str) {
     machines.copy("n1", &tiers::checkout().join("tests/first_steps/helpers.sh"), "/run/helpers.sh");
     machines.copy("n1", &tiers::checkout().join("tests/managed/booted.sh"), "/run/booted.sh");
     let newest = cluster_api::version::NEWEST;
@@ -26,6 +29,15 @@ fn units_and_rules_of_the_machine_stay() {
 #[ignore = "system tier"]
 fn cut_installation_is_completed() {
     play("cut_installation_is_completed", PACKAGES);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn volatile_directory_precedes_its_unit() {
+    let mut machines = Machines::boot(&["n1"], PACKAGES);
+    play_on(&machines, "declare_volatile_directory");
+    machines.reboot(&["n1"]);
+    play_on(&machines, "volatile_directory_precedes_its_unit");
 }
 
 #[test]

@@ -151,6 +151,29 @@ units_and_rules_of_the_machine_stay() {
   has_finding service-abandoned
 }
 
+# The unit of app needs a directory in /run. booted.rs reboots the machine between the two parts.
+declare_volatile_directory() {
+  start
+  unit ~/conf/default/app/systemd app.service
+  printf '[Service]\nUser=app\nExecStartPre=touch /run/app/socket\n' >> ~/conf/default/app/systemd/app.service
+  file services.toml "[service.app]\nuse = 'application'\nsettle = '0s'\ndebounce = '0s'\non_removal = 'retire'
+directories = [{ path = '/run/app', owner = 'app:app', mode = '0750' }]"
+  commit
+  eventually "state app | has '<active enabled>'"
+  # So only the boot can make the directory.
+  systemctl disable eccfg-agent
+}
+
+volatile_directory_precedes_its_unit() {
+  eventually "state app | has '<active enabled>'"
+  stat -c '%U:%G %a' /run/app | has 'app:app 750'
+  systemctl start eccfg-agent
+  eventually 'eccfg wait --timeout 10s'
+  rm ~/conf/default/services.toml
+  commit
+  eventually 'test ! -e /etc/tmpfiles.d/zz-eccluster-app.conf'
+}
+
 cut_installation_is_completed() {
   : > /etc/apt/sources.list
   deb shop 1 '' shop.service

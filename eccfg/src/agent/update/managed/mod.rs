@@ -21,6 +21,7 @@ mod removal;
 mod sources;
 mod stage;
 mod state;
+mod tmpfiles;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -198,6 +199,7 @@ impl Managed {
     /// Makes the machine follow the accepted services. Idempotent. `is_complete`: all of them have their files.
     pub(super) async fn settle(&mut self, accepted: &NodePlan, is_complete: bool) {
         if self.is_on() {
+            self.place_tmpfiles();
             self.enable_units().await;
             self.start_daemons().await;
         }

@@ -36,6 +36,9 @@ pub(super) struct State {
     pub(super) settled: BTreeSet<String>,
     /// By path.
     pub(super) sources: BTreeMap<String, Source>,
+    /// The services that have a file in `/etc/tmpfiles.d`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) tmpfiles: BTreeSet<String>,
     /// An installation of packages that has begun.
     pub(super) installation: Option<Installation>,
     /// By package: the units that its installation has enabled. They start with a service that names the package.
