@@ -245,10 +245,10 @@ replaced_package_returns_with_its_mirror() {
   commit
   mv /srv/own/clock1.deb /root
   undo
-  has_finding package-differs
+  has_finding package-missing
   mv /root/clock1.deb /srv/own
   eventually "state clock | has '<active enabled>'"
-  eventually '! finding package-differs'
+  eventually '! finding package-missing'
 }
 
 broken_package_is_named_and_blames_no_other() {

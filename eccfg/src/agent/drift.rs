@@ -91,13 +91,17 @@ impl Expected {
             if database.unfinished.contains(name) {
                 continue;
             }
-            let installed = database.versions.get(name).map_or("none", String::as_str);
+            let Some(installed) = database.versions.get(name) else {
+                let message = format!("services.toml names {entry}, which is not installed");
+                found.push(Symptom::new("package-missing", name, message));
+                continue;
+            };
             let message = format!("services.toml names {entry}, and the installed version is {installed}");
             found.push(Symptom::new("package-differs", name, message));
         }
         for name in self.owed.iter().filter(|name| !database.has(name, manager)) {
             let message = format!("{name} has not come back, although the service that replaced it has left");
-            found.push(Symptom::new("package-differs", name, message));
+            found.push(Symptom::new("package-missing", name, message));
         }
         for name in self.broken.intersection(&database.unfinished) {
             found.push(Symptom::new("package-broken", name, format!("the package {name} is only partly installed")));
@@ -132,9 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn other_version_and_unrestored_package_differ() {
+    fn only_an_installed_package_differs() {
         let expected =
-            Expected { versions: names("tool=1 mended=2"), owed: names("clock tool"), ..Expected::default() };
-        assert_eq!(symptoms(&expected), ["package-differs tool", "package-differs clock"]);
+            Expected { versions: names("gone=1 tool=1 mended=2"), owed: names("clock tool"), ..Expected::default() };
+        assert_eq!(symptoms(&expected), ["package-missing gone", "package-differs tool", "package-missing clock"]);
     }
 }

@@ -7,7 +7,7 @@ use nix::errno::Errno;
 use nix::unistd::{Gid, Group, User};
 
 use super::Obstacle;
-use crate::agent::recipe_steps::run_program;
+use crate::agent::recipe_steps::{StepError, run_program};
 
 const NO_HOME: &str = "/nonexistent";
 const NO_SHELL: &str = "/usr/sbin/nologin";
@@ -28,7 +28,7 @@ pub(crate) fn provide_user(wanted: &declared::User) -> Result<Option<String>, Ob
     for (option, value, actual) in [("--home", &wanted.home, &present.dir), ("--shell", &wanted.shell, &present.shell)]
     {
         if let Some(value) = value.as_ref().filter(|value| Path::new(value) != actual) {
-            run_program(&["usermod", option, value, "--", name])?;
+            run_program(&["usermod", option, value, "--", name]).map_err(|error| change_failed(name, error))?;
         }
     }
     let other = wanted.uid.filter(|uid| *uid != present.uid.as_raw());
@@ -73,7 +73,34 @@ fn group(name: &str) -> Result<Option<Group>, Obstacle> {
     Group::from_name(name).map_err(|cause| lookup_failed(name, cause))
 }
 
+/// `usermod` changes no home while its user has a process.
+fn change_failed(name: &str, error: StepError) -> Obstacle {
+    if !error.to_string().contains("is currently used by process") {
+        return error.into();
+    }
+    Obstacle::refused(format!(
+        "{error}; keep the former `home`, or stop the units that run as {name}, run `eccfg node retry` for this node, \
+         and start them again"
+    ))
+}
+
 /// A directory service may be away.
 fn lookup_failed(name: &str, cause: Errno) -> Obstacle {
     Obstacle::Temporary(format!("{name} cannot be looked up: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(of_usermod: &str) -> String {
+        change_failed("app", StepError::Service(of_usermod.to_owned())).to_string()
+    }
+
+    #[test]
+    fn only_a_busy_user_gets_the_remedy() {
+        let busy = message("usermod: user app is currently used by process 7");
+        assert!(busy.contains("by process 7; keep the former `home`, or stop the units that run as app,"), "{busy}");
+        assert_eq!(message("usermod: cannot lock /etc/passwd"), "usermod: cannot lock /etc/passwd");
+    }
 }

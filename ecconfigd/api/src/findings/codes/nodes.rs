@@ -108,6 +108,11 @@ kinds! {
         "A package is not as the services of a node declare it",
         "Name the installed version of {SUBJECT} in `services.toml`, or install the declared one on {NODE}.")
         .reported();
+    PACKAGE_MISSING = warn("package-missing", topic::SERVICES,
+        "A package that a node should have is not installed",
+        "Install {SUBJECT} on {NODE}. If a service had replaced it, the agent keeps trying that, and its log says why \
+         it fails.")
+        .reported();
     PACKAGE_BROKEN = warn("package-broken", topic::SERVICES,
         "The installation of a package has not finished",
         "`dpkg --configure --pending` on {NODE} says why. Repair or remove {SUBJECT} there.")
