@@ -43,6 +43,15 @@ voters_have_rebooted() {
   no_request_failed
 }
 
+odd_password_works() {
+  cat > ~/secrets/shop <<'END'
+'a b\c"d`e:f$g%h;
+END
+  eccfg secret set shop-password=$HOME/secrets/shop --wait
+  eventually "curl --silent --max-time 5 http://10.78.0.100/ | grep 'Welcome to the shop'"
+  eventually "eccfg service list > ~/services && ! grep failing ~/services"
+}
+
 # What the repository declares for a web server, as the machine has it. The accounts of former people and services stay
 # on old machines.
 describe() {

@@ -43,12 +43,15 @@ fn web_shop_rebuilds_a_machine_and_fails_no_request() {
     machines.boot_anew("web3");
     prepare(&machines, "web3");
     guide.play_through(&machines, "Replace a machine");
-    guide.assert_finished();
 
     assert_eq!(call(&machines, "web3", "describe"), call(&machines, "web2", "describe"));
     call(&machines, "admin", "eccfg node maintain web3 --reboot; no_request_failed");
     machines.follow_reboots();
     assert_eq!(call(&machines, "web3", "describe"), call(&machines, "web2", "describe"));
+
+    guide.play_through(&machines, "Change the database's password");
+    guide.assert_finished();
+    call(&machines, "admin", "odd_password_works");
 
     // A maintenance ends only its own drain.
     call(&machines, "web3", "duravip members > ~/members; fails grep drained ~/members; duravip drain web3");

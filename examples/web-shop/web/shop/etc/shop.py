@@ -7,11 +7,12 @@ from pathlib import Path
 
 import psycopg2  # type: ignore
 
-DATABASE = Path(os.environ["CREDENTIALS_DIRECTORY"], "database").read_text()
+DATABASE = "host=10.78.0.4 dbname=shop user=shop connect_timeout=2"
+PASSWORD = Path(os.environ["CREDENTIALS_DIRECTORY"], "password").read_text().removesuffix("\n")
 
 
 def front_page() -> str:
-    with closing(psycopg2.connect(DATABASE)) as connection, connection.cursor() as cursor:
+    with closing(psycopg2.connect(DATABASE, password=PASSWORD)) as connection, connection.cursor() as cursor:
         cursor.execute("select current_database()")
         return f"Welcome to the {cursor.fetchone()[0]}\n"
 
