@@ -1,9 +1,10 @@
-//! Soft checks, checks of the owner alone, and checks that ask the agent.
+//! Soft checks, checks of the owner alone, checks that ask the agent, and the agent's order to give way.
 
 use std::fs;
 use std::sync::{Arc, Mutex};
 
 use cluster_daemon::control::{Router, Server, ServerOptions};
+use cluster_daemon::os::node_orders::Order;
 use lab::addresses::Lab;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -82,4 +83,22 @@ fn the_agents_last_verdict_stands() {
     drop(runtime);
     wait_for_text(&lab, "n1", "show", "the agent does not answer");
     assert_eq!(lab.json("n1", "show").unwrap()["checks"]["c"], true);
+}
+
+/// One commit may stop a service on all nodes at once.
+#[test]
+#[ignore = "system tier"]
+fn members_that_give_way_leave_an_owner() {
+    let mut lab = Lab::new(3, &format!("{PATIENT}[vip.'10.77.1.1']\npreference = 'n1'\n"));
+    lab.witness("n3");
+    lab.start_all();
+    wait_for_state(&lab, "n1", "safe");
+    let order = |name: &str| Order::give_way(&lab.file(name, "etc"), name);
+    order("n1").set(Some("the agent stops web")).unwrap();
+    wait_for_state(&lab, "n2", "safe");
+    order("n2").set(Some("the agent stops web")).unwrap();
+    wait_for_text(&lab, "n2", "explain 10.77.1.1", "n2: candidate if there is no better one");
+    wait_for_state(&lab, "n2", "safe");
+    order("n1").set(None).unwrap();
+    wait_for_state(&lab, "n1", "safe");
 }

@@ -324,7 +324,7 @@ pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Defaul
 /// concern only the owner, and no other member could do better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Impairment {
-    /// Its interface has come back, and has not been up for `mature` yet.
+    /// Its interface has come back, and has not been up for `mature` yet. Or its agent stops a service.
     Returned,
     /// It may not send announcements, so clients keep the previous owner's hardware address for a while.
     Unannounced,
@@ -341,7 +341,7 @@ pub enum Impairment {
 impl fmt::Display for Impairment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Returned => "its interface has been up only for a moment",
+            Self::Returned => "its interface has been up only for a moment, or its agent stops a service",
             Self::Unannounced => "it may not send announcements (CAP_NET_RAW)",
             Self::Silent => "no host answers on its interface",
             Self::NoRoute => "it has no address in that network, and no route to it",

@@ -2,8 +2,12 @@
 //!
 //! The member drains itself, so it still votes, and `undrain` on any member ends the hold. A member that starts under a
 //! hold reports its addresses as unservable until the table has that drain. A drain by an operator outlasts the hold.
+//!
+//! The order to [give way](Order::give_way) drains nothing. It lowers the member's rank, so all members can follow it
+//! concurrently, and each address keeps an owner.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -37,15 +41,27 @@ pub struct Hold {
     file: PathBuf,
     stage: Stage,
     is_withholding: bool,
+    give_way: Order,
+    /// The addresses for which the event loop knows that order.
+    giving_way: BTreeSet<IpAddr>,
 }
 
 impl Hold {
     /// Has to be called before the event loop runs.
     pub fn open(service: ControlService) -> Self {
         let order = Order::hold(&node_files::config_dir(), &service.node);
+        let give_way = Order::give_way(&node_files::config_dir(), &service.node);
         let file = service.data.join("hold.json");
         let stage = std::fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-        let hold = Self { is_withholding: order.get().is_some(), service, order, file, stage };
+        let hold = Self {
+            is_withholding: order.get().is_some(),
+            service,
+            order,
+            file,
+            stage,
+            give_way,
+            giving_way: BTreeSet::new(),
+        };
         if hold.is_withholding {
             hold.withhold();
         }
@@ -55,6 +71,7 @@ impl Hold {
     /// Runs until it is dropped.
     pub async fn run(mut self) {
         loop {
+            self.follow_give_way();
             let reason = self.order.get();
             let is_ordered = reason.is_some();
             self.service.troubles.set(HELD, reason.map(|reason| format!("this node stays drained: {reason}")));
@@ -107,11 +124,20 @@ impl Hold {
     }
 
     fn withhold(&self) {
-        let mut addresses = BTreeSet::new();
-        if self.is_withholding {
-            addresses.extend(self.service.config.borrow().core.spec.vips.keys().copied());
-        }
+        let addresses = if self.is_withholding { self.addresses() } else { BTreeSet::new() };
         self.service.inbox.send(Input::Withhold(addresses));
+    }
+
+    fn follow_give_way(&mut self) {
+        let addresses = if self.give_way.get().is_some() { self.addresses() } else { BTreeSet::new() };
+        if addresses != self.giving_way {
+            self.giving_way.clone_from(&addresses);
+            self.service.inbox.send(Input::GiveWay(addresses));
+        }
+    }
+
+    fn addresses(&self) -> BTreeSet<IpAddr> {
+        self.service.config.borrow().core.spec.vips.keys().copied().collect()
     }
 
     fn enter(&mut self, stage: Stage) {

@@ -41,6 +41,8 @@ pub enum Input {
     Key(MemberId, Key),
     /// Addresses that this member must not get, beside those that it cannot serve.
     Withhold(std::collections::BTreeSet<std::net::IpAddr>),
+    /// Addresses that this member should have only if no other member can serve them.
+    GiveWay(std::collections::BTreeSet<std::net::IpAddr>),
     /// Announces all addresses of this node.
     AnnounceAll,
     /// Stops without a handover.

@@ -52,6 +52,13 @@ END
   eventually "eccfg service list > ~/services && ! grep failing ~/services"
 }
 
+# No check of the address names the sale.
+address_has_stayed() {
+  for machine in web1 web2 web3; do as alice $machine sudo duravip history; done > ~/history
+  fails grep 'agent stops' ~/history
+  no_request_failed
+}
+
 # What the repository declares for a web server, as the machine has it. The accounts of former people and services stay
 # on old machines.
 describe() {

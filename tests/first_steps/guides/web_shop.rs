@@ -33,7 +33,7 @@ fn web_shop_rebuilds_a_machine_and_fails_no_request() {
         ("Open the shop", "shop_is_open"),
         ("An administrator leaves", "bob_is_locked_out"),
         ("Patch day", "voters_have_rebooted"),
-        ("Retire a service", "no_request_failed"),
+        ("Retire a service", "address_has_stayed"),
     ] {
         guide.play_through(&machines, section);
         machines.follow_reboots();

@@ -17,6 +17,11 @@ impl Order {
         Self(config.join("orders").join(node).join("hold"))
     }
 
+    /// Why the node should own only those virtual addresses that no other node can serve.
+    pub fn give_way(config: &Path, node: &str) -> Self {
+        Self(config.join("orders").join(node).join("give-way"))
+    }
+
     /// The address at which a program serves its metrics.
     pub fn metrics(config: &Path, node: &str, program: &str) -> Self {
         Self(config.join("orders").join(node).join(format!("metrics-{program}")))

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use cluster_daemon::os::service_manager::Pulse;
 use duravip_core::{
-    Action, AdminReply, Event, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem, RecoveryRefusal,
-    Time, Unservable, Version,
+    Action, AdminReply, Event, Impairment, Incarnation, KnownVersions, Member, MemberId, Message, Notice, Problem,
+    RecoveryRefusal, Time, Unservable, Version,
 };
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, ppoll};
@@ -116,6 +116,8 @@ pub struct Pending {
     acquiring_since: Option<Time>,
     unservable: BTreeMap<IpAddr, Unservable>,
     withheld: BTreeSet<IpAddr>,
+    impaired: BTreeMap<IpAddr, Impairment>,
+    giving_way: BTreeSet<IpAddr>,
     left: bool,
     stop: bool,
 }
@@ -172,6 +174,14 @@ impl Engine {
                 self.pending.withheld = addresses;
                 self.report_unservable();
             }
+            Input::Event(Event::Impaired(impaired)) => {
+                self.pending.impaired = impaired;
+                self.report_impaired();
+            }
+            Input::GiveWay(addresses) => {
+                self.pending.giving_way = addresses;
+                self.report_impaired();
+            }
             Input::Event(event) => {
                 if let (Event::Installed(_), Some(at)) = (&event, self.pending.acquiring_since) {
                     self.metrics.takeover.observe(now.since(at).as_secs_f64());
@@ -227,6 +237,13 @@ impl Engine {
         let withheld = self.pending.withheld.iter().map(|address| (*address, Unservable::Unknown));
         let all = withheld.chain(self.pending.unservable.clone()).collect();
         self.handle(Event::Unservable(all));
+    }
+
+    fn report_impaired(&mut self) {
+        // Of the reasons that released members know, only this one lowers the rank without being a problem.
+        let giving_way = self.pending.giving_way.iter().map(|address| (*address, Impairment::Returned));
+        let all = giving_way.chain(self.pending.impaired.clone()).collect();
+        self.handle(Event::Impaired(all));
     }
 
     fn next_number(&mut self) -> u64 {

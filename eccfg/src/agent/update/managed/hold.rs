@@ -1,24 +1,19 @@
 //! When a node must own no virtual address: while it is new and its services are not ready, while it lacks services of
-//! the machine that it replaces, and around a revert or a retirement that stops a service.
+//! the machine that it replaces, and once a revert has taken its last service.
 //!
 //! The agent only writes the [order](Order::hold). DuraVIP follows it, and removes it for `undrain`.
 
 use std::path::Path;
-use std::time::Duration;
 
 use cluster_api::ClientError;
 use cluster_api::error::Chain;
 use cluster_daemon::client::{ApiClient, escape};
-use cluster_daemon::control;
 use cluster_daemon::os::node_orders::Order;
 
 use super::Managed;
 use super::state::{Hold, StateFile};
 
 const NOT_READY: &str = "its services have not been installed and checked yet";
-/// The way back must end even if no leader takes the addresses. Without a leader their lease ends anyway.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Has to succeed before a machine gets its first tree, from which DuraVIP would take addresses, and before its first
 /// report, which replaces that of the machine before it. An error is a temporary one.
@@ -50,20 +45,11 @@ impl Managed {
         }
     }
 
-    /// Returns when DuraVIP has no address here.
-    pub(super) async fn give_up_addresses(&self, service: &str) {
-        let Some(order) = self.hold_order() else { return };
-        if order.get().is_none() {
+    /// Begins the hold of a node that is about to lose its last service.
+    pub(super) fn hold_emptied_node(&self, service: &str) {
+        if let Some(order) = self.hold_order().filter(|order| order.get().is_none()) {
             self.state.change(|state| state.hold = Hold::Withdrawn(service.to_owned()));
             write(&order, Some(&format!("the agent stops {service}")));
-        }
-        let handed_over = async {
-            while control::call("duravip", "owned", ()).await.is_ok_and(|count| count.as_u64() != Some(0)) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        if tokio::time::timeout(HANDOVER_TIMEOUT, handed_over).await.is_err() {
-            tracing::warn!(service, "it is stopped although this node still has virtual addresses");
         }
     }
 
@@ -94,7 +80,7 @@ impl Managed {
     }
 }
 
-fn write(order: &Order, reason: Option<&str>) {
+pub(super) fn write(order: &Order, reason: Option<&str>) {
     if let Err(error) = order.set(reason) {
         tracing::warn!(error = %Chain(&error), "duravip does not know whether this node's services are ready");
     }

@@ -13,6 +13,7 @@ mod clean_up;
 mod daemons;
 mod declared;
 mod displace;
+mod handover;
 mod hold;
 mod packages;
 mod prepare;
@@ -205,6 +206,7 @@ impl Managed {
         }
         self.order_metrics(accepted);
         self.review_hold(is_complete);
+        self.end_handover();
     }
 
     /// Returns what the accepted services expect of the machine.

@@ -73,9 +73,9 @@ impl Managed {
         leaving.extend(self.retired_units().await);
         let idle = self.services.0.iter().filter(|service| service.is_idle);
         self.state.change(|state| idle.for_each(|service| state.settled.retain(|name| *name != service.name)));
-        if let Some(serving) = leaving.values().find(|unit| unit.is_settled && !unit.was_running) {
-            self.give_up_addresses(&serving.service).await;
-        }
+        let serving = leaving.values().filter(|unit| unit.is_settled && !unit.was_running);
+        let stopping: Vec<&String> = serving.map(|unit| &unit.service).collect();
+        self.hand_over_addresses(&stopping).await;
         // A socket or a timer would start its service again.
         let mut leaving = Vec::from_iter(leaving);
         leaving.sort_by_key(|(name, _)| !name.ends_with(".socket") && !name.ends_with(".timer"));
