@@ -164,3 +164,38 @@ maintenance_runs_once_although_its_drivers_die() {
   eccfg node maintain --resume
   echo "<$(xargs < runs)>" | has '<a b>'
 }
+
+# Its health fails while the file `down` exists, and for the word deadly until the file `warm` exists.
+app_with_health() {
+  local health="test ! -e $D/down && { ! grep -q deadly $D/a/app/conf || test -e $D/warm; }"
+  web_and_mail "$(service app a)\nhealth = ['sh', '-c', '$health']\nhealth_interval = '50ms'"
+  eventually 'eccfg service list --node a | grep ^app | has healthy'
+}
+
+wait_outlasts_a_warm_up() {
+  app_with_health
+  put default/app/conf deadly
+  is a degraded
+  fails eccfg wait --timeout 2s | has 'app has not passed its health'
+  touch warm
+  eccfg wait > said 2>&1
+  has 'is healthy on 1 node' < said
+  fails grep degraded said
+
+  # No commit is to blame for a service that has failed before it.
+  touch down
+  is a degraded
+  put default/app/conf three --wait 2>&1 | has '1 degraded'
+}
+
+commit_that_breaks_health_fails() {
+  app_with_health
+  fails put default/app/conf deadly --wait | has 'app fails since the update'
+  bad=$(revision)
+  has deadly < a/app/conf
+  put default/web/conf two --wait 2>&1 | has '1 degraded'
+  stop a; agent a
+  fails eccfg wait "$bad" | has "eccfg revert --commit $bad"
+  revert "$bad" > said 2>&1
+  fails grep degraded said
+}

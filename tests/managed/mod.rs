@@ -73,6 +73,9 @@ stories! {
     first_installation_waits_for_earlier_services,
     retired_service_loses_its_files_and_returns,
     renamed_service_is_not_retired,
+    wait_outlasts_a_warm_up,
+    #[ignore = "release tier"]
+    commit_that_breaks_health_fails,
     sources_and_maintenance_need_control,
     #[cfg(debug_assertions)] // a release cannot act as an older one
     prerequisites_wait_for_their_version,

@@ -35,6 +35,31 @@ pub struct Report {
     /// Present while the services do not all run the same revisions, or some have not recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial: Option<Partial>,
+    /// The services that have not passed `health` since an update changed them, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub probations: BTreeMap<String, Probation>,
+}
+
+/// The changes of a service that its `health` has not confirmed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Probation {
+    /// The revisions that the service ran before them, by repository.
+    pub from: BTreeMap<String, Head>,
+    /// The revisions of the last update that has changed it.
+    pub to: BTreeMap<String, Head>,
+    /// Why it fails, if it worked before and its time to warm up is over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+}
+
+impl Probation {
+    /// Whether a revision has reached the service with these changes.
+    pub fn covers(&self, repo: &str, revision: u64) -> bool {
+        let number = |heads: &BTreeMap<String, Head>| heads.get(repo).map_or(0, |head| head.revision);
+        number(&self.from) < revision && revision <= number(&self.to)
+    }
 }
 
 /// What a node runs that has only a part of a target.

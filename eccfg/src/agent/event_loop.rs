@@ -305,6 +305,7 @@ impl Agent {
         if driver.effects.managed.is_on() {
             self.watcher.watch(&driver.effects.managed.services);
         }
+        self.watcher.start_probations();
         self.publish_deadline(driver);
         attempted
     }

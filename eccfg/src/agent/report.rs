@@ -72,6 +72,9 @@ impl Outbox {
             report.failure = Some(FailureCause::ServersWentBack.into());
         }
         report.services.clone_from(&self.states.services);
+        for (name, probation) in &self.states.probations {
+            report.probations.insert(name.clone(), probation.reported.clone());
+        }
         if !self.declarations.is_empty() {
             report.declarations.clone_from(&self.declarations);
         }

@@ -9,7 +9,7 @@ mod evidence;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::report::{HeldService, Report};
+use cluster_api::report::{HeldService, Probation, Report};
 use cluster_api::units::HumanDuration;
 use cluster_api::version;
 use cluster_api::{
@@ -200,6 +200,11 @@ impl Agent {
             *service = ServiceState { reason, unit: service.unit.take(), ..ServiceState::default() };
         }
         services
+    }
+
+    /// The services that have not passed `health` since an update changed them.
+    pub(crate) fn probations(&self) -> &BTreeMap<String, Probation> {
+        &self.evidence.probations
     }
 
     pub fn is_degraded(&self) -> bool {

@@ -232,6 +232,7 @@ impl Report {
             failure: None,
             went_back,
             partial: None,
+            probations: BTreeMap::new(),
         };
         for fact in facts {
             match fact {

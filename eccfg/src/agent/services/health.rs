@@ -17,6 +17,7 @@ use cluster_api::{ServiceHealth, ServiceState, StepReport};
 use cluster_documents::schema::agent::Watch;
 use tokio::task::JoinSet;
 
+use super::probation::Probation;
 use super::step::{Step, StepKind, TERM_GRACE, why_failed};
 use super::systemd::{self, UnitCommand};
 use super::turns::Turns;
@@ -26,7 +27,7 @@ use crate::agent::stop::Stop;
 
 /// In the data directory: a directory for each service, where its running `health` is [recorded](leftover).
 const RUNNING: &str = "probes";
-/// The longest pause after a result that contradicts the service's state.
+/// The longest pause after a result that contradicts the service's state, and during a probation.
 const RECHECK: Duration = Duration::from_secs(5);
 /// By how much a pause may be shorter or longer, so that the nodes of a fleet do not probe in step.
 const JITTER: f64 = 0.1;
@@ -123,6 +124,22 @@ impl Watcher {
         }
         *locked(&self.probes) = probes;
     }
+
+    /// Has the services probed that an update has put on probation. A service without probes has no probation.
+    pub(crate) fn start_probations(&self) {
+        let probes = locked(&self.probes).clone();
+        let mut started = Vec::new();
+        self.environment.reporter.change_states(|states| {
+            states.probations.retain(|name, _| probes.contains_key(name));
+            for (name, probation) in states.probations.iter_mut().filter(|(_, probation)| probation.since.is_none()) {
+                probation.since = Some(Instant::now());
+                started.push(name.clone());
+            }
+        });
+        for name in started {
+            self.environment.turns.of(&name).reloaded.notify_one();
+        }
+    }
 }
 
 fn unknown(why: &str) -> ServiceState {
@@ -165,21 +182,24 @@ impl Probe {
             }
             let known = reporter.states().services.remove(&service).unwrap_or_default();
             // A shutdown says nothing about the service.
-            if is_result
-                && !stop.is_requested()
-                && streak.decides(&known, &found, &self.watch)
-                && !systemd::is_stopping().await
-            {
+            let counts = is_result && !stop.is_requested();
+            if counts && streak.decides(&known, &found, &self.watch) && !systemd::is_stopping().await {
                 match found.state {
                     ServiceHealth::Failing => tracing::warn!(service, "the service is {found}"),
                     _ => tracing::info!(service, "the service is {found}"),
                 }
-                let (reporter, service) = (reporter.clone(), service.clone());
+                let (reporter, service, found) = (reporter.clone(), service.clone(), found.clone());
                 drop(blocking(move || reporter.change_states(|states| states.set(&service, found))).await);
             }
+            if counts && reporter.states().probations.contains_key(&service) {
+                let (reporter, service) = (reporter.clone(), service.clone());
+                let review = move || reporter.change_states(|states| states.review_probation(&service, &found, begun));
+                drop(blocking(review).await);
+            }
             drop(guard);
+            let is_on_probation = reporter.states().probations.get(&service).is_some_and(Probation::is_undecided);
             let interval = self.watch.interval.get();
-            let pause = if streak.count > 0 { interval.min(RECHECK) } else { interval };
+            let pause = if streak.count > 0 || is_on_probation { interval.min(RECHECK) } else { interval };
             drop(tokio::time::timeout(with_jitter(pause), turn.reloaded.notified()).await);
         }
     }

@@ -4,6 +4,7 @@ pub(super) mod activated;
 pub(super) mod health;
 pub mod isolate;
 pub(super) mod leftover;
+pub(super) mod probation;
 pub(super) mod running;
 pub(super) mod states;
 pub(super) mod step;

@@ -5,12 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use cluster_api::error::Chain;
 use cluster_api::report::{HeldService, Partial};
 use cluster_api::{Fact, FailureCause, NodeFailure, NodeReport, ReportState, ServiceHealth, ServiceState};
 use eccfg_agent_core::Failure;
 use serde::{Deserialize, Serialize};
+
+use super::probation::{Probation, Verdict};
 
 const FILE: &str = "health.json";
 
@@ -20,6 +23,7 @@ pub(crate) struct States {
     pub(crate) services: BTreeMap<String, ServiceState>,
     /// The services whose rollback has failed.
     pub(crate) unverified: BTreeMap<String, Unverified>,
+    pub(crate) probations: BTreeMap<String, Probation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,9 +92,24 @@ impl States {
         *known = ServiceState { skipped, ..found };
     }
 
+    /// Applies the result of a probe that began at `begun` to the probation of its service.
+    pub(crate) fn review_probation(&mut self, service: &str, found: &ServiceState, begun: Instant) {
+        let Some(known) = self.services.get(service) else { return };
+        let Some(probation) = self.probations.get_mut(service) else { return };
+        match probation.verdict(known.state, found, begun) {
+            Verdict::Over => drop(self.probations.remove(service)),
+            // The output of a failing command may differ each time.
+            Verdict::Broken(why) if probation.is_undecided() => probation.reported.failure = Some(why),
+            Verdict::Broken(_) | Verdict::Undecided => {}
+        }
+    }
+
     /// The part that outlasts the agent.
     fn durable(mut self) -> States {
         self.services.retain(|_, service| service.needs_attention());
+        for probation in self.probations.values_mut() {
+            probation.since = None;
+        }
         self
     }
 }

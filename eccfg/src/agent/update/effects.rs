@@ -57,6 +57,8 @@ pub(super) struct Work {
     pub(super) transition: Transition,
     /// In the order of their reloads.
     pub(super) affected: Vec<Service>,
+    /// The services that were healthy when it began.
+    pub(super) healthy: BTreeSet<String>,
     pub(super) planned: Planned,
     pub(super) staged: Option<Staged>,
     /// Reinstates the displaced tree while files are installed. It holds the working copy's lock.
@@ -294,6 +296,7 @@ impl Effects {
         servers: &impl Servers,
     ) -> Result<Event, UpdaterError> {
         self.work = Work::of(transition);
+        self.work.healthy = self.commands.healthy_services();
         let transition = &self.work.transition;
         if agent.ledger.record().pending.as_ref().is_some_and(|pending| pending.failure.is_some()) {
             fault::point("agent.failed");
@@ -396,6 +399,7 @@ impl Effects {
         if ending == Ending::Accepted {
             fault::point("agent.install-recorded");
             remarks.append(&mut self.managed.remarks);
+            self.commands.put_on_probation(&self.work);
         }
         Ok(Event::Finished(remarks))
     }

@@ -14,6 +14,7 @@ mod loading;
 pub(super) mod managed;
 pub(super) mod moved;
 pub(super) mod persistent_error;
+mod probations;
 mod recovery;
 mod reverts;
 mod setup;

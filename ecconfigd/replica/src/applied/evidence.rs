@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use cluster_api::changes::WORKING_COPY;
 use cluster_api::names::item_name_error;
-use cluster_api::report::{Partial, Report};
+use cluster_api::report::{Partial, Probation, Report};
 use cluster_api::text::printable;
 use cluster_api::{FailureCause, Head, NOT_FOUND_STATUS, NodeFailure, NodeReport, ReportState, ServiceState};
 
@@ -22,6 +22,7 @@ pub(super) struct Evidence {
     pub(super) failure: Option<NodeFailure>,
     pub(super) installs: Vec<String>,
     pub(super) partial: Option<Partial>,
+    pub(super) probations: BTreeMap<String, Probation>,
 }
 
 impl Evidence {
@@ -34,7 +35,11 @@ impl Evidence {
             failure: whole.failure.clone().or_else(|| failed_command(report)),
             installs: whole.declarations.directories().into_iter().map(printable).collect(),
             partial: whole.partial.clone().filter(|_| report.state != ReportState::Healthy).map(harmless_partial),
+            probations: BTreeMap::new(),
         };
+        for (name, probation) in whole.probations.clone().into_iter().filter(|(name, _)| is_name(name)) {
+            evidence.probations.insert(name, Probation { failure: line(probation.failure), ..probation });
+        }
         for (name, mut state) in whole.services.clone().into_iter().filter(|(name, _)| is_name(name)) {
             state.skipped.retain(|step| COMMANDS.contains(&step.as_str()));
             evidence

@@ -245,7 +245,9 @@ fn nodes_of(
                 node.failure = None;
             }
         }
-        nodes.insert(record.name.to_string(), app.core.effects().judge_revision(record, &agent, repo, revision, node));
+        let node = app.core.effects().judge_revision(record, &agent, repo, revision, node);
+        nodes
+            .insert(record.name.to_string(), app.core.effects().judge_probations(record, &agent, repo, revision, node));
     }
     // The next ring of a rollout whose first rings have no agents begins at once.
     let is_beginning = |stage: &SubclusterRollout| match stage.state {
