@@ -133,6 +133,16 @@ units_and_rules_of_the_machine_stay() {
   commit
   pgrep -f 'sleep 99999'
 
+  # The links follow the unit's file, also in a rollback.
+  links() { echo "<$(cd /etc/systemd/system; echo *.wants/app.service)>"; }
+  sed -i 's/multi-user/graphical/' ~/conf/default/app/systemd/app.service
+  commit
+  links | has '<graphical.target.wants/app.service>'
+  sed -i 's/graphical/multi-user/; s/^ExecStart=/ExecStartPre=false\n&/' ~/conf/default/app/systemd/app.service
+  fails commit | has 'reload of app failed'
+  links | has '<graphical.target.wants/app.service>'
+  undo
+
   file nftables/nftables.conf 'flush ruleset\ntable inet ours {}'
   echo -e "[service.nftables]\nuse = 'nftables'" >> ~/conf/default/services.toml
   commit

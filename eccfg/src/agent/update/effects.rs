@@ -366,8 +366,12 @@ impl Effects {
     async fn activate(&mut self, mut steps: Vec<StepReport>) -> Result<Event, UpdaterError> {
         let emptied = locked(&self.installer).emptied();
         let changed = locked(&self.installer).changed_paths();
-        if self.commands.reload && changed.values().flatten().any(|path| enabled::is_unit_file(path)) {
+        let unit_files: Vec<String> =
+            changed.into_values().flatten().filter(|path| enabled::is_unit_file(path)).collect();
+        if self.commands.reload && !unit_files.is_empty() {
             managed::load_units().await;
+            let installed = locked(&self.installer).files_below("/etc/systemd/system");
+            self.managed.relink_units(&self.work.affected, &unit_files, &installed).await;
         }
         // A service that has a directory of the working copy open must find the new files there. If settling
         // fails, the new tree is live all the same, and the services load it.

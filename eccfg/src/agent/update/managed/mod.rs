@@ -15,6 +15,7 @@ mod declared;
 mod displace;
 mod handover;
 mod hold;
+mod links;
 mod packages;
 mod prepare;
 mod provide;

@@ -198,11 +198,14 @@ pub(super) async fn systemctl(arguments: &[&str]) -> bool {
     result.inspect_err(|error| tracing::warn!(%error, "systemctl {} has failed", arguments.join(" "))).is_ok()
 }
 
-async fn run_systemctl(arguments: &[&str]) -> Result<(), ProgramError> {
+/// Returns its output.
+pub(super) async fn run_systemctl(arguments: &[&str]) -> Result<String, ProgramError> {
     let mut command = tokio::process::Command::new("systemctl");
     command.arg("--no-ask-password").args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(TIMEOUT, command.output()).await.unwrap_or_else(|late| Err(late.into()));
-    output.map_err(ProgramError::Io).and_then(|output| succeeded(&output))
+    let output = output.map_err(ProgramError::Io)?;
+    succeeded(&output)?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Empty where systemd does not answer.
