@@ -45,10 +45,17 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     super::addresses::judge(facts, &observed, verdicts);
     // A silent node or a stopped daemon has a finding of its own, which hundreds of its peers would only repeat.
     let is_known = |node: &str, daemon: &str| match observed.get(node) {
-        Some((_, stored)) => matches!(state(*stored, daemon), DaemonState::Stopped | DaemonState::Hanging),
+        Some((node, stored)) => is_absence_explained(daemon, state(*stored, daemon), &node.needs),
         None => verdicts.unobserved.contains(node),
     };
     verdicts.found.retain(|found| !found.kind.peer.is_some_and(|daemon| is_known(&found.subject, daemon)));
+}
+
+/// Whether a peer's report that it misses a daemon says nothing new. A member of DuraVIP counts for the majority even
+/// if its layers give it no work, and then [`daemons`] has no finding for it.
+fn is_absence_explained(daemon: &str, state: DaemonState, needs: &[String]) -> bool {
+    let is_idle_member = daemon == "duravip" && needs.iter().all(|needed| needed != daemon);
+    !is_idle_member && matches!(state, DaemonState::Stopped | DaemonState::Hanging)
 }
 
 pub(super) fn state(stored: Option<&Stored>, daemon: &str) -> DaemonState {
@@ -95,6 +102,13 @@ fn of_symptom(node: &str, Symptom { code, subject, message }: &Symptom, is_serve
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn absent_member_without_work_is_a_finding() {
+        assert!(!is_absence_explained("duravip", DaemonState::Stopped, &[]));
+        assert!(is_absence_explained("duravip", DaemonState::Stopped, &["duravip".to_owned()]));
+        assert!(is_absence_explained("logd", DaemonState::Stopped, &[]));
+    }
 
     #[test]
     fn node_cannot_claim_the_servers_codes() {

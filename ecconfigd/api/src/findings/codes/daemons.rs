@@ -68,7 +68,8 @@ kinds! {
         .reported();
     DURAVIP_MEMBER_MISSING = warn("duravip-member-missing", topic::ADDRESSES,
         "A member of duravip is not heard",
-        "Run `systemctl start duravip` on {SUBJECT}, or mend its network.")
+        "Run `systemctl start duravip` on {SUBJECT}, or mend its network. If it should be no member, give it \
+         `duravip = false` in `global/cluster.toml`.")
         .reported_by(Reporter::Group).missing_peer("duravip").sent_after(5);
     DURAVIP_NO_PRIORITY = warn("duravip-no-priority", topic::ADDRESSES,
         "duravip has no real-time priority, so load can move addresses",
