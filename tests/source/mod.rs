@@ -7,7 +7,7 @@ use tiers::Need::{Root, Tool};
 
 use crate::first_steps::manual::{blocks, page};
 
-const SCRIPTS: &str = "first_steps/helpers managed/{site,alone} source/{stories,guide,hosts}";
+const SCRIPTS: &str = "first_steps/helpers managed/{site,alone,machine} source/{stories,guide,hosts}";
 
 fn play(script: &str) {
     let dir = tempfile::tempdir().unwrap();
@@ -70,6 +70,8 @@ stories! {
     #[ignore = "release tier"]
     reverted_deployment_waits_for_its_correction,
     corrected_deployment_is_never_healthy,
+    #[ignore = "release tier"]
+    deployment_that_breaks_health_is_not_promoted,
     #[ignore = "release tier"]
     stopped_rollout_reverts_its_deployments_together,
     deployment_waits_for_its_confirmation,

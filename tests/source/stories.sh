@@ -335,6 +335,20 @@ reverted_deployment_waits_for_its_correction() {
   fails eccfg wait "$risky" | has reverted
 }
 
+deployment_that_breaks_health_is_not_promoted() {
+  app_with_health
+  project
+  deploy
+  eccfg subcluster create production
+  write default/app/conf deadly
+  save Deadly
+  fails deploy | has 'app fails since the update'
+  write default/web/conf two
+  save Unrelated
+  fails deploy
+  fails eccfg deploy project --repo production --after default --force | has 'has not been healthy in default'
+}
+
 corrected_deployment_is_never_healthy() {
   web_and_mail
   canary 0s

@@ -175,8 +175,13 @@ impl Preview {
         };
         let refusals = Refusals::of(file, service.name());
         if service.has_real_name() && !refusals.is_empty() {
-            self.mistakes.extend(refusals.new.into_iter().map(|finding| Mistake { finding, is_new: true }));
-            self.mistakes.extend(refusals.old.into_iter().map(|finding| Mistake { finding, is_new: false }));
+            for (findings, is_new) in [(refusals.new, true), (refusals.old, false)] {
+                self.mistakes.extend(findings.into_iter().map(|finding| Mistake {
+                    finding,
+                    is_new,
+                    spares_reverts: false,
+                }));
+            }
             return Ok(());
         }
         // A template that failed before has no former content.

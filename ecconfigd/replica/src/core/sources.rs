@@ -127,9 +127,12 @@ impl Sources<'_> {
                 continue;
             }
             let target = self.core.watches().target(&node.name).ok().map(|event| event.api());
-            let has_revision = agent.rollout(repo.as_str(), revision, target.as_ref()).state == NodeHealth::Healthy;
+            let progress = agent.rollout(repo.as_str(), revision, target.as_ref());
+            let progress = self.core.effects().judge_probations(node, &agent, repo, revision, progress);
+            // An earlier deployment may have broken it, whose change this one contains.
+            let has_broken_service = agent.probations().values().any(|probation| probation.failure.is_some());
             let (whole_node, _) = agent.health(target.as_ref());
-            if has_revision && whole_node != NodeHealth::Failed {
+            if progress.state == NodeHealth::Healthy && whole_node != NodeHealth::Failed && !has_broken_service {
                 has_healthy_node = true;
             } else {
                 status.lagging_nodes.push(node.name.to_string());

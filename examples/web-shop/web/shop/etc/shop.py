@@ -12,8 +12,7 @@ PASSWORD = Path(os.environ["CREDENTIALS_DIRECTORY"], "password").read_text().rem
 
 
 def front_page() -> str:
-    connection = psycopg2.connect(DATABASE, password=PASSWORD, connect_timeout=5)
-    with closing(connection), connection.cursor() as cursor:
+    with closing(psycopg2.connect(DATABASE, password=PASSWORD)) as connection, connection.cursor() as cursor:
         cursor.execute("select current_database()")
         return f"Welcome to the {cursor.fetchone()[0]}\n"
 
