@@ -76,10 +76,9 @@ async fn expired_certificate_newer_than_the_backup_renews() {
     let server = restored(lost, backup, RestoredCa::OfBackup).await;
     assert_eq!(server.request(Method::DELETE, "/api/v1/nodes/web2").send().await.unwrap().status(), 204);
     until("the expiry", async || lost_server.peer().has_expired()).await;
-    for identity in [&present, &enrolled_later] {
-        let back = stored(&server, &reissued(&server, identity).await.unwrap());
-        assert!(is_accepted(&server, &back).await);
-    }
+    let back = stored(&server, &reissued(&server, &present).await.unwrap());
+    assert!(is_accepted(&server, &back).await);
+    assert!(reissued(&server, &enrolled_later).await.is_err(), "the lost cluster may have removed it");
 
     let refused = renew(&client(&server, &of_backup), &of_backup.current()).await.unwrap_err();
     assert!(refusal(&refused).contains("has used a newer key"), "{refused:?}");

@@ -156,6 +156,8 @@ impl Backups<'_> {
                 return Ok(false);
             }
             Ok(_) => self.core.nodes().certificate_issued(actor, &name, certificate).await?,
+            // The lost cluster may have removed it, and no command bars a name that is not on record.
+            Err(_) if peer.has_expired() => return Ok(false),
             // Only from then on are removals on record.
             Err(_) if !self.core.supports(Feature::Epochs) || self.core.inner.proposer.state.was_removed(&name)? => {
                 return Ok(false);
