@@ -16,6 +16,8 @@ use crate::os::files;
 const DAY_S: i64 = 86_400;
 /// A step ahead of more than this is a leap. A clock with a mistyped year makes one.
 pub const LEAP_S: i64 = 180 * DAY_S;
+/// The beginning of 2026. An earlier time is certainly wrong.
+const EARLIEST_S: i64 = 1_767_225_600;
 const PAUSE_S: i64 = 7 * DAY_S;
 /// In the daemon's data directory.
 const FILE: &str = "retention-clock.json";
@@ -55,9 +57,9 @@ impl Record {
         let step_s = now_s.saturating_sub(self.seen_s);
         if step_s > LEAP_S {
             Self { seen_s: now_s, leapt_to_s: Some(now_s) }
-        } else if step_s < -LEAP_S {
-            // Without a leap to return from, the machine has booted in the past. Its correction is no leap.
-            if self.leapt_to_s.is_some() { Self { seen_s: now_s, leapt_to_s: None } } else { self }
+        } else if now_s < EARLIEST_S {
+            // The machine has booted in the past. The correction of that is no leap.
+            self
         } else if step_s.abs() >= DAY_S {
             Self { seen_s: now_s, ..self }
         } else {
@@ -79,7 +81,7 @@ mod tests {
     /// Returns those of these days at which the retention is paused.
     fn paused_days(days: &[i64]) -> Vec<i64> {
         let data = tempfile::tempdir().unwrap();
-        days.iter().copied().filter(|day| pauses_retention(data.path(), day * DAY_S)).collect()
+        days.iter().copied().filter(|day| pauses_retention(data.path(), EARLIEST_S + day * DAY_S)).collect()
     }
 
     #[test]
@@ -90,11 +92,12 @@ mod tests {
 
     #[test]
     fn boot_in_the_past_pauses_nothing() {
-        assert_eq!(paused_days(&[1_000, 0, 1_001, 0, 1_008]), [0_i64; 0]);
+        assert_eq!(paused_days(&[1_000, -900, 1_001, -900, 1_008]), [0_i64; 0]);
     }
 
     #[test]
     fn returning_clock_ends_the_pause() {
         assert_eq!(paused_days(&[1_000, 2_826, 2_825, 1_001, 2_900]), [2_826, 2_825, 2_900]);
+        assert_eq!(paused_days(&[2_826, 1_000, 2_827]), [2_827], "the first start had the wrong clock");
     }
 }
