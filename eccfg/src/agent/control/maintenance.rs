@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use cluster_api::backoff::Backoff;
 use cluster_api::error::Failure;
 use cluster_api::maintenance::{MachineState, MaintenanceRun, RunState};
 use cluster_api::sync::{blocking, locked};
@@ -33,8 +34,9 @@ const SCRIPT: &str = "run.sh";
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 /// The answer has to leave the machine first.
 const REBOOT_DELAY: Duration = Duration::from_secs(1);
-/// Between two checks whether a run has ended.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Between two checks whether a run has ended. Each check may then run the package manager.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// The last run.
 #[derive(Serialize, Deserialize)]
@@ -70,12 +72,13 @@ pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectatio
 
 /// Waits for the end of the last run, so that its packages are released even if no client asks for it.
 async fn follow_run(runs: Arc<Mutex<Runs>>) {
+    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
     loop {
         let runs = Arc::clone(&runs);
         if !blocking(move || locked(&runs).holds_packages()).await.unwrap_or(false) {
             return;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -70,6 +70,8 @@ pub(super) struct Activation<'a> {
     pub(super) reached: Option<&'a Reached>,
     /// A failure would be rolled back.
     pub(super) is_forward: bool,
+    /// False after a boot, which changes no plan, and at which other services may not run yet.
+    pub(super) sets_up: bool,
     /// See `EC_UNDOES`.
     pub(super) undoes: Option<u64>,
 }
@@ -157,7 +159,9 @@ impl Commands {
             let target = transition.target_of(&service.name);
             let reached = reached.as_ref().filter(|_| stays_connected(service, transition));
             let undoes = self.undoes(service, transition);
-            let activation = Activation { target: &target, reached, is_forward: transition.course.can_fail(), undoes };
+            let is_forward = transition.course.can_fail();
+            let sets_up = transition.course != Course::Restore;
+            let activation = Activation { target: &target, reached, is_forward, sets_up, undoes };
             let Some(why) = self.activate_service(service, activation, managed, steps).await? else { continue };
             // It may be unable to run without a file, as before its first one.
             let is_empty = service.is_idle || emptied.contains(&service.name);
@@ -233,7 +237,7 @@ impl Commands {
         managed: &Managed,
         steps: &mut Vec<StepReport>,
     ) -> Result<Option<String>, Interrupted> {
-        let Activation { target, reached, is_forward, .. } = activation;
+        let Activation { target, reached, is_forward, sets_up, .. } = activation;
         if managed.is_dormant(service).await {
             return Ok(None);
         }
@@ -241,7 +245,7 @@ impl Commands {
         let _guard = turn.for_update().await;
         let on_failure = if is_forward { OnFailure::Stop } else { OnFailure::GoOn };
         let mut failures = Vec::new();
-        if !is_forward {
+        if sets_up && !is_forward {
             // A way back has no checks, before which these commands would have run.
             failures = self.set_up(service, Moment::BeforeCheck, on_failure, target, steps).await?;
         }
@@ -261,7 +265,9 @@ impl Commands {
                 return Ok(joined(&failures));
             }
         };
-        failures.extend(self.set_up(service, Moment::AfterReload, on_failure, target, steps).await?);
+        if sets_up {
+            failures.extend(self.set_up(service, Moment::AfterReload, on_failure, target, steps).await?);
+        }
         let goes_on = failures.is_empty() || on_failure == OnFailure::GoOn;
         if goes_on && (is_upgraded || !service.verify.is_empty()) && !service.is_idle {
             let mut step = self.verify_step(service, target);

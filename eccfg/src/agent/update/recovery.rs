@@ -38,7 +38,7 @@ impl Commands {
             let reload = if known.needs_reload && self.reload { service.reload.clone() } else { Vec::new() };
             let service = Service { reload, ..service.clone() };
             let mut steps = Vec::new();
-            let activation = Activation { target, reached: None, is_forward: false, undoes: None };
+            let activation = Activation { target, reached: None, is_forward: false, sets_up: true, undoes: None };
             let failure = self.activate_service(&service, activation, managed, &mut steps).await?;
             if self.reporter.states().unverified.contains_key(&service.name) {
                 // Without a failure, its steps were skipped.

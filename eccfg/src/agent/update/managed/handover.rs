@@ -23,8 +23,9 @@ impl Managed {
     pub(super) async fn hand_over_addresses(&self, stopping: &[&String]) {
         let Some(order) = self.give_way_order() else { return };
         let reverted = stopping.iter().copied().find(|service| !self.retired.contains(*service));
-        let Some(service) = reverted.or_else(|| self.checked_among(stopping)) else { return };
-        if reverted.is_some() && self.services.0.iter().all(|other| other.is_idle) {
+        let last = stopping.first().copied().filter(|_| self.has_no_service());
+        let Some(service) = reverted.or(last).or_else(|| self.checked_among(stopping)) else { return };
+        if reverted.is_some() && self.has_no_service() {
             self.hold_emptied_node(service);
         }
         write(&order, Some(&format!("the agent stops {service}")));
@@ -38,10 +39,16 @@ impl Managed {
         }
     }
 
+    /// A node whose last service is retired gives way until it gets another one. After a revert, its hold does that.
     pub(super) fn end_handover(&self) {
-        if let Some(order) = self.give_way_order() {
+        let goes_on = self.has_no_service() && !self.is_held();
+        if let Some(order) = self.give_way_order().filter(|_| !goes_on) {
             write(&order, None);
         }
+    }
+
+    fn has_no_service(&self) -> bool {
+        self.services.0.iter().all(|service| service.is_idle)
     }
 
     /// Returns one of these services that a check of an address names.

@@ -45,6 +45,10 @@ impl Managed {
         }
     }
 
+    pub(super) fn is_held(&self) -> bool {
+        self.hold_order().is_some_and(|order| order.get().is_some())
+    }
+
     /// Begins the hold of a node that is about to lose its last service.
     pub(super) fn hold_emptied_node(&self, service: &str) {
         if let Some(order) = self.hold_order().filter(|order| order.get().is_none()) {

@@ -26,7 +26,7 @@ impl Managed {
             services.iter().filter(|service| !service.is_idle).flat_map(|service| self.units_of(service)).collect();
         for (_, unit) in show(&names).await {
             let id = unit.get("Id");
-            let is_changed = changed.iter().any(|path| is_file_of(path, id));
+            let is_changed = changed.iter().any(|path| is_file_of(path, id) && may_change_links(path));
             // Links that the layers have are the installer's.
             let has_own_link = installed.iter().chain(changed).any(|path| is_link_of(path, id));
             if is_changed && !has_own_link && unit.get("UnitFileState") == "enabled" {
@@ -49,6 +49,11 @@ fn is_file_of(path: &str, unit: &str) -> bool {
     let Some((_, inner)) = path.split_once("/systemd/system/") else { return false };
     let name = inner.split_once(".d/").map_or(inner, |(name, _)| name);
     name == unit || name == enabled::file_of(unit)
+}
+
+/// True for a file with an `[Install]` section, and for one that is gone.
+fn may_change_links(path: &str) -> bool {
+    std::fs::read_to_string(path).ok().is_none_or(|text| text.contains("[Install]"))
 }
 
 fn is_link_of(path: &str, unit: &str) -> bool {
