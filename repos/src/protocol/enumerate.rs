@@ -85,9 +85,10 @@ pub(crate) fn enumerate(objects: &Objects, request: &ObjectRequest) -> Result<Ob
         list.send(*id)?;
     }
     let bases = base_trees(objects, &haves)?;
-    // Parents before children: objects that a child shares with its parent are listed by then.
-    for id in missing.iter().rev() {
-        list.commit(*id, &haves, &bases, &request.parentless)?;
+    // What a child shares with a parent has to be listed by then. Otherwise an ancestor with the same tree as the child
+    // would find that tree listed, and nothing would list those objects.
+    for id in graph::parents_first(objects, &missing)? {
+        list.commit(id, &haves, &bases, &request.parentless)?;
     }
     for (id, kind) in others {
         match kind {

@@ -48,6 +48,27 @@ pub(crate) fn missing_commits(
     Ok(found)
 }
 
+/// Orders commits so that each comes after those of its parents that are among them. `commits` are newest first, by times
+/// that may be equal or wrong.
+pub(crate) fn parents_first(objects: &Objects, commits: &[Oid]) -> Result<Vec<Oid>> {
+    let mut waiting: HashSet<Oid> = commits.iter().copied().collect();
+    let mut ordered = Vec::with_capacity(commits.len());
+    let mut stack = commits.to_vec();
+    while let Some(id) = stack.pop() {
+        if !waiting.contains(&id) {
+            continue;
+        }
+        match objects.links(id)?.parents.iter().find(|parent| waiting.contains(parent)) {
+            Some(parent) => stack.extend([id, *parent]),
+            None => {
+                waiting.remove(&id);
+                ordered.push(id);
+            }
+        }
+    }
+    Ok(ordered)
+}
+
 /// All commits reachable from `tips`, newest first, treating those in `parentless` as having no parents. A
 /// commit that `keep` refuses is left out, with everything that is reachable only through it.
 pub(crate) fn reachable(

@@ -153,6 +153,26 @@ fn fetch_sends_only_new_objects() {
 }
 
 #[test]
+fn fetch_is_complete_although_commit_times_lie() {
+    let sandbox = Sandbox::new();
+    let source = history(&sandbox);
+    let server = Server::with(&sandbox, &source);
+    let clone = sandbox.clone(2, &server.url(), "clone", &["-q"]);
+    source.write("kept.conf", "kept\n");
+    source.commit("Seems to be the newest", 9000);
+    source.git(&["branch", "early"]);
+    source.write("mistake.conf", "mistake\n");
+    source.commit("Make a mistake", 2000);
+    source.git(&["rm", "-q", "mistake.conf"]);
+    source.commit("Return to the earlier tree", 3000);
+    server.import(&source);
+
+    clone.git(&["fetch", "-q", "origin"]);
+    clone.fsck();
+    assert_eq!(clone.git(&["show", "origin/main:kept.conf"]), "kept");
+}
+
+#[test]
 fn fetch_of_diverged_histories_negotiates_in_rounds() {
     let sandbox = Sandbox::new();
     let source = sandbox.init("source");
