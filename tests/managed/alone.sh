@@ -314,6 +314,174 @@ version_on_a_held_node_is_in_use() {
   eccfg secret list pw | grep -c ' yes$' | has 1
 }
 
+taker_of_a_held_path_waits_too() {
+  # The directory of app is inside that of web, so either can install a/web/app/page.
+  web_and_mail "$(service app a | sed "s|$D/a/app|$D/a/web/app|")"
+  put default/web/app/page 'of web' --wait
+  fails put default/web/conf BAD --wait
+  bad=$(revision)
+  put default/app/conf two --wait
+  has two < a/web/app/conf
+
+  # The page moves in two commits, so that only its path ties app to web.
+  eccfg bootstrap --clustername default --wc me
+  rm me/default/web/app/page
+  fails eccfg commit --wc me --delete-all -m 'Give the page up' --wait | has "blocked by $bad"
+  fails put default/app/page 'of app' --wait | has "blocked by $bad"
+  eventually "eccfg node list | has 'app waits for web'"
+  put default/mail/conf two --wait
+  cat a/web/{conf,app/page} a/mail/conf | xargs | has 'one of web two'
+
+  put default/web/conf mended --wait
+  cat a/web/{conf,app/page} | xargs | has 'mended of app'
+  eccfg wait
+}
+
+# overridden_variable_fails [as_dev]: a rollout of four commits, which stops for the second. The first sets a variable
+# that nothing uses, the second overrides it and breaks web, the third makes app use it, and the fourth changes mail.
+# A revert of the second alone gives app the value of the first. The revisions are in $first, $bad and $last.
+overridden_variable_fails() {
+  web_and_mail "$(service app a)"
+  add_dev
+  put default/vars.toml "word = 'usual'"
+  put default/app/job.j2 idle --wait
+  canary 1h
+  put default/mail/conf two --wait
+
+  # These four wait, and form the next rollout.
+  "$@" put default/vars.toml "word = 'hidden'"
+  first=$(revision)
+  eccfg bootstrap --clustername default --wc me
+  echo "word = 'override'" > me/a/vars.toml
+  echo BAD > me/default/web/conf
+  eccfg commit --wc me --add-all -m 'Override the word'
+  bad=$(revision)
+  put default/app/job.j2 '{{ vars.word }}'
+  put default/mail/conf three
+  last=$(revision)
+  eccfg rollout promote
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eccfg log --repo default --limit 1 --json | has 'verify of web failed'
+}
+
+partial_revert_activates_a_change_with_control() {
+  overridden_variable_fails
+  eccfg log --repo default --limit 1 | has "Revert revision ${bad#r} of default"
+  eventually "cat a/{web/conf,app/job,mail/conf} | xargs | has 'one hidden three'"
+}
+
+change_without_control_makes_the_revert_whole() {
+  overridden_variable_fails as_dev
+  eccfg log --repo default --limit 1 | has "Revert revisions ${first#r} to ${last#r} of default"
+  eccfg wait
+  cat a/{web/conf,app/job,mail/conf} | xargs | has 'one idle two'
+  has usual < a/conf/default/vars.toml
+}
+
+# certificate NAME DAYS: writes NAME.pem.
+certificate() {
+  openssl genpkey -algorithm ed25519 -out "$1.key"
+  openssl x509 -new -key "$1.key" -subj "/CN=$1" -days "$2" -out "$1.pem"
+}
+
+# examine: writes the output of doctor to the file `findings`.
+examine() { eccfg doctor > findings || :; }
+
+certificate_expires_until_all_nodes_have_its_successor() {
+  web_and_mail
+  put b/services.toml "$(service web b)"
+  node b --managed
+  certificate old 2
+  certificate new 90
+  eccfg secret set shared=old.pem --service web --node a --node b
+  eccfg secret set own=old.pem --service web --node a
+  put default/web/shared.j2 "{{ secret('shared') }}"
+  put a/web/own.j2 "{{ secret('own') }}" --wait
+  eventually "examine; has 'secret shared expires' < findings && has 'secret own expires' < findings"
+
+  # The last node is off. The end of the other finding shows that the servers have examined the renewal.
+  stop b
+  eccfg secret set shared=new.pem own=new.pem
+  eventually "examine; has 'secret shared expires' < findings && ! grep 'secret own' findings"
+  cmp new.pem a/web/shared
+
+  # It has tried the new certificate, and has gone back to the old one.
+  put b/web/conf BAD
+  agent b
+  eventually "examine; has 'verify of web failed' < findings"
+  cmp old.pem b/web/shared
+  has 'secret shared expires' < findings
+
+  put b/web/conf mended --wait
+  cmp new.pem b/web/shared
+  eventually 'examine; test -s findings && ! grep secret-expiring findings'
+}
+
+# named_reverts: the different commands `eccfg revert` that doctor names.
+named_reverts() { examine; echo "<$(grep -o 'eccfg revert [^`]*' findings | sort -u)>"; }
+
+# follow_remedy REVISION: waits until doctor names the revert of this revision and of no other, and runs that command.
+follow_remedy() {
+  local remedy="eccfg revert --commit $1 --repo default"
+  eventually "named_reverts | has '<$remedy>'"
+  $remedy
+}
+
+remedies_end_two_bad_commits() {
+  web_and_mail
+  # In different files, the older one comes first. Once it is undone, it is no longer to blame.
+  fails put default/web/conf BAD --wait
+  older=$(revision)
+  fails put default/web/more BAD --wait | has "blocked by $older"
+  newer=$(revision)
+  follow_remedy "$older"
+  follow_remedy "$newer"
+  eccfg wait
+  eventually 'examine; test -s findings && ! grep update-failed findings'
+
+  # In the same line, the revert of the older one would conflict.
+  fails put default/web/conf BAD --wait
+  older=$(revision)
+  fails put default/web/conf 'BAD again' --wait
+  newer=$(revision)
+  follow_remedy "$newer"
+  follow_remedy "$older"
+  eccfg wait
+  eventually 'examine; test -s findings && ! grep update-failed findings'
+  has one < a/web/conf
+  test ! -e a/web/more
+}
+
+unhealthy_canaries_count_against_max_failed() {
+  # The new file of mail is deadly on a node as soon as that node has the file `weak`.
+  local health="! grep -q two $D/\$EC_NODE/mail/conf || test ! -e $D/\$EC_NODE/weak"
+  server
+  put default/mail/conf one
+  for name in a b c; do
+    put $name/services.toml "$(service mail $name)\nhealth = ['sh', '-c', '$health']\nhealth_interval = '50ms'"
+    node $name --managed
+    eventually "eccfg service list --node $name | grep ^mail | has healthy"
+  done
+  put .rollout.toml "[[ring]]\nnodes = ['a', 'b']\nhold = '1h'\nmax_failed = 1" --wait
+  put default/mail/conf two --wait
+  change=$(revision)
+
+  # One failure is allowed. It still counts when the canary has gone back and is healthy again.
+  touch a/weak
+  eventually "eccfg rollout | has 'health of mail failed'"
+  eventually 'has one < a/mail/conf'
+  eventually 'eccfg service list --node a | grep ^mail | has healthy'
+  has two < b/mail/conf
+  test "$(revision)" = "$change"
+
+  touch b/weak
+  eventually 'eccfg log --repo default --limit 1 | has Revert'
+  eccfg log --repo default --limit 1 --json | has 'a: health of mail failed; b: health of mail failed'
+  eventually 'has one < b/mail/conf'
+  # The last ring has loaded only its first files.
+  reloaded c mail
+}
+
 # The following stories begin with all programs at the release 0.3.0, which is $RELEASED.
 upgraded_agent_ends_a_begun_update() {
   local new=$E E=$RELEASED NEWEST=3

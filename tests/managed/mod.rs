@@ -93,6 +93,18 @@ stories! {
     ignored_files_reach_no_preview,
     previews_name_what_they_cannot_see,
     version_on_a_held_node_is_in_use,
+    #[ignore = "release tier"]
+    taker_of_a_held_path_waits_too,
+    #[ignore = "release tier"]
+    partial_revert_activates_a_change_with_control,
+    #[ignore = "release tier"]
+    change_without_control_makes_the_revert_whole,
+    #[ignore = "release tier"]
+    certificate_expires_until_all_nodes_have_its_successor,
+    #[ignore = "release tier"]
+    remedies_end_two_bad_commits,
+    #[ignore = "release tier"]
+    unhealthy_canaries_count_against_max_failed,
 }
 
 #[test]
