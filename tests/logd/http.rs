@@ -121,6 +121,7 @@ fn manager_that_cannot_start_says_why() {
     };
     lab::eventually("m2 is no manager", || (get(&lab).0 == "404").then_some(()));
     std::fs::write(lab.path("m2/data/manager"), "no directory").unwrap();
+    let conf = conf.replace("[log.mail]", "[log.mail]\nsubscribers = [\"m1\", \"m2\"]");
     lab.configure(&format!("{conf}[managers.m2]\nlogfile = \"{{dir}}/second/%{{l}}\"\n"));
     let (_, problem) = lab::eventually("the refusal", || Some(get(&lab)).filter(|(status, _)| status == "503"));
     assert!(problem.to_string().contains("data/manager"), "{problem}");
