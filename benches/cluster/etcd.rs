@@ -1,24 +1,58 @@
 //! A cluster of three etcd from Debian, and a minimal client with gRPC over HTTP/2, like etcd's own clients.
 //! Its few messages are encoded here, so that the benchmark needs no gRPC library.
+//!
+//! The secured cluster is set up like ecconfigd: TLS with the same kind of certificates, client certificates
+//! between members, and an administrator with a password. As etcd's own clients do, the benchmark exchanges the
+//! password for a token and sends that token with every request. The token is of etcd's default kind, `simple`,
+//! which costs a lookup per request. A JWT would cost a signature check.
 
-use std::net::TcpListener;
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use cluster_daemon::identity::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole, tls};
+use http::HeaderValue;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use tokio_rustls::TlsConnector;
 
 type Body = http_body_util::combinators::BoxBody<Bytes, std::convert::Infallible>;
+
+/// The name of etcd's administrator, and of the role with all rights.
+const ROOT: &str = "root";
+const PASSWORD: &str = "benchmark";
+
+/// Whether a cluster encrypts and authenticates.
+#[derive(Clone)]
+enum Security {
+    /// No TLS and no login.
+    Plain,
+    /// TLS for clients and peers, and a login. The connector trusts the cluster's CA.
+    Secured(TlsConnector),
+}
+
+impl Security {
+    fn url(&self, port: u16) -> String {
+        match self {
+            Security::Plain => format!("http://127.0.0.1:{port}"),
+            Security::Secured(_) => format!("https://127.0.0.1:{port}"),
+        }
+    }
+}
 
 /// Three members on the loopback address, with the numbers 0 to 2.
 pub struct Etcd {
     dir: tempfile::TempDir,
+    security: Security,
     client_ports: Vec<u16>,
     peer_ports: Vec<u16>,
     children: Vec<Option<Child>>,
@@ -29,18 +63,38 @@ fn free_port() -> u16 {
 }
 
 impl Etcd {
-    pub fn start() -> Etcd {
+    /// Starts a cluster without TLS and without a login.
+    pub async fn start_plain() -> Etcd {
+        Etcd::start(tempfile::tempdir().unwrap(), Security::Plain).await
+    }
+
+    /// Starts a cluster that requires TLS and a login.
+    pub async fn start_secured() -> Etcd {
+        let dir = tempfile::tempdir().unwrap();
+        let connector = create_certificate(dir.path());
+        let etcd = Etcd::start(dir, Security::Secured(connector)).await;
+        etcd.enable_authentication().await;
+        etcd
+    }
+
+    async fn start(dir: tempfile::TempDir, security: Security) -> Etcd {
         let ports = || (0..3).map(|_| free_port()).collect::<Vec<_>>();
-        let mut etcd = Etcd {
-            dir: tempfile::tempdir().unwrap(),
-            client_ports: ports(),
-            peer_ports: ports(),
-            children: vec![None, None, None],
-        };
+        let mut etcd =
+            Etcd { dir, security, client_ports: ports(), peer_ports: ports(), children: vec![None, None, None] };
         for number in 0..3 {
             etcd.run(number);
         }
+        etcd.leader().await;
         etcd
+    }
+
+    async fn enable_authentication(&self) {
+        let mut client = self.anonymous(self.leader().await).connect().await.unwrap();
+        client.call("/etcdserverpb.Auth/UserAdd", strings(&[ROOT, PASSWORD])).await.unwrap();
+        client.call("/etcdserverpb.Auth/RoleAdd", strings(&[ROOT])).await.unwrap();
+        client.call("/etcdserverpb.Auth/UserGrantRole", strings(&[ROOT, ROOT])).await.unwrap();
+        client.call("/etcdserverpb.Auth/AuthEnable", Bytes::new()).await.unwrap();
+        assert!(client.put("bench/anonymous", b"x").await.is_err(), "etcd accepts a put without a login");
     }
 
     fn data(&self, number: usize) -> PathBuf {
@@ -48,10 +102,10 @@ impl Etcd {
     }
 
     pub fn run(&mut self, number: usize) {
-        let cluster: Vec<String> =
-            (0..3).map(|other| format!("e{other}=http://127.0.0.1:{}", self.peer_ports[other])).collect();
-        let client = format!("http://127.0.0.1:{}", self.client_ports[number]);
-        let peer = format!("http://127.0.0.1:{}", self.peer_ports[number]);
+        let peer_url = |member: usize| self.security.url(self.peer_ports[member]);
+        let cluster: Vec<String> = (0..3).map(|other| format!("e{other}={}", peer_url(other))).collect();
+        let client = self.security.url(self.client_ports[number]);
+        let peer = peer_url(number);
         let child = Command::new("etcd")
             .args([
                 "--name",
@@ -63,6 +117,7 @@ impl Etcd {
             ])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"])
+            .args(self.tls_options())
             .arg("--data-dir")
             .arg(self.data(number))
             .stdout(Stdio::null())
@@ -72,14 +127,56 @@ impl Etcd {
         self.children[number] = Some(child);
     }
 
+    /// There is no `--trusted-ca-file`, because etcd would then require a certificate of every client.
+    fn tls_options(&self) -> Vec<String> {
+        let dir = self.dir.path().display();
+        match self.security {
+            Security::Plain => Vec::new(),
+            Security::Secured(_) => vec![
+                format!("--cert-file={dir}/cert.pem"),
+                format!("--key-file={dir}/key.pem"),
+                format!("--peer-cert-file={dir}/cert.pem"),
+                format!("--peer-key-file={dir}/key.pem"),
+                format!("--peer-trusted-ca-file={dir}/ca.pem"),
+                "--peer-client-cert-auth".to_owned(),
+            ],
+        }
+    }
+
     pub fn kill(&mut self, number: usize) {
         let mut child = self.children[number].take().expect("it runs");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    pub fn port(&self, number: usize) -> u16 {
-        self.client_ports[number]
+    /// Logs in, and returns the endpoints of all members by their numbers.
+    ///
+    /// Each measurement logs in again: a token expires after five idle minutes, and a member forgets it in a restart.
+    pub async fn endpoints(&self) -> Vec<Endpoint> {
+        let token = match self.security {
+            Security::Plain => None,
+            Security::Secured(_) => Some(self.login().await),
+        };
+        (0..3).map(|number| Endpoint { token: token.clone(), ..self.anonymous(number) }).collect()
+    }
+
+    /// Logs in, and returns the endpoint of the leader.
+    pub async fn leader_endpoint(&self) -> Endpoint {
+        let mut endpoints = self.endpoints().await;
+        endpoints.remove(self.leader().await)
+    }
+
+    /// Returns a token that all running members accept.
+    async fn login(&self) -> HeaderValue {
+        let mut client = self.anonymous(self.leader().await).connect().await.unwrap();
+        let response = client.call("/etcdserverpb.Auth/Authenticate", strings(&[ROOT, PASSWORD])).await.unwrap();
+        // AuthenticateResponse: `token`.
+        let token = field_bytes(&response, 2).expect("a successful login returns a token");
+        HeaderValue::from_bytes(&token).expect("a token is ASCII")
+    }
+
+    fn anonymous(&self, number: usize) -> Endpoint {
+        Endpoint { port: self.client_ports[number], security: self.security.clone(), token: None }
     }
 
     /// Waits for a leader, and returns its number.
@@ -87,7 +184,7 @@ impl Etcd {
         let start = Instant::now();
         loop {
             for number in 0..3 {
-                let Ok(mut client) = Client::connect(self.port(number)).await else { continue };
+                let Ok(mut client) = self.anonymous(number).connect().await else { continue };
                 let Ok(status) = client.call("/etcdserverpb.Maintenance/Status", Bytes::new()).await else { continue };
                 // StatusResponse: `header.member_id` and `leader`.
                 let member_id = field(&field_bytes(&status, 1).unwrap_or_default(), 2);
@@ -110,30 +207,71 @@ impl Drop for Etcd {
     }
 }
 
+/// Writes `ca.pem`, `cert.pem` and `key.pem`, which all members share. Returns a connector that trusts the CA.
+fn create_certificate(dir: &Path) -> TlsConnector {
+    let ca = Ca::create("etcd").unwrap();
+    let key = KeyRequest::generate("etcd").unwrap();
+    let subject = NodeCert::new("etcd", "default", NodeRole::Voter);
+    let chain = ca.issue(key.csr_pem(), &subject, DEFAULT_VALIDITY).unwrap();
+    key.into_identity(&chain.pem, &chain.ca_pem).unwrap().store(dir).unwrap();
+    let mut config = tls::client_config(&chain.ca_pem, None).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    TlsConnector::from(Arc::new(config))
+}
+
+/// The address of a member, and the credentials for it.
+#[derive(Clone)]
+pub struct Endpoint {
+    port: u16,
+    security: Security,
+    token: Option<HeaderValue>,
+}
+
+impl Endpoint {
+    pub async fn connect(&self) -> Result<Client, String> {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).await.map_err(|error| error.to_string())?;
+        stream.set_nodelay(true).map_err(|error| error.to_string())?;
+        let sender = match &self.security {
+            Security::Plain => start_http2(stream).await?,
+            Security::Secured(connector) => {
+                let name = ServerName::from(Ipv4Addr::LOCALHOST);
+                let stream = connector.connect(name, stream).await.map_err(|error| error.to_string())?;
+                start_http2(stream).await?
+            }
+        };
+        Ok(Client { sender, url: self.security.url(self.port), token: self.token.clone() })
+    }
+}
+
+async fn start_http2<S>(stream: S) -> Result<SendRequest<Body>, String>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let (sender, connection) =
+        hyper::client::conn::http2::handshake::<_, _, Body>(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .map_err(|error| error.to_string())?;
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
 /// A connection to a member.
 #[derive(Clone)]
 pub struct Client {
     sender: SendRequest<Body>,
-    port: u16,
+    url: String,
+    token: Option<HeaderValue>,
 }
 
 impl Client {
-    pub async fn connect(port: u16) -> Result<Client, String> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await.map_err(|error| error.to_string())?;
-        stream.set_nodelay(true).map_err(|error| error.to_string())?;
-        let (sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
-            .await
-            .map_err(|error| error.to_string())?;
-        tokio::spawn(connection);
-        Ok(Client { sender, port })
-    }
-
     fn request(&self, method: &str, body: Body) -> http::Request<Body> {
-        http::Request::post(format!("http://127.0.0.1:{}{method}", self.port))
+        let mut request = http::Request::post(format!("{}{method}", self.url))
             .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(body)
-            .expect("a request")
+            .header("te", "trailers");
+        if let Some(token) = &self.token {
+            request = request.header("token", token.clone());
+        }
+        request.body(body).expect("a request")
     }
 
     /// A unary call.
@@ -212,6 +350,15 @@ fn put_bytes(out: &mut BytesMut, number: u64, bytes: &[u8]) {
     put_varint(out, number << 3 | 2);
     put_varint(out, bytes.len() as u64);
     out.put_slice(bytes);
+}
+
+/// A message whose fields 1, 2 and so on are these strings.
+fn strings(values: &[&str]) -> Bytes {
+    let mut message = BytesMut::new();
+    for (number, value) in (1..).zip(values) {
+        put_bytes(&mut message, number, value.as_bytes());
+    }
+    message.freeze()
 }
 
 fn read_varint(bytes: &mut &[u8]) -> Option<u64> {

@@ -3,20 +3,22 @@
 //!     cargo bench -p eccluster --bench cluster [-- PART…]      latency throughput watchers failover catchup backup
 //!
 //! A put has a value of 1 KB, and a commit one file of 1 KB: blob, trees, commit, ref, gate and a quorum's
-//! fsync, over TLS with a password. etcd is used without TLS. Both sync to the same file system. They take
-//! turns in short blocks, so that other load on the machine affects both: the ratios say more than the
-//! milliseconds.
+//! fsync, over TLS with a password. There are two clusters of etcd: a plain one, and a secured one with TLS and a
+//! login. All three clusters sync to the same file system. They take turns in short blocks, so that other load on
+//! the machine affects all of them: the ratios say more than the milliseconds. A ratio is the figure of ecconfigd
+//! divided by that of the etcd before it.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod backup;
 mod etcd;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster_daemon::client::{ApiClient, Incoming};
-use etcd::Etcd;
+use etcd::{Endpoint, Etcd};
 use lab::voters::{Ecconfigd, commit, head};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -27,27 +29,36 @@ const BYTES: usize = 1024;
 const CLIENTS: usize = 32;
 /// After this time, a client that looks for a new leader tries the next server.
 const FAILOVER_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(200);
+/// Between two failovers, so that each begins with an idle cluster.
+const FAILOVER_PAUSE: Duration = Duration::from_secs(2);
+
+/// One value for each cluster of etcd.
+#[derive(Default)]
+struct Etcds<T> {
+    plain: T,
+    secured: T,
+}
 
 fn main() {
     let parts: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
     let selected = |part: &str| parts.is_empty() || parts.iter().any(|one| one == part);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        let mut etcd = Etcd::start();
+        let mut etcds = Etcds { plain: Etcd::start_plain().await, secured: Etcd::start_secured().await };
         let mut ecconfigd = Ecconfigd::start().await;
         if selected("latency") {
-            latency(&etcd, &ecconfigd).await;
+            latency(&etcds, &ecconfigd).await;
         }
         if selected("throughput") {
-            throughput(&etcd, &ecconfigd).await;
+            throughput(&etcds, &ecconfigd).await;
         }
         if selected("watchers") {
             for count in [100, 1_000] {
-                watchers(&etcd, &ecconfigd, count).await;
+                watchers(&etcds, &ecconfigd, count).await;
             }
         }
         if selected("failover") {
-            failover(&mut etcd, &mut ecconfigd).await;
+            failover(&mut etcds, &mut ecconfigd).await;
         }
         if selected("backup") {
             backup::measure(&ecconfigd).await;
@@ -70,9 +81,23 @@ fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-fn print_comparison(what: &str, etcd: Duration, ecconfigd: Duration) {
-    let (etcd, ecconfigd) = (ms(etcd), ms(ecconfigd));
-    println!("{what:<52} etcd {etcd:>8.2} ms   ecconfigd {ecconfigd:>8.2} ms   ratio {:.2}", ecconfigd / etcd);
+/// Prints one row of the comparison.
+fn print_row(what: &str, unit: &str, decimals: usize, etcds: Etcds<f64>, ecconfigd: f64) {
+    let figure = |value: f64| format!("{value:>8.decimals$} {unit}");
+    println!(
+        "{what:<42} ecconfigd {}   plain etcd {}  ratio {:.2}   etcd with TLS and login {}  ratio {:.2}",
+        figure(ecconfigd),
+        figure(etcds.plain),
+        ecconfigd / etcds.plain,
+        figure(etcds.secured),
+        ecconfigd / etcds.secured
+    );
+}
+
+fn print_quantile(what: &str, q: f64, etcds: &mut Etcds<Vec<Duration>>, ecconfigd: &mut [Duration]) {
+    let plain = ms(quantile(&mut etcds.plain, q));
+    let secured = ms(quantile(&mut etcds.secured, q));
+    print_row(what, "ms", 2, Etcds { plain, secured }, ms(quantile(ecconfigd, q)));
 }
 
 /// Content that differs for each number.
@@ -83,61 +108,84 @@ fn content(number: usize) -> Vec<u8> {
 }
 
 /// The latency of one writer that waits for each write.
-async fn latency(etcd: &Etcd, ecconfigd: &Ecconfigd) {
+async fn latency(etcds: &Etcds<Etcd>, ecconfigd: &Ecconfigd) {
     const BLOCKS: usize = 10;
     const WRITES: usize = 100;
-    let mut put = etcd::Client::connect(etcd.port(etcd.leader().await)).await.unwrap();
+    let mut plain = etcds.plain.leader_endpoint().await.connect().await.unwrap();
+    let mut secured = etcds.secured.leader_endpoint().await.connect().await.unwrap();
     let client = ecconfigd.client(ecconfigd.leader().await);
     let mut base = head(&client).await.unwrap().revision;
-    let (mut puts, mut commits) = (Vec::new(), Vec::new());
+    let mut puts = Etcds::<Vec<Duration>>::default();
+    let mut commits = Vec::new();
     for block in 0..=BLOCKS {
-        for number in 0..WRITES {
-            let value = content(number + block * WRITES);
-            let start = Instant::now();
-            put.put("bench/key", &value).await.unwrap();
-            puts.push(start.elapsed());
-        }
-        for number in 0..WRITES {
-            let value = content(number + block * WRITES);
+        let numbers = block * WRITES..(block + 1) * WRITES;
+        puts.plain.extend(time_puts(&mut plain, "bench/key", numbers.clone(), &mut []).await);
+        puts.secured.extend(time_puts(&mut secured, "bench/key", numbers.clone(), &mut []).await);
+        for number in numbers {
+            let value = content(number);
             let start = Instant::now();
             base = commit(&client, base, "default/bench.txt", &value).await.unwrap();
             commits.push(start.elapsed());
         }
         if block == 0 {
             // The first block warms up caches and connections.
-            (puts, commits) = (Vec::new(), Vec::new());
+            puts = Etcds::default();
+            commits.clear();
         }
     }
     for (name, q) in [("p50", 0.5), ("p99", 0.99)] {
-        print_comparison(&format!("sequential commit, {name}"), quantile(&mut puts, q), quantile(&mut commits, q));
+        print_quantile(&format!("sequential commit, {name}"), q, &mut puts, &mut commits);
     }
 }
 
-/// The throughput of concurrent writers, a second of each system in turn.
-async fn throughput(etcd: &Etcd, ecconfigd: &Ecconfigd) {
-    const ROUNDS: usize = 6;
-    let (port, leader) = (etcd.port(etcd.leader().await), ecconfigd.leader().await);
-    let (mut etcd_clients, mut clients) = (Vec::new(), Vec::new());
-    for _ in 0..CLIENTS {
-        etcd_clients.push(etcd::Client::connect(port).await.unwrap());
-        clients.push(ecconfigd.client(leader));
+/// Puts the content of each number. Returns the times until a put is acknowledged and all `watches` are notified.
+async fn time_puts(
+    client: &mut etcd::Client,
+    key: &str,
+    numbers: Range<usize>,
+    watches: &mut [mpsc::Receiver<()>],
+) -> Vec<Duration> {
+    let mut times = Vec::new();
+    for number in numbers {
+        let value = content(number);
+        let start = Instant::now();
+        client.put(key, &value).await.unwrap();
+        wait_for_all(watches).await;
+        times.push(start.elapsed());
     }
-    let (mut puts, mut commits) = (0, 0);
+    times
+}
+
+/// The throughput of concurrent writers, a second of each system in turn.
+async fn throughput(etcds: &Etcds<Etcd>, ecconfigd: &Ecconfigd) {
+    const ROUNDS: usize = 6;
+    let plain = connect_many(&etcds.plain.leader_endpoint().await, CLIENTS).await;
+    let secured = connect_many(&etcds.secured.leader_endpoint().await, CLIENTS).await;
+    let leader = ecconfigd.leader().await;
+    let clients: Vec<ApiClient> = (0..CLIENTS).map(|_| ecconfigd.client(leader)).collect();
+    let mut puts = Etcds::<usize>::default();
+    let mut commits = 0;
     for round in 0..=ROUNDS {
-        let (put, committed) = (puts_in_a_second(&etcd_clients).await, commits_in_a_second(&clients, round).await);
-        // The first round warms up caches and connections.
-        if round > 0 {
-            (puts, commits) = (puts + put, commits + committed);
+        puts.plain += puts_in_a_second(&plain).await;
+        puts.secured += puts_in_a_second(&secured).await;
+        commits += commits_in_a_second(&clients, round).await;
+        if round == 0 {
+            // The first round warms up caches and connections.
+            puts = Etcds::default();
+            commits = 0;
         }
     }
     let rate = |writes: usize| writes as f64 / ROUNDS as f64;
-    println!(
-        "{:<52} etcd {:>8.0} /s   ecconfigd {:>8.0} /s   ratio {:.2}",
-        format!("commits per second, {CLIENTS} clients"),
-        rate(puts),
-        rate(commits),
-        rate(commits) / rate(puts)
-    );
+    let put_rates = Etcds { plain: rate(puts.plain), secured: rate(puts.secured) };
+    print_row(&format!("commits per second, {CLIENTS} clients"), "/s", 0, put_rates, rate(commits));
+}
+
+async fn connect_many(endpoint: &Endpoint, count: usize) -> Vec<etcd::Client> {
+    let mut clients = Vec::new();
+    for _ in 0..count {
+        clients.push(endpoint.connect().await.unwrap());
+    }
+    clients
 }
 
 async fn puts_in_a_second(clients: &[etcd::Client]) -> usize {
@@ -176,32 +224,38 @@ async fn commits_in_a_second(clients: &[ApiClient], round: usize) -> usize {
 
 /// The time from a request until the last of many watchers is notified. Every watcher has its own connection,
 /// and sends on a channel for each notification.
-async fn watchers(etcd: &Etcd, ecconfigd: &Ecconfigd, count: usize) {
+async fn watchers(etcds: &Etcds<Etcd>, ecconfigd: &Ecconfigd, count: usize) {
     const BLOCKS: usize = 10;
     const WRITES: usize = 10;
-    let (etcd_leader, leader) = (etcd.port(etcd.leader().await), ecconfigd.leader().await);
-    let (mut etcd_watches, mut watches, mut tasks) = (Vec::new(), Vec::new(), JoinSet::new());
+    const KEY: &str = "bench/watched";
+    let plain_leader = etcds.plain.leader_endpoint().await;
+    let secured_leader = etcds.secured.leader_endpoint().await;
+    let leader = ecconfigd.leader().await;
+    let mut plain_watches = Vec::new();
+    let mut secured_watches = Vec::new();
+    let mut watches = Vec::new();
+    let mut tasks = JoinSet::new();
     for _ in 0..count {
-        etcd_watches.push(etcd::Client::connect(etcd_leader).await.unwrap().watch("bench/watched").await);
+        plain_watches.push(plain_leader.connect().await.unwrap().watch(KEY).await);
+        secured_watches.push(secured_leader.connect().await.unwrap().watch(KEY).await);
         let (notify, notifications) = mpsc::channel(16);
         tasks.spawn(watch(ecconfigd.client(leader), notify));
         watches.push(notifications);
     }
     // The first notification confirms the watch.
-    wait_for_all(&mut etcd_watches).await;
+    wait_for_all(&mut plain_watches).await;
+    wait_for_all(&mut secured_watches).await;
     wait_for_all(&mut watches).await;
-    let mut put = etcd::Client::connect(etcd_leader).await.unwrap();
+    let mut plain = plain_leader.connect().await.unwrap();
+    let mut secured = secured_leader.connect().await.unwrap();
     let client = ecconfigd.client(leader);
     let mut base = head(&client).await.unwrap().revision;
-    let (mut puts, mut commits) = (Vec::new(), Vec::new());
+    let mut puts = Etcds::<Vec<Duration>>::default();
+    let mut commits = Vec::new();
     for block in 0..=BLOCKS {
-        for number in 0..WRITES {
-            let value = content(number + block * WRITES);
-            let start = Instant::now();
-            put.put("bench/watched", &value).await.unwrap();
-            wait_for_all(&mut etcd_watches).await;
-            puts.push(start.elapsed());
-        }
+        let numbers = block * WRITES..(block + 1) * WRITES;
+        puts.plain.extend(time_puts(&mut plain, KEY, numbers.clone(), &mut plain_watches).await);
+        puts.secured.extend(time_puts(&mut secured, KEY, numbers, &mut secured_watches).await);
         for _ in 0..WRITES {
             let value = content(usize::try_from(base).unwrap());
             let start = Instant::now();
@@ -210,11 +264,11 @@ async fn watchers(etcd: &Etcd, ecconfigd: &Ecconfigd, count: usize) {
             commits.push(start.elapsed());
         }
         if block == 0 {
-            (puts, commits) = (Vec::new(), Vec::new());
+            puts = Etcds::default();
+            commits.clear();
         }
     }
-    let what = format!("last of {count} watchers notified, p50");
-    print_comparison(&what, quantile(&mut puts, 0.5), quantile(&mut commits, 0.5));
+    print_quantile(&format!("last of {count} watchers notified, p50"), 0.5, &mut puts, &mut commits);
 }
 
 /// Waits until every watch has sent a notification.
@@ -234,31 +288,13 @@ async fn watch(client: ApiClient, notify: mpsc::Sender<()>) {
 }
 
 /// The time from `kill -9` of the leader until another server acknowledges a write.
-async fn failover(etcd: &mut Etcd, ecconfigd: &mut Ecconfigd) {
+async fn failover(etcds: &mut Etcds<Etcd>, ecconfigd: &mut Ecconfigd) {
     const ROUNDS: usize = 7;
-    /// Between two rounds, so that each begins with an idle cluster.
-    const PAUSE: Duration = Duration::from_secs(2);
-    let (mut etcd_times, mut times) = (Vec::new(), Vec::new());
+    let mut etcd_times = Etcds::<Vec<Duration>>::default();
+    let mut times = Vec::new();
     for round in 0..ROUNDS {
-        let leader = etcd.leader().await;
-        let others: Vec<u16> = (0..3).filter(|number| *number != leader).map(|number| etcd.port(number)).collect();
-        let start = Instant::now();
-        etcd.kill(leader);
-        let mut ports = others.iter().cycle();
-        loop {
-            let port = *ports.next().expect("endless");
-            let attempt = async {
-                let mut client = etcd::Client::connect(port).await?;
-                client.put("bench/failover", &content(round)).await
-            };
-            if matches!(tokio::time::timeout(FAILOVER_ATTEMPT_TIMEOUT, attempt).await, Ok(Ok(()))) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        etcd_times.push(start.elapsed());
-        etcd.run(leader);
-        tokio::time::sleep(PAUSE).await;
+        etcd_times.plain.push(etcd_failover(&mut etcds.plain, round).await);
+        etcd_times.secured.push(etcd_failover(&mut etcds.secured, round).await);
 
         let leader = ecconfigd.leader().await;
         let others: Vec<usize> = (0..3).filter(|number| *number != leader).collect();
@@ -279,12 +315,36 @@ async fn failover(etcd: &mut Etcd, ecconfigd: &mut Ecconfigd) {
         times.push(start.elapsed());
         ecconfigd.run(leader);
         ecconfigd.wait_ready(leader).await;
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(FAILOVER_PAUSE).await;
     }
     for (name, q) in [("p50", 0.5), ("worst", 1.0)] {
-        let what = format!("without a leader after kill -9, {name}");
-        print_comparison(&what, quantile(&mut etcd_times, q), quantile(&mut times, q));
+        print_quantile(&format!("without a leader after kill -9, {name}"), q, &mut etcd_times, &mut times);
     }
+}
+
+/// Kills etcd's leader and restarts it. Returns the time from the kill until another member acknowledged a put.
+async fn etcd_failover(etcd: &mut Etcd, round: usize) -> Duration {
+    let mut followers = etcd.endpoints().await;
+    // A login is a log entry, which resets the election timers of the followers.
+    tokio::time::sleep(FAILOVER_PAUSE).await;
+    let leader = etcd.leader().await;
+    followers.remove(leader);
+    let start = Instant::now();
+    etcd.kill(leader);
+    for follower in followers.iter().cycle() {
+        let attempt = async {
+            let mut client = follower.connect().await?;
+            client.put("bench/failover", &content(round)).await
+        };
+        if matches!(tokio::time::timeout(FAILOVER_ATTEMPT_TIMEOUT, attempt).await, Ok(Ok(()))) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    let time = start.elapsed();
+    etcd.run(leader);
+    tokio::time::sleep(FAILOVER_PAUSE).await;
+    time
 }
 
 /// Latencies of the leader's commits while another server catches up.
