@@ -116,7 +116,7 @@ pub(crate) struct ComparedSpare {
 }
 
 impl Inner {
-    /// Compares the trees as they are cached. Meant for idle times.
+    /// Compares the trees as they are cached.
     pub(crate) fn compare_trees(&self) {
         let (live, spare) = {
             let cache = self.cache();

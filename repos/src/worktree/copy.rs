@@ -421,7 +421,7 @@ impl Exchanged {
         let Prepared { inner, lock: _lock, options, survey, plans, kind, .. } = prepared;
         let UpdateKind::Exchange(staged_tree) = kind else { return Ok(Settled::default()) };
         let original = survey.tree.clone();
-        let mut settled = inner.settle_exchange(survey, plans, *staged_tree, options.durability)?;
+        let mut settled = inner.settle_exchange(survey, plans, *staged_tree, &options)?;
         let reinstated = inner.reinstate(&options);
         drop(locks);
         match reinstated {

@@ -36,13 +36,12 @@
 //!
 //! # Local edits during an update
 //! An edit that inotify reports ([`WorkingCopy::watch`]) or that a full scan finds is known before the
-//! exchange: it is merged, or the update is refused. Three kinds of late edits are found only when the
-//! displaced tree is settled, and are then carried over by a three-way merge or saved:
-//! * edits between the scan and the exchange,
-//! * stores through a memory mapping that still exists,
-//! * writes through a hard link from outside the tree.
+//! exchange: it is merged, or the update is refused. An edit between the scan and the exchange is found when
+//! the displaced tree is settled, and is then carried over by a three-way merge or saved.
 //!
-//! inotify reports neither of the last two. [`Scan::Full`] finds both, except for a store to a page that is
+//! inotify reports neither a store through a memory mapping that still exists, nor a write through a hard link
+//! from outside the tree. Such an edit is carried over likewise if the update replaces its file, and otherwise
+//! stays where it is. [`Scan::Full`] finds both, except for a store to a page that is
 //! dirty already: the kernel does not update the file's time for it, so it is found when the mapping is
 //! closed, which inotify does report.
 //!

@@ -135,9 +135,10 @@ impl Steps {
 
 impl Steps {
     /// True if a file stays whose stat data does not prove that it is unchanged.
-    fn keeps_racy_file(&self, spare: &Manifest) -> bool {
-        let kept = self.actions.iter().filter(|(action, _)| *action == Action::Keep);
-        kept.filter_map(|(_, at)| spare.entries[(*at)?].on_disk).any(|file| spare.is_racy(&file.stat))
+    fn keeps_racy_file(&self, plan: &MountPlan, spare: &Manifest) -> bool {
+        let touched: std::collections::HashSet<&[u8]> = self.touched(plan, spare).into_iter().collect();
+        let mut racy = spare.entries.iter().filter(|entry| entry.on_disk.is_some_and(|file| spare.is_racy(&file.stat)));
+        racy.any(|entry| !touched.contains(&*entry.path))
     }
 
     /// The directories in which names are added or removed.
@@ -222,7 +223,7 @@ impl Patcher<'_> {
             for (_, meta) in dirs.iter_mut().filter(|(_, meta)| old.is_young(meta.mtime_ns)) {
                 meta.ino = 0;
             }
-            if steps.keeps_racy_file(&old) {
+            if steps.keeps_racy_file(plan, &old) {
                 now.taken_ns = old.taken_ns;
             }
         }

@@ -17,6 +17,7 @@ use super::metadata::REDO;
 use super::objects::blob_oid;
 use super::settle::Displaced;
 use super::tree::{Tree, hash};
+use super::types::Scan;
 
 impl Inner {
     /// Completes or rolls back an interrupted update. Cheap if there is none.
@@ -166,6 +167,7 @@ impl Inner {
             discarded_is_saved: false,
             is_original: !staged_from.is_displaced,
             sync: true,
+            scan: Scan::Full,
         };
         self.settle(displaced, live_id.into(), live).map(|_| ())
     }

@@ -41,18 +41,20 @@ impl Inner {
         let mut survey = self.survey(options.scan.into())?;
         let bases = survey.states.iter().map(|state| state.base.clone()).collect();
         let options = StageOptions { on_overlap: OnOverlap::Mine, ..options.clone() };
-        let plans = self.plan(&mut survey, bases, &options, None)?;
+        self.compare_trees();
+        let compared = self.compared_spare(&survey)?;
+        let plans = self.plan(&mut survey, bases, &options, compared.as_ref())?;
         let spare = SpareTree {
             tree,
             id: Some(displaced.id),
             manifests: displaced.manifests,
-            comparison: None,
+            comparison: compared.map(|compared| compared.comparison),
             is_displaced: true,
         };
         let staged_tree = self.build(&survey, &plans, &options, spare)?;
 
         self.exchange_trees(&staged_tree)?;
-        settled.append(self.settle_exchange(survey, plans, staged_tree, options.durability)?);
+        settled.append(self.settle_exchange(survey, plans, staged_tree, &options)?);
         settled.append(self.sweep_replaced()?);
         Ok(settled)
     }

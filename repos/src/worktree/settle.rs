@@ -24,7 +24,7 @@ use super::stage::StagedTree;
 use super::survey::{ScanMode, Survey};
 use super::threeway::{self, Contents, Outcome};
 use super::tree::{Tree, TreeMount};
-use super::types::{Durability, OnOverlap, SavedEdit, Settled};
+use super::types::{Durability, OnOverlap, SavedEdit, Scan, Settled, StageOptions};
 use super::watch::TouchedPaths;
 use crate::{Oid, Reader, RepoPath};
 
@@ -48,6 +48,8 @@ pub(crate) struct Displaced {
     /// Sync the exchange, so that after power loss neither the displaced tree nor later changes to it can
     /// reappear.
     pub sync: bool,
+    /// How late edits are found.
+    pub scan: Scan,
 }
 
 impl Inner {
@@ -57,7 +59,7 @@ impl Inner {
         survey: Survey,
         plans: Vec<MountPlan>,
         staged_tree: StagedTree,
-        durability: Durability,
+        options: &StageOptions,
     ) -> Result<Settled> {
         let displaced = Displaced {
             tree: survey.tree,
@@ -69,7 +71,8 @@ impl Inner {
             discarded: plans.into_iter().map(|p| p.discarded).collect(),
             discarded_is_saved: true,
             is_original: !staged_tree.is_displaced,
-            sync: durability != Durability::Never,
+            sync: options.durability != Durability::Never,
+            scan: options.scan,
         };
         self.settle(displaced, staged_tree.id, staged_tree.manifests)
     }
@@ -80,17 +83,15 @@ impl Inner {
         let tree = self.live()?;
         let mut settled = Settled::default();
         let mut spare = Vec::new();
-        // The scan below always checks every file, which also finds edits that inotify does not report.
-        if let Some(watch) = self.watch.get() {
-            let _ = watch.begin_scan(&displaced.tree, &displaced.id);
-        }
+        let touched = self.touched(&displaced.tree, &displaced.id, displaced.scan.into(), true);
         for (i, seen) in displaced.seen.iter().enumerate() {
             harvest(&displaced.tree.mounts[i].git, &self.stores[i])?;
             let discarded = &displaced.discarded[i];
             for path in discarded.iter().filter(|_| !displaced.discarded_is_saved) {
                 settled.saved.extend(self.save_discarded(i, &displaced.tree.mounts[i], path)?);
             }
-            let (now, diffs) = displaced.tree.mounts[i].rescan_diffs(seen, None, &|_| false)?;
+            let touched = touched.as_ref().map(|mounts| &mounts[i]);
+            let (now, diffs) = displaced.tree.mounts[i].rescan_diffs(seen, touched, &|_| false)?;
             fault::point("settle.scanned");
             let mut carrier = Carrier::new(self, i, &displaced.tree.mounts[i], &tree.mounts[i], seen, &mut live[i])?;
             for path in diffs.iter().filter(|path| !discarded.contains(path)) {

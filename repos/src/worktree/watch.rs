@@ -13,8 +13,8 @@
 //!
 //! # Limits of inotify
 //! A store through a mapping is reported only when the file is unmapped, a write through a hard link from
-//! outside the tree never. Both are found by the scan of the displaced tree after every exchange, which
-//! always checks every file.
+//! outside the tree never. Neither is lost: an update leaves the files alone that it does not change, and
+//! compares each file that it replaces (see `replaced`).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::CStr;

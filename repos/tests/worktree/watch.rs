@@ -195,15 +195,43 @@ fn without_bulk(tree: &[String]) -> Vec<&String> {
     tree.iter().filter(|line| !line.contains("/bulk ")).collect()
 }
 
+#[test]
+fn unreported_edit_of_updated_file_is_merged() {
+    let mut fixture = fixture();
+    fixture.commit("default", &[put("f", "1\n2\n3\n4\n5\n")]);
+    fixture.update_with(&watched()).unwrap();
+    let outside = link(&fixture, "f");
+    std::fs::write(&outside, "mine\n2\n3\n4\n5\n").unwrap();
+    fixture.commit("default", &[put("f", "1\n2\n3\n4\ntheirs\n")]);
+    assert_eq!(fixture.update_with(&watched()).unwrap().carried, [path("f")]);
+    assert_eq!(fixture.read("f"), "mine\n2\n3\n4\ntheirs\n");
+    assert_eq!(fixture.wc.saved().unwrap(), []);
+}
+
+#[test]
+fn unreported_edit_of_updated_line_is_saved() {
+    let mut fixture = fixture();
+    let outside = link(&fixture, "bulk");
+    std::fs::write(&outside, "mine\n").unwrap();
+    let settled = update(&mut fixture, 1);
+    assert_eq!(fixture.read("bulk"), "1\n");
+    assert_eq!(settled.saved.len(), 1, "{settled:?}");
+    assert_eq!(std::fs::read_to_string(settled.saved[0].file.as_ref().unwrap()).unwrap(), "mine\n");
+}
+
 /// Shows that a watched update does not scan every file, and that unreported edits survive nevertheless.
 #[test]
-fn unreported_edits_are_carried_after_exchange() {
+fn unreported_edits_of_other_files_stay() {
     let mut fixture = fixture();
     let outside = link(&fixture, "f");
     std::fs::write(&outside, "through another name\n").unwrap();
-    let settled = update(&mut fixture, 1);
-    assert_eq!(settled.carried, [path("f")]);
-    assert_eq!(fixture.read("f"), "through another name\n");
+    for round in 1..3 {
+        assert!(update(&mut fixture, round).is_empty());
+        assert_eq!(fixture.read("f"), "through another name\n");
+    }
+    // Once a full scan has found the edit, an update copies it to the spare tree.
+    assert!(fixture.wc.maintain(Scan::Full).unwrap().is_empty());
+    assert!(update(&mut fixture, 3).is_empty());
     // Late writes through a link to the spare tree are found by the next full scan.
     std::fs::remove_file(&outside).unwrap();
     std::fs::hard_link(fixture.wc.state_dir().join("spare/f"), &outside).unwrap();
@@ -262,10 +290,10 @@ fn writes_through_mappings_are_carried() {
     let mapping = Mapping::new(&fixture.file("d/a"));
     fixture.wc.maintain(Scan::Watched).unwrap();
     mapping.write(*b"M\n");
-    let settled = update(&mut fixture, 1);
-    assert_eq!(settled.carried, [path("d/a")], "the rescan of the displaced tree");
+    assert!(update(&mut fixture, 1).is_empty());
     assert_eq!(fixture.read("d/a"), "M\n");
     drop(mapping);
+    assert!(update(&mut fixture, 2).is_empty());
     // Now the spare tree's file is mapped. inotify reports the end of the mapping.
     let mapping = Mapping::new(&fixture.wc.state_dir().join("spare/d/a"));
     assert!(fixture.wc.maintain(Scan::Watched).unwrap().is_empty());
@@ -278,7 +306,7 @@ fn writes_through_mappings_are_carried() {
     fixture.wc.maintain(Scan::Watched).unwrap();
     mapping.write(*b"O\n");
     drop(mapping);
-    assert!(update(&mut fixture, 2).is_empty(), "known before the exchange");
+    assert!(update(&mut fixture, 3).is_empty(), "known before the exchange");
     assert_eq!(fixture.read("e/c"), "O\n");
 }
 
