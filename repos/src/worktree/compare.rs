@@ -3,7 +3,7 @@
 //! Nearly every update changes a few files of thousands. Without preparation, finding these takes several
 //! passes over all files (plan, steps, manifest, git's index) while the update waits. A resident program
 //! compares the trees when it is idle ([`Inner::maintain`]), and the next update is planned only for the
-//! paths in which the trees or the commits differ.
+//! paths in which the trees or the commits differ. Reinstating the displaced tree uses a comparison, too.
 //!
 //! # Validity
 //! A comparison is tied to the identity of the manifests that it was made from. Any new information about a

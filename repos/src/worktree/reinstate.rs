@@ -41,6 +41,7 @@ impl Inner {
         let mut survey = self.survey(options.scan.into())?;
         let bases = survey.states.iter().map(|state| state.base.clone()).collect();
         let options = StageOptions { on_overlap: OnOverlap::Mine, ..options.clone() };
+        // The trees mostly differ only in the few files that the update has changed, and then only those are planned.
         self.compare_trees();
         let compared = self.compared_spare(&survey)?;
         let plans = self.plan(&mut survey, bases, &options, compared.as_ref())?;

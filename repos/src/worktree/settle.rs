@@ -83,6 +83,7 @@ impl Inner {
         let tree = self.live()?;
         let mut settled = Settled::default();
         let mut spare = Vec::new();
+        // `seen` is the result of the last scan, so it stands for the cache.
         let touched = self.touched(&displaced.tree, &displaced.id, displaced.scan.into(), true);
         for (i, seen) in displaced.seen.iter().enumerate() {
             harvest(&displaced.tree.mounts[i].git, &self.stores[i])?;
@@ -403,7 +404,8 @@ impl<'a> Carrier<'a> {
             if mode == crate::Mode::Symlink {
                 fs::symlinkat(data_new.as_slice(), dir, temp)?;
             } else {
-                drop(fs_at::create_at(dir, temp, &data_new, perm)?);
+                // The last sweep of an update is followed by no sync, and power loss must not leave an empty file.
+                fs::fsync(fs_at::create_at(dir, temp, &data_new, perm)?)?;
             }
             let _ = gitdir::chown(dir, temp, Some(stat.uid), Some(stat.gid));
             Ok(())

@@ -265,12 +265,14 @@ impl Inner {
                 replaced: replaced.as_ref().map(|replaced| &replaced.mounts[i]),
                 to_sync: &mut to_sync,
             };
-            // If the index is still the one that was written with that tree, patching a few entries is
-            // enough.
-            let old_index = old.index_stat.filter(|_| comparison_of(i).is_some_and(|c| c.spare_is_clean));
+            let git = &tree.mounts[i].git;
+            let git_path = tree.mounts[i].path.join(".git");
+            // If the index still lists the base of that tree, patching a few entries is enough. With local commits it
+            // lists those, even if the files are the base's.
+            let is_at_base = gitdir::read_ref(git, gitdir::MAIN).at("read", &git_path)? == old.commit;
+            let old_index = old.index_stat.filter(|_| is_at_base && comparison_of(i).is_some_and(|c| c.spare_is_clean));
             let mut manifest = patcher.apply(&all_steps[i], old, &survey.manifests[i], plan)?;
             fault::point("stage.patched");
-            let (git, git_path) = (&tree.mounts[i].git, tree.mounts[i].path.join(".git"));
             git_seen
                 .push(gitdir::mirror(&survey.tree.mounts[i].git, git, &mut to_sync).at("copy metadata to", &git_path)?);
             fault::point("stage.git-mirrored");

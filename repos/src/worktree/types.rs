@@ -93,8 +93,8 @@ pub enum Scan {
     Full,
     /// Check the files that inotify reported since the last scan of this `WorkingCopy`, if it is
     /// [watched](super::WorkingCopy::watch) and [maintained](super::WorkingCopy::maintain); otherwise every
-    /// file. An edit that inotify does not report is merged if the update changes that file. Otherwise it stays,
-    /// and the next full scan finds it.
+    /// file. An edit that inotify does not report is merged or saved if the update changes that file. Otherwise
+    /// it stays, and the next full scan finds it.
     Watched,
 }
 

@@ -139,6 +139,27 @@ fn pull_below_local_work_is_not_undone() {
 }
 
 #[test]
+fn index_follows_a_pushed_and_reverted_commit() {
+    let mut fixture = Fixture::new();
+    fixture.commit("default", &[put("p", "1\n"), put("q", "1\n")]);
+    fixture.commit("global", &[put("g", "1\n")]);
+    fixture.update().unwrap();
+    // The file is the base's again, while the index has the local commit.
+    fixture.write("p", "2\n");
+    fixture.git(&["commit", "-qam", "local"]);
+    fixture.write("p", "1\n");
+    fixture.commit("default", &[put("q", "2\n")]);
+    fixture.update().unwrap();
+
+    let pushed = fixture.git(&["rev-parse", "main"]).trim().parse().unwrap();
+    fixture.tips.get_mut("default").unwrap().commit = pushed;
+    fixture.commit("default", &[put("p", "1\n"), put("q", "3\n")]);
+    fixture.update().unwrap();
+    assert_eq!(fixture.git(&["show", ":p"]), "1\n");
+    fixture.assert_git_clean();
+}
+
+#[test]
 fn other_branches_are_refused() {
     let mut fixture = Fixture::filled();
     fixture.git(&["switch", "-q", "-c", "topic"]);
