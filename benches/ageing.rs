@@ -3,8 +3,9 @@
 //!
 //!     cargo bench -p eccluster --bench ageing [-- COMMITS [IDLE_SECONDS]]
 //!
-//! The defaults are 100,000 commits and 600 seconds. The agent installs every commit before the next one is made. The
-//! goals are less than 250 MB for the server, and an agent that is no larger at the end than after the first tenth.
+//! The defaults are 100,000 commits and 600 seconds. The agent updates all the time, and the commits wait for it after
+//! each hundred. The goals are less than 250 MB for the server, and an agent that is no larger at the end than after the
+//! first tenth.
 //!
 //! The data is in `TMPDIR`, which has to be on a disk. `ECCLUSTER_BIN` names another binary, for a comparison.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
@@ -46,9 +47,11 @@ fn main() {
         let content = format!("value = {number}\n");
         let path = format!("default/app/{name}");
         revision = server.runtime.block_on(voters::commit(&client, revision, &path, content.as_bytes())).unwrap();
-        eventually("the file is installed", || {
-            std::fs::read_to_string(installed.join(&name)).ok().filter(|found| *found == content)
-        });
+        if number.is_multiple_of(FILES) {
+            eventually("the file is installed", || {
+                std::fs::read_to_string(installed.join(&name)).ok().filter(|found| *found == content)
+            });
+        }
         if number.is_multiple_of(commits.div_ceil(ROWS)) || number == commits {
             server.report("n1", revision, &[ReportState::Healthy]);
             println!("{number:>8} {:>16} {:>16}", memory(server.pid()), memory(agent.pid()));
