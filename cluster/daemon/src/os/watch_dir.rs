@@ -27,10 +27,21 @@ const MAX_DIRS: usize = 20_000;
 
 /// A directory could not be watched.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot watch {}", path.display())]
+#[error("cannot watch {}{}", path.display(), reached_limit(source))]
 pub struct WatchError {
     pub path: PathBuf,
     pub source: notify::Error,
+}
+
+/// Names the setting behind an error, for which the kernel says only "Too many open files".
+fn reached_limit(error: &notify::Error) -> &'static str {
+    match &error.kind {
+        notify::ErrorKind::Io(error) if error.raw_os_error() == Some(nix::libc::EMFILE) => {
+            " (see the sysctl fs.inotify.max_user_instances)"
+        }
+        notify::ErrorKind::MaxFilesWatch => " (see the sysctl fs.inotify.max_user_watches)",
+        _ => "",
+    }
 }
 
 /// A watch of a directory and everything below it, or of some files in it.
@@ -169,6 +180,13 @@ mod tests {
 
     async fn is_reported(watch: &mut DirWatch) -> bool {
         tokio::time::timeout(Duration::from_secs(60), watch.changed()).await.is_ok()
+    }
+
+    #[test]
+    fn exhausted_inotify_names_its_sysctl() {
+        let source = notify::Error::io(std::io::Error::from_raw_os_error(nix::libc::EMFILE));
+        let error = WatchError { path: "/conf".into(), source };
+        assert_eq!(error.to_string(), "cannot watch /conf (see the sysctl fs.inotify.max_user_instances)");
     }
 
     #[tokio::test]
