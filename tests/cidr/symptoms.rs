@@ -36,7 +36,9 @@ fn missing_daemons_are_symptoms_until_started() {
     std::os::unix::fs::symlink(logd.path("n1/data/journal"), node.home.join("logs")).unwrap();
     node.spawn();
     node.add("fail 198.51.100.1 1\n");
+    lab::ok(&mut node.cidr(&["block", "198.51.100.8", "--for", "1h"]));
     node.wait_for_symptoms(&[
+        ("blocks-undelivered", "n2"),
         ("cidr-node-silent", "n2"),
         ("counts-undelivered", "n2"),
         ("series-log-unreadable", "fail"),
@@ -46,4 +48,5 @@ fn missing_daemons_are_symptoms_until_started() {
     let server = Node::start(top.path(), &conf, "n2");
     write(&conf, "global/cluster.toml", &cluster(server.port()));
     node.wait_for_symptoms(&[]);
+    server.wait_for_blocks(&["198.51.100.8"]);
 }

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::alarms::configured;
 use crate::alarms::{Cursor, Page};
 use crate::service::Service;
-use crate::service::findings::NODE_SILENT;
+use crate::service::findings::{BLOCKS_UNDELIVERED, NODE_SILENT};
 
 /// How often the other nodes are asked for the blocks that this one has missed.
 const PULL_INTERVAL: Duration = Duration::from_secs(300);
@@ -71,8 +71,12 @@ pub async fn run(service: Arc<Service>, stop: CancellationToken) {
         let wanted = (settings.peers.clone(), settings.neighbours.clone(), rules);
         if current.as_ref() != Some(&wanted) {
             tasks.shutdown().await;
-            for node in current.iter().flat_map(|(_, neighbours, _): &(BTreeMap<_, _>, Vec<String>, _)| neighbours) {
+            for node in current.iter().flat_map(|(_, neighbours, _): &(BTreeMap<String, _>, Vec<String>, _)| neighbours)
+            {
                 service.problems.set(NODE_SILENT, node, None);
+            }
+            for node in current.iter().flat_map(|(peers, _, _)| peers.keys()) {
+                service.problems.set(BLOCKS_UNDELIVERED, node, None);
             }
             tasks.spawn(pull_blocks(service.clone()));
             for node in wanted.0.keys() {
@@ -112,6 +116,7 @@ async fn send_blocks(service: Arc<Service>, node: String) {
         let next = blocking(move || reading.with_alarms(|alarms, _| alarms.changes_after(sent, MAX_SENT)));
         let Ok((entries, last)) = next.await else { return };
         if entries.is_empty() {
+            service.problems.set(BLOCKS_UNDELIVERED, &node, None);
             let _ = changes.changed().await;
             continue;
         }
@@ -120,6 +125,10 @@ async fn send_blocks(service: Arc<Service>, node: String) {
             Ok(()) => sent = last,
             Err(error) => tracing::debug!(node, error = %Chain(error), "a node did not take the blocks; retrying"),
         }
+        // A node that is restarted is no finding.
+        let error = result.as_ref().err().filter(|_| delay >= MAX_RETRY);
+        let problem = error.map(|error| format!("blocks do not reach {node}: {}", Chain(error)));
+        service.problems.set(BLOCKS_UNDELIVERED, &node, problem);
         pause(&mut delay, result.is_err()).await;
     }
 }

@@ -16,7 +16,7 @@ use crate::settings::Settings;
 const OVERFLOW_S: i64 = 86_400;
 
 /// The kinds of findings.
-pub const CODES: [&str; 10] = [
+pub const CODES: [&str; 11] = [
     REFUSED,
     BLOCKS_FULL,
     WATCHED_FULL,
@@ -27,6 +27,7 @@ pub const CODES: [&str; 10] = [
     LINES_OLD,
     UNDELIVERED,
     BLOCKS_LOST,
+    BLOCKS_UNDELIVERED,
 ];
 pub(super) const BLOCKS_FULL: &str = "blocks-full";
 pub(super) const BLOCKS_LOST: &str = "blocks-lost";
@@ -38,6 +39,7 @@ pub const LOG_UNREADABLE: &str = "log-unreadable";
 pub const NEVER_MATCHED: &str = "never-matched";
 pub const LINES_OLD: &str = "lines-old";
 pub const UNDELIVERED: &str = "undelivered";
+pub const BLOCKS_UNDELIVERED: &str = "blocks-undelivered";
 
 /// The findings that tasks begin and end, by code and subject.
 #[derive(Default)]

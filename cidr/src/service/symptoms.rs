@@ -8,7 +8,8 @@ use cluster_api::sync::locked;
 
 use super::Service;
 use super::findings::{
-    BLOCKS_FULL, BLOCKS_LOST, FIREWALL, LINES_OLD, LOG_UNREADABLE, NODE_SILENT, REFUSED, UNDELIVERED, WATCHED_FULL,
+    BLOCKS_FULL, BLOCKS_LOST, BLOCKS_UNDELIVERED, FIREWALL, LINES_OLD, LOG_UNREADABLE, NODE_SILENT, REFUSED,
+    UNDELIVERED, WATCHED_FULL,
 };
 
 /// How long a reload of the firewall may take.
@@ -33,7 +34,12 @@ impl Service {
                 format!("blocks do not reach the firewall: {reason}"),
             ));
         }
-        for (problem, code) in [(NODE_SILENT, "cidr-node-silent"), (UNDELIVERED, "counts-undelivered")] {
+        let about_peers = [
+            (NODE_SILENT, "cidr-node-silent"),
+            (UNDELIVERED, "counts-undelivered"),
+            (BLOCKS_UNDELIVERED, BLOCKS_UNDELIVERED),
+        ];
+        for (problem, code) in about_peers {
             let lasting = self.problems.lasting(problem, START).into_iter();
             found.extend(lasting.map(|(node, message)| Symptom::new(code, node, message)));
         }

@@ -155,4 +155,8 @@ kinds! {
         "The events of a node are missing from the sums",
         "Start cidr on {SUBJECT}, and let {NODE} reach it.")
         .reported().missing_peer("cidr");
+    BLOCKS_UNDELIVERED = warn("blocks-undelivered", topic::BLOCKS,
+        "Blocks do not reach another node",
+        "Start cidr on {SUBJECT}, and let {NODE} reach its port, 9000 by default.")
+        .reported().missing_peer("cidr");
 }
