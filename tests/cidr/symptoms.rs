@@ -48,5 +48,5 @@ fn missing_daemons_are_symptoms_until_started() {
     let server = Node::start(top.path(), &conf, "n2");
     write(&conf, "global/cluster.toml", &cluster(server.port()));
     node.wait_for_symptoms(&[]);
-    server.wait_for_blocks(&["198.51.100.8"]);
+    server.wait_for_blocks(&["198.51.100.8/32"]);
 }
