@@ -66,10 +66,12 @@ stories! {
     promote_names_the_awaited_confirmation,
     #[ignore = "system tier"]
     cut_off_node_takes_back_a_removal_too,
+    #[ignore = "system tier"]
     prerequisites_come_once_and_outlive_a_revert,
     failed_setup_is_named_and_changes_nothing,
     rollback_runs_the_former_setup,
     refused_update_runs_the_former_setup,
+    #[ignore = "system tier"]
     first_installation_waits_for_earlier_services,
     retired_service_loses_its_files_and_returns,
     renamed_service_is_not_retired,
