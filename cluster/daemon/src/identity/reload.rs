@@ -131,20 +131,8 @@ impl ReloadingIdentity {
     /// Reloads on every change of the directory, until `stop`. Errors are logged, and the current identity
     /// remains in use.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
-        let changes = DirWatch::new(&self.dir);
-        if let Err(error) = &changes {
-            tracing::warn!(error = %Chain(error), "the identity is read every {POLL_INTERVAL:?} instead");
-        }
-        stop.run_until_cancelled(self.follow(changes.ok(), POLL_INTERVAL)).await;
-    }
-
-    /// Reloads after each change, or without a watch after each `interval`. Never returns.
-    async fn follow(&self, mut changes: Option<DirWatch>, interval: Duration) {
-        loop {
-            match &mut changes {
-                Some(changes) => changes.changed().await,
-                None => tokio::time::sleep(interval).await,
-            }
+        let mut changes = DirWatch::or_polling(&self.dir, POLL_INTERVAL);
+        while stop.run_until_cancelled(changes.changed()).await.is_some() {
             match self.reload() {
                 Ok(true) => {
                     let until = self.current().peer().not_after;
@@ -178,36 +166,5 @@ impl ResolvesClientCert for ReloadingIdentity {
 
     fn has_certs(&self) -> bool {
         true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::super::{Ca, DEFAULT_VALIDITY, KeyRequest, NodeCert, NodeRole};
-    use super::*;
-
-    fn issue(ca: &Ca) -> Identity {
-        let request = KeyRequest::generate("n1").unwrap();
-        let subject = NodeCert::new("n1", "default", NodeRole::Client);
-        let chain = ca.issue(request.csr_pem(), &subject, DEFAULT_VALIDITY).unwrap();
-        request.into_identity(&chain.pem, &chain.ca_pem).unwrap()
-    }
-
-    #[tokio::test]
-    async fn renewed_certificate_is_used_without_inotify() {
-        let dir = tempfile::tempdir().unwrap();
-        let ca = Ca::create("test").unwrap();
-        issue(&ca).store(dir.path()).unwrap();
-        let identity = ReloadingIdentity::load(dir.path()).unwrap();
-        let mut changes = identity.changes();
-
-        let renewed = issue(&ca);
-        renewed.store(dir.path()).unwrap();
-        tokio::select! {
-            () = identity.follow(None, Duration::from_millis(1)) => {}
-            changed = changes.changed() => changed.unwrap(),
-        }
-        assert_eq!(identity.current().cert_pem(), renewed.cert_pem());
     }
 }

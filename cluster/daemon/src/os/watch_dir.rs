@@ -7,6 +7,9 @@
 //!
 //! [`DirWatch::files`] watches a few files of a directory instead, and notifies only after a file was closed
 //! or replaced: the incomplete content of a file that is being written may be valid and mean something else.
+//!
+//! The number of watches per user is limited. [`DirWatch::or_polling`] therefore never fails: while the kernel
+//! refuses the watches, it reports a change at each interval.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,6 +20,8 @@ use notify::event::{AccessKind, AccessMode, ModifyKind};
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher as _};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+
+use cluster_api::error::Chain;
 
 /// A burst of changes ends after this time without one.
 const DEBOUNCE: Duration = Duration::from_millis(10);
@@ -50,9 +55,11 @@ pub struct DirWatch {
     dir: PathBuf,
     /// The names of the watched files; empty: the whole tree.
     files: &'static [&'static str],
-    watcher: RecommendedWatcher,
-    // The channel has capacity 1: a second notification while one is pending has no further information.
-    changes: mpsc::Receiver<()>,
+    armed: Option<Armed>,
+    /// The last attempt to create the watches has failed, so changes may be missed.
+    is_stale: bool,
+    /// How often a stale watch reports a change.
+    poll_interval: Option<Duration>,
     /// A change has not been reported yet.
     pending: bool,
 }
@@ -66,38 +73,76 @@ impl DirWatch {
     /// Watches the files with these names in `dir`. They and `dir` need not exist yet, but the parent of
     /// `dir` must.
     pub fn files(dir: &Path, files: &'static [&'static str]) -> Result<Self, WatchError> {
-        let (watcher, changes) = arm(dir, files)?;
-        Ok(Self { dir: dir.into(), files, watcher, changes, pending: false })
+        let mut watch = Self::unarmed(dir, files, None);
+        watch.rearm()?;
+        Ok(watch)
+    }
+
+    /// Watches `dir`, and reports a change after each `interval` while that is not possible.
+    #[doc(hidden)]
+    pub fn or_polling(dir: &Path, interval: Duration) -> Self {
+        let mut watch = Self::unarmed(dir, &[], Some(interval));
+        watch.rearm_or_warn();
+        watch
+    }
+
+    fn unarmed(dir: &Path, files: &'static [&'static str], poll_interval: Option<Duration>) -> Self {
+        Self { dir: dir.into(), files, armed: None, is_stale: false, poll_interval, pending: false }
     }
 
     /// Waits for a change and the end of its burst, then re-arms.
     ///
     /// Cancel safe, but the next call starts the debouncing again.
     pub async fn changed(&mut self) {
-        if !self.pending && self.changes.recv().await.is_none() {
-            // Cannot happen, since `self` has the watcher with the sender. If it did, waiting forever would
-            // be better than a busy loop.
-            std::future::pending::<()>().await;
+        if !self.pending {
+            match self.poll_interval.filter(|_| self.is_stale) {
+                Some(interval) => drop(tokio::time::timeout(interval, self.notified()).await),
+                None => self.notified().await,
+            }
         }
         self.pending = true;
         let end = Instant::now() + MAX_DELAY;
-        while let Ok(Some(())) = tokio::time::timeout_at(end.min(Instant::now() + DEBOUNCE), self.changes.recv()).await
-        {
-        }
-        if let Err(error) = self.rearm() {
-            tracing::warn!(dir = %self.dir.display(), error = %cluster_api::error::Chain(&error), "cannot watch the directory again");
-        }
+        while tokio::time::timeout_at(end.min(Instant::now() + DEBOUNCE), self.notified()).await.is_ok() {}
+        self.rearm_or_warn();
         self.pending = false;
     }
 
     /// Replaces the watches by new ones for the tree that the path refers to now.
     pub fn rearm(&mut self) -> Result<(), WatchError> {
-        (self.watcher, self.changes) = arm(&self.dir, self.files)?;
+        let armed = arm(&self.dir, self.files);
+        self.is_stale = armed.is_err();
+        self.armed = Some(armed?);
         Ok(())
+    }
+
+    /// Warns only of the first of several failures in a row.
+    fn rearm_or_warn(&mut self) {
+        let has_warned = self.is_stale;
+        let Err(error) = self.rearm() else { return };
+        match self.poll_interval {
+            _ if has_warned => {}
+            Some(interval) => tracing::warn!(error = %Chain(&error), "polling every {interval:?} instead"),
+            None => tracing::warn!(error = %Chain(&error), "cannot watch the directory again"),
+        }
+    }
+
+    /// Waits for the next notification of the kernel. Without watches it never returns.
+    async fn notified(&mut self) {
+        if let Some(armed) = &mut self.armed
+            && armed.changes.recv().await.is_some()
+        {
+            return;
+        }
+        std::future::pending().await
     }
 }
 
-type Armed = (RecommendedWatcher, mpsc::Receiver<()>);
+#[derive(Debug)]
+struct Armed {
+    _watcher: RecommendedWatcher,
+    // The channel has capacity 1: a second notification while one is pending has no further information.
+    changes: mpsc::Receiver<()>,
+}
 
 fn arm(dir: &Path, files: &'static [&'static str]) -> Result<Armed, WatchError> {
     let (sender, changes) = mpsc::channel(1);
@@ -132,7 +177,7 @@ fn arm(dir: &Path, files: &'static [&'static str]) -> Result<Armed, WatchError> 
             Err(error) => return Err(failed(&dir)(error)),
         }
     }
-    Ok((watcher, changes))
+    Ok(Armed { _watcher: watcher, changes })
 }
 
 /// True for relevant changes. Reads are ignored, and in the parent all entries except for the directory
@@ -271,6 +316,22 @@ mod tests {
         assert!(is_reported(&mut watch).await, "it was removed");
         std::os::unix::fs::symlink("other.toml", dir.join("boot.toml")).unwrap();
         assert!(is_reported(&mut watch).await, "it was replaced by a link");
+    }
+
+    #[tokio::test]
+    async fn refused_watch_is_polled_until_it_succeeds() {
+        let top = tempfile::tempdir().unwrap();
+        let live = top.path().join("absent/conf");
+        assert!(DirWatch::new(&live).is_err(), "a watch needs the parent");
+        let mut watch = DirWatch::or_polling(&live, Duration::from_millis(1));
+        assert!(is_reported(&mut watch).await);
+        assert!(watch.is_stale);
+
+        fs::create_dir_all(&live).unwrap();
+        assert!(is_reported(&mut watch).await);
+        assert!(!watch.is_stale);
+        fs::write(live.join("file"), b"x").unwrap();
+        assert!(is_reported(&mut watch).await);
     }
 
     #[tokio::test]

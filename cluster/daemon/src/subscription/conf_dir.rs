@@ -32,7 +32,7 @@ const UNWATCHED_POLL_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct DirSource {
     reader: Arc<Reader>,
-    watch: Option<DirWatch>,
+    watch: DirWatch,
     /// A change has not been read yet.
     dirty: bool,
 }
@@ -41,7 +41,7 @@ impl DirSource {
     pub(super) fn new(dir: PathBuf, settings: &Settings) -> Self {
         // Resolve a link now: its target is the directory that gets exchanged.
         let dir = fs::canonicalize(&dir).unwrap_or(dir);
-        let watch = watch(&dir);
+        let watch = DirWatch::or_polling(&dir, UNWATCHED_POLL_INTERVAL);
         Self { reader: Arc::new(Reader { dir, settings: settings.clone() }), watch, dirty: true }
     }
 
@@ -52,7 +52,8 @@ impl DirSource {
 
     pub(super) async fn next(&mut self) -> Update {
         if !self.dirty {
-            self.wait().await;
+            // Read the directory after a notification and after a timeout alike.
+            let _ = tokio::time::timeout(POLL_INTERVAL, self.watch.changed()).await;
             self.dirty = true;
         }
         let reader = self.reader.clone();
@@ -60,27 +61,6 @@ impl DirSource {
         self.dirty = false;
         update.unwrap_or_else(|error| Update::Unavailable { why: error.to_string() })
     }
-}
-
-impl DirSource {
-    async fn wait(&mut self) {
-        match &mut self.watch {
-            // Read the directory after a notification and after a timeout alike.
-            Some(watch) => drop(tokio::time::timeout(POLL_INTERVAL, watch.changed()).await),
-            None => {
-                tokio::time::sleep(UNWATCHED_POLL_INTERVAL).await;
-                self.watch = DirWatch::new(&self.reader.dir).ok();
-            }
-        }
-    }
-}
-
-fn watch(dir: &Path) -> Option<DirWatch> {
-    DirWatch::new(dir)
-        .inspect_err(
-            |error| tracing::warn!(error = %cluster_api::error::Chain(error), "polling every {UNWATCHED_POLL_INTERVAL:?} instead"),
-        )
-        .ok()
 }
 
 #[derive(Debug)]
