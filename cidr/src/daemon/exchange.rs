@@ -6,7 +6,6 @@
 //!   restart of either side only makes it read from the beginning. No such request is sent unless an alarm counts over
 //!   all nodes, which former releases do not know.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,13 +70,8 @@ pub async fn run(service: Arc<Service>, stop: CancellationToken) {
         let wanted = (settings.peers.clone(), settings.neighbours.clone(), rules);
         if current.as_ref() != Some(&wanted) {
             tasks.shutdown().await;
-            for node in current.iter().flat_map(|(_, neighbours, _): &(BTreeMap<String, _>, Vec<String>, _)| neighbours)
-            {
-                service.problems.set(NODE_SILENT, node, None);
-            }
-            for node in current.iter().flat_map(|(peers, _, _)| peers.keys()) {
-                service.problems.set(BLOCKS_UNDELIVERED, node, None);
-            }
+            service.problems.clear(NODE_SILENT);
+            service.problems.clear(BLOCKS_UNDELIVERED);
             tasks.spawn(pull_blocks(service.clone()));
             for node in wanted.0.keys() {
                 tasks.spawn(send_blocks(service.clone(), node.clone()));
@@ -97,6 +91,11 @@ pub async fn run(service: Arc<Service>, stop: CancellationToken) {
 fn pause(delay: &mut Duration, has_failed: bool) -> impl Future<Output = ()> + use<> {
     *delay = if has_failed { (*delay * 2).min(MAX_RETRY) } else { REQUEST_INTERVAL };
     tokio::time::sleep(*delay)
+}
+
+/// Returns the error once the retries have reached their longest delay. A node that is restarted is no finding.
+fn lasting_error<T, E>(result: &Result<T, E>, delay: Duration) -> Option<&E> {
+    result.as_ref().err().filter(|_| delay >= MAX_RETRY)
 }
 
 async fn pull_blocks(service: Arc<Service>) {
@@ -125,9 +124,8 @@ async fn send_blocks(service: Arc<Service>, node: String) {
             Ok(()) => sent = last,
             Err(error) => tracing::debug!(node, error = %Chain(error), "a node did not take the blocks; retrying"),
         }
-        // A node that is restarted is no finding.
-        let error = result.as_ref().err().filter(|_| delay >= MAX_RETRY);
-        let problem = error.map(|error| format!("blocks do not reach {node}: {}", Chain(error)));
+        let problem =
+            lasting_error(&result, delay).map(|error| format!("blocks do not reach {node}: {}", Chain(error)));
         service.problems.set(BLOCKS_UNDELIVERED, &node, problem);
         pause(&mut delay, result.is_err()).await;
     }
@@ -137,9 +135,7 @@ async fn read_events(service: Arc<Service>, node: String) {
     let (mut position, mut delay) = (Position::default(), REQUEST_INTERVAL);
     loop {
         let result = read_page(&service, &node, position).await;
-        // A node that is restarted is no finding.
-        let reason = result.as_ref().err().filter(|_| delay >= MAX_RETRY);
-        let problem = reason.map(|reason| format!("alarms lack the events of {node}: {reason}"));
+        let problem = lasting_error(&result, delay).map(|reason| format!("alarms lack the events of {node}: {reason}"));
         service.problems.set(NODE_SILENT, &node, problem);
         position = *result.as_ref().unwrap_or(&position);
         pause(&mut delay, result.is_err()).await;

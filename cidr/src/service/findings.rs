@@ -57,6 +57,11 @@ impl Problems {
         all.extend(message.map(|message| (key, Problem { message, since })));
     }
 
+    /// Removes all problems with a code.
+    pub fn clear(&self, code: &str) {
+        locked(&self.0).retain(|key, _| key.0 != code);
+    }
+
     pub fn get(&self, code: &'static str, subject: &str) -> Option<String> {
         locked(&self.0).get(&(code, subject.to_owned())).map(|problem| problem.message.clone())
     }
