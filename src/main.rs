@@ -70,6 +70,7 @@ fn main() -> ExitCode {
     if let Some((program, rest)) = chosen_program(&arguments) {
         record_panics(program.name);
         let status = (program.main)(rest);
+        templates::end_idle_workers();
         return match relocation::restart_if_moved() {
             Ok(()) => status,
             Err(error) => command_line::Failure::new(format!("cannot start anew after the move: {error}")).report(),

@@ -96,6 +96,18 @@ fn workers_are_reused_and_replaced() {
 }
 
 #[test]
+fn no_worker_outlives_its_agent() {
+    let mut service = started("");
+    service.node.wait_idle();
+    let [worker] = workers(service.node.agent.pid())[..] else { panic!("the agent has one worker") };
+    // Otherwise it ends by itself, a moment after the agent.
+    lab::signal(worker, Signal::SIGSTOP);
+    lab::signal(service.node.agent.pid(), Signal::SIGTERM);
+    assert!(service.node.agent.wait().success(), "{}", service.node.agent.log());
+    assert!(!Path::new(&format!("/proc/{worker}")).exists());
+}
+
+#[test]
 fn agent_tries_again_after_running_out_of_time() {
     let service = started("");
     append(&service.node.agent.config.join("boot.toml"), "template_time = \"2s\"\n");

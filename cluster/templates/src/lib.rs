@@ -43,7 +43,9 @@ pub use self::inputs::YAML_VARIABLES;
 pub use self::install::{LayerFile, install_set};
 pub use self::rules::{ANSIBLE_RULES, Dialect, Edition, NEWEST_RULES, RULES_FILE, Rules};
 pub use self::secrets::{PlannedContent, Revealed, RevealedBytes, SecretValues};
-pub use self::worker::{JobError, JobHandler, Limits, WORKER_ARGUMENT, run_job, use_workers, worker_main};
+pub use self::worker::{
+    JobError, JobHandler, Limits, WORKER_ARGUMENT, end_idle_workers, run_job, use_workers, worker_main,
+};
 
 use self::ansible::{Snippet, Subject};
 use self::inputs::{Input, Inputs, Scope, Used};

@@ -18,8 +18,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 pub use self::jobs::{JobError, JobHandler, run_job};
-pub use self::pool::use_workers;
 pub(super) use self::pool::{Session, WorkerError};
+pub use self::pool::{end_idle_workers, use_workers};
 pub(super) use self::protocol::{Node, Task, Work};
 pub use self::serve::main as worker_main;
 use cluster_api::sync::locked;

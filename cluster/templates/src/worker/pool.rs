@@ -35,6 +35,13 @@ pub fn use_workers() {
     IS_ENABLED.store(true, Relaxed);
 }
 
+/// Ends the idle workers, and waits for them. Otherwise they outlive this process for a moment, and systemd
+/// reports them as left over when it restarts the unit.
+pub fn end_idle_workers() {
+    let idle = std::mem::take(&mut locked(&POOL).idle);
+    drop(idle);
+}
+
 /// Why a worker has no result for a template.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WorkerError {
