@@ -44,13 +44,13 @@ impl Engine {
     pub(super) fn report_wrong_keys(&mut self) {
         for (member, contact) in self.transport.contacts() {
             if contact.wrong_key >= WRONG_KEYS && self.pending.wrong_keys.insert(member) {
-                let why = if contact.lacks_key {
-                    "no key was agreed with that member yet"
-                } else {
-                    "that member uses a different key"
-                };
                 let name = self.name(member);
-                self.history.record("wrong-key", format!("{name} sends datagrams with a wrong key: {why}"));
+                let line = if contact.lacks_key {
+                    format!("{name} is ignored until a key is agreed with it over TCP")
+                } else {
+                    format!("{name} sends datagrams with a wrong key: that member uses a different key")
+                };
+                self.history.record("wrong-key", line);
             } else if contact.wrong_key == 0 {
                 self.pending.wrong_keys.remove(&member);
             }
