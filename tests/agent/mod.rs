@@ -450,6 +450,29 @@ fn sigterm_completes_update_and_report() {
     node.wait_healthy(revision);
 }
 
+#[test]
+fn absent_daemon_is_no_finding_during_the_update() {
+    let mut node = Node::new(&["web"]);
+    node.start();
+    let doctor = || {
+        let output = node.server.eccfg(&node.dir).arg("doctor").output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let finding = "cidr does not run, and cidr.toml gives it work";
+    let commit = |files: &[(&str, &str)]| node.server.commit("default", "Change", files).unwrap().revision;
+    let counting = ("default/cidr.toml", "[as_logger]\nlog_interval = '1s'\n");
+
+    node.hold("web", "reload");
+    let revision = commit(&[counting, (&conf_path("web"), "second")]);
+    node.wait_held("web", "reload");
+    let during = doctor();
+    assert!(during.contains("errors: 0") && !during.contains("cidr"), "{during}");
+
+    node.release("web", "reload");
+    node.wait_healthy(revision);
+    eventually("the finding", || doctor().contains(finding).then_some(()));
+}
+
 /// Signals the agent and this step of `web`, as a service manager signals all processes of a unit. That is no
 /// verdict about the revision, so the next agent completes the update.
 fn stop_and_resume(node: &mut Node, step: &str) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_api::NodeHealth;
 use cluster_api::diagnosis::DaemonState;
 use cluster_api::symptoms::Symptom;
 use cluster_documents::schema::outbound::AlertEvent;
@@ -63,6 +64,7 @@ pub(super) fn state(stored: Option<&Stored>, daemon: &str) -> DaemonState {
 }
 
 fn daemons(node: &NodeFacts, stored: Option<&Stored>, running: &Running<'_>, verdicts: &mut Verdicts) {
+    let is_updating = node.agent.health(node.target.as_ref()).0 == NodeHealth::Pending;
     for daemon in &node.needs {
         let has_run = stored.is_some_and(|stored| stored.have_run.contains(daemon));
         let runs_elsewhere = running.contains(&(&node.record.subcluster, daemon));
@@ -72,6 +74,11 @@ fn daemons(node: &NodeFacts, stored: Option<&Stored>, running: &Running<'_>, ver
                 continue;
             }
             DaemonState::Hanging => (&codes::DAEMON_DOWN, "does not answer"),
+            // The update may still start it. If the update hangs, the node has a finding for that.
+            DaemonState::Stopped if is_updating && !has_run => {
+                verdicts.defer(node.name(), [&codes::DAEMON_DOWN, &codes::DAEMON_MISSING]);
+                continue;
+            }
             DaemonState::Stopped if runs_elsewhere && !has_run => (&codes::DAEMON_MISSING, "has never run"),
             DaemonState::Stopped => (&codes::DAEMON_DOWN, "does not run"),
             DaemonState::Unknown => (&codes::DAEMON_UNKNOWN, "cannot be asked"),
