@@ -38,8 +38,8 @@ pub(super) fn check(
         if !may_affect_plans(&changed) || meanwhile.as_ref().is_some_and(|paths| !may_affect_plans(paths)) {
             continue;
         }
-        let mut nodes = nodes.to_vec();
-        nodes.retain(|node| node.subcluster == *subcluster && !node.declarations.is_empty());
+        let has_services = |node: &&NodeSpec| node.subcluster == *subcluster && !node.declarations.is_empty();
+        let nodes: Vec<NodeSpec> = nodes.iter().filter(has_services).cloned().collect();
         if nodes.is_empty() {
             continue;
         }

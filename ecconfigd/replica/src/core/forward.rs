@@ -465,7 +465,8 @@ impl ForwardResponse {
 
 impl WriteNode for Core {
     fn leader(&self) -> Leader {
-        let metrics = self.inner.proposer.raft.metrics().borrow_watched().clone();
+        let receiver = self.inner.proposer.raft.metrics();
+        let metrics = receiver.borrow_watched();
         match metrics.current_leader {
             Some(id) if id == self.inner.raft_id => Leader::ThisNode,
             Some(id) => match metrics.membership_config.membership().get_node(&id) {
