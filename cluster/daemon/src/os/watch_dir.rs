@@ -271,7 +271,7 @@ mod tests {
         // Events arrive in order: when this one is reported, all earlier ones have been processed.
         fs::write(live.join("n1/deep/b"), b"x").unwrap();
         assert!(is_reported(&mut watch).await);
-        let pending = watch.changes.try_recv();
+        let pending = watch.armed.as_mut().unwrap().changes.try_recv();
         assert!(pending.is_err(), "another change was reported too");
     }
 
@@ -304,7 +304,7 @@ mod tests {
         half.write_all(b"autoupdate = ").unwrap();
         fs::write(dir.join("conf/boot.toml"), b"x").unwrap();
         fs::write(dir.join("other.toml"), b"x").unwrap();
-        let early = tokio::time::timeout(DEBOUNCE * 5, watch.changes.recv()).await;
+        let early = tokio::time::timeout(DEBOUNCE * 5, watch.armed.as_mut().unwrap().changes.recv()).await;
         assert!(early.is_err(), "an incomplete or irrelevant file was reported");
         half.write_all(b"false\n").unwrap();
         drop(half);
