@@ -455,7 +455,7 @@ fn absent_daemon_is_no_finding_during_the_update() {
     let mut node = Node::new(&["web"]);
     node.start();
     let doctor = || {
-        let output = node.server.eccfg(&node.dir).arg("doctor").output().unwrap();
+        let output = node.server.eccfg(&node.agent.wc).arg("doctor").output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
     let finding = "cidr does not run, and cidr.toml gives it work";
