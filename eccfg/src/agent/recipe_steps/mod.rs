@@ -48,6 +48,11 @@ pub(crate) fn is_step(argv: &[impl AsRef<OsStr>]) -> bool {
     matches!(argv, [program, command, ..] if program.as_ref() == "eccfg" && command.as_ref() == NAME)
 }
 
+/// True for a step of the recipe `logins`.
+pub(crate) fn is_of_logins(argv: &[String]) -> bool {
+    is_step(argv) && argv.get(2).is_some_and(|recipe| recipe == "logins")
+}
+
 /// Lets the running program execute a step. The `eccfg` on the `PATH` may be of another release, or missing.
 pub(crate) fn resolved(argv: &[impl AsRef<OsStr>]) -> Vec<OsString> {
     let own = is_step(argv).then(|| OsString::from("/proc/self/exe"));

@@ -92,6 +92,12 @@ impl Services {
 }
 
 impl Service {
+    /// Whether a user without rights can make `health` fail, by changing their own home. Such a failure is never
+    /// blamed on a commit, or that user could have the cluster revert another one's departure.
+    pub(crate) fn health_depends_on_users(&self) -> bool {
+        self.watch.as_ref().and_then(|watch| watch.health.as_deref()).is_some_and(super::recipe_steps::is_of_logins)
+    }
+
     /// True if the service reads this path of the working copy.
     pub(crate) fn owns(&self, path: &str) -> bool {
         self.paths.is_match(path)

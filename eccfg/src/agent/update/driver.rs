@@ -175,6 +175,9 @@ impl Driver {
                 working.insert(name);
             }
         }
+        for service in self.effects.managed.services.0.iter().filter(|service| service.health_depends_on_users()) {
+            failing.remove(&service.name);
+        }
         Ok(Observed { now, tree: self.effects.tree.base()?, working, failing, installs: self.effects.installs() })
     }
 

@@ -40,5 +40,6 @@ impl Commands {
 /// Whether `health` says something about the new files. A unit that an operator has stopped has not loaded them.
 fn is_testable(service: &Service, state: Option<&ServiceState>) -> bool {
     let has_health = service.watch.as_ref().is_some_and(|watch| watch.health.is_some());
-    has_health && !service.is_idle && state.is_none_or(|state| state.skipped.is_empty())
+    let has_loaded = !service.is_idle && state.is_none_or(|state| state.skipped.is_empty());
+    has_health && has_loaded && !service.health_depends_on_users()
 }
