@@ -11,7 +11,7 @@ is tcp_fin_timeout 32; is conf.lo.arp_notify 1
 
 # A value that was set by hand is reported, and the change of another file leaves it.
 sysctl net.ipv4.tcp_keepalive_probes=7
-prints 'is 7, not 4' health
+eventually prints 'is 7, not 4' eccfg doctor
 rm more.conf; accept
 is tcp_fin_timeout 60; is tcp_keepalive_probes 7
 
