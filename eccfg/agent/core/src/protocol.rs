@@ -135,7 +135,7 @@ pub struct Observed {
     pub tree: Heads,
     /// The services that are known and not failing.
     pub working: BTreeSet<String>,
-    /// The services whose probes fail, each with the reason.
+    /// The services whose probes fail and may be blamed on an update, each with the reason.
     pub failing: BTreeMap<String, String>,
     /// The step of reports that names the installed directories.
     pub installs: Option<StepReport>,

@@ -37,7 +37,8 @@ impl Commands {
     }
 }
 
-/// Whether `health` says something about the new files. A unit that an operator has stopped has not loaded them.
+/// Whether `health` says something about the new files. A unit that an operator has stopped has not loaded them, and
+/// what a user has changed is not their fault.
 fn is_testable(service: &Service, state: Option<&ServiceState>) -> bool {
     let has_health = service.watch.as_ref().is_some_and(|watch| watch.health.is_some());
     let has_loaded = !service.is_idle && state.is_none_or(|state| state.skipped.is_empty());

@@ -15,8 +15,8 @@ const PERSONAL_IDS: RangeInclusive<u32> = 1000..=60_000;
 const ADMIN_GROUPS: [&str; 3] = ["sudo", "wheel", "admin"];
 /// The day of an expiry that has passed. It refuses every kind of login, which a locked password does not.
 const EXPIRED: &str = "1";
-/// sshd reads both files.
-const READ_KEYS: &str = r#"cat "$0/.ssh/authorized_keys" "$0/.ssh/authorized_keys2""#;
+/// sshd reads both files. Their owner can make them endless.
+const READ_KEYS: &str = r#"cat "$0/.ssh/authorized_keys" "$0/.ssh/authorized_keys2" | head -c 16M"#;
 const WRITE_KEYS: &str = r#"umask 077; mkdir -p "$0/.ssh"; cd "$0/.ssh"; cat >.new; sync .new; mv .new authorized_keys
     rm -f authorized_keys2"#;
 
