@@ -46,9 +46,9 @@ impl Engine {
             if contact.wrong_key >= WRONG_KEYS && self.pending.wrong_keys.insert(member) {
                 let name = self.name(member);
                 let line = if contact.lacks_key {
-                    format!("{name} is ignored until a key is agreed with it over TCP")
+                    format!("{name} is ignored: no key was derived with it over TCP yet")
                 } else {
-                    format!("{name} sends datagrams with a wrong key: that member uses a different key")
+                    format!("{name} sends datagrams with a wrong key")
                 };
                 self.history.record("wrong-key", line);
             } else if contact.wrong_key == 0 {

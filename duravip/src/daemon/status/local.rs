@@ -79,8 +79,11 @@ pub fn warnings(snapshot: &Snapshot, config: &NodeConfig, now: Time) -> Vec<Stri
         let (Some(name), Some(endpoint)) = (config.names.get(member), config.peers.get(member)) else { continue };
         let port = endpoint.port;
         if contact.wrong_key_at.is_some_and(|at| now.since(at) < WRONG_KEY) && is_silent(contact, now) {
-            let why = if contact.lacks_key { format!(": none was derived over TCP {port} yet") } else { String::new() };
-            warnings.push(format!("{name}: {} datagrams with a wrong key{why}", contact.wrong_key));
+            warnings.push(if contact.lacks_key {
+                format!("{name} is ignored: no key was derived with it over TCP {port} yet")
+            } else {
+                format!("{name}: {} datagrams with a wrong key", contact.wrong_key)
+            });
         } else if hears_all(snapshot) && is_silent(contact, now) {
             let since = contact.heard_at.map(|at| format!(" for {} s", now.since(at).as_secs())).unwrap_or_default();
             warnings.push(format!("nothing heard from {name} on UDP {port}{since}"));
