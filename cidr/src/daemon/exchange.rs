@@ -93,7 +93,7 @@ fn pause(delay: &mut Duration, has_failed: bool) -> impl Future<Output = ()> + u
     tokio::time::sleep(*delay)
 }
 
-/// Returns the error once the retries have reached their longest delay. A node that is restarted is no finding.
+/// Returns the error once the retries have reached their longest delay, so that a quick restart is no finding.
 fn lasting_error<T, E>(result: &Result<T, E>, delay: Duration) -> Option<&E> {
     result.as_ref().err().filter(|_| delay >= MAX_RETRY)
 }

@@ -332,6 +332,11 @@ mod tests {
         assert!(!watch.is_stale);
         fs::write(live.join("file"), b"x").unwrap();
         assert!(is_reported(&mut watch).await);
+
+        fs::remove_dir_all(top.path().join("absent")).unwrap();
+        assert!(is_reported(&mut watch).await);
+        assert!(watch.is_stale, "a later refusal counts too");
+        assert!(is_reported(&mut watch).await);
     }
 
     #[tokio::test]

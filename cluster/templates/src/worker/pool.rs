@@ -39,6 +39,7 @@ pub fn use_workers() {
 /// reports them as left over when it restarts the unit.
 pub fn end_idle_workers() {
     let idle = std::mem::take(&mut locked(&POOL).idle);
+    // Not while the pool is locked: it waits for their end.
     drop(idle);
 }
 
