@@ -276,6 +276,9 @@ pub fn diagnose(error: &CommandError) -> Diagnostic {
 }
 
 /// The message does not list the paths, because all of them follow in lines of their own.
+const MISSING_OBJECT: &str =
+    "run `eccfg pull`; if that fails, make a new working copy with `eccfg bootstrap`, and copy your edits to it";
+
 fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
     let message = match error {
         WorktreeError::Overlap { .. } => "local edits overlap with the update; nothing was changed".to_owned(),
@@ -283,7 +286,11 @@ fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
         other => Chain(other).to_string(),
     };
     let status = if error.is_conflict() { CONFLICT } else { FAILED };
-    Diagnostic { status, message, lines: error.paths().iter().map(ToString::to_string).collect(), hint: error.hint() }
+    let hint = match error {
+        WorktreeError::Store(repos::Error::Missing { .. }) => Some(MISSING_OBJECT.to_owned()),
+        other => other.hint(),
+    };
+    Diagnostic { status, message, lines: error.paths().iter().map(ToString::to_string).collect(), hint }
 }
 
 /// Formats a finding as `file:line: message`.

@@ -165,6 +165,12 @@ pub async fn fetch(client: &ConfigClient, wc: &WorkingCopy, targets: &Targets) -
 async fn fetch_commit(client: &ConfigClient, wc: &WorkingCopy, repo: &str, commit: Oid) -> Result<u64, UpdateError> {
     let store = wc.objects(repo)?;
     let base: Option<Base> = wc.base(repo)?;
+    if let Some(base) = &base
+        && !store.reader()?.contains(base.commit)
+        && let Err(error) = request_commit(client, &store, repo, base.commit, &[]).await
+    {
+        tracing::warn!(repo, error = %Chain(&error), "the working copy's own commit is missing, and cannot be fetched");
+    }
     if store.reader()?.contains(commit) {
         return Ok(0);
     }

@@ -102,6 +102,29 @@ fn revert_restores_deleted_and_edited_files() {
     insta::assert_snapshot!(session.transcript());
 }
 
+#[test]
+fn pull_repairs_a_copy_that_lost_its_commit() {
+    let server = Server::start();
+    let mut session = two_working_copies(&server);
+    let packs = session.path(".a.eccfg/objects/default.git/objects/pack");
+    let list = || -> Vec<_> { std::fs::read_dir(&packs).unwrap().map(|entry| entry.unwrap().path()).collect() };
+    let known = list();
+    session.edit("a/default/nginx/site.conf", "committed\n");
+    session.run("a", &["commit", "-m", "change"]);
+    session.edit("a/default/nginx/site.conf", "edited\n");
+    // As a power loss leaves a file that was not synced.
+    for index in list().iter().filter(|file| !known.contains(file) && file.extension() == Some("idx".as_ref())) {
+        std::fs::remove_file(index).unwrap();
+        std::fs::write(index, "").unwrap();
+    }
+
+    session.run("a", &["diff"]);
+    assert!(session.transcript().contains("hint: run `eccfg pull`"), "{}", session.transcript());
+    session.run("a", &["pull"]);
+    session.run("a", &["diff"]);
+    assert!(session.transcript().contains("-committed\n+edited\n"), "{}", session.transcript());
+}
+
 /// All commands that take paths accept the root, `.` or `..`, but `delete` refuses it.
 #[test]
 fn root_directory_selects_all_files() {

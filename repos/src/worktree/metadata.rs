@@ -17,6 +17,7 @@ use super::manifest::{Entry, Manifest, PathKey};
 use super::stage::{Prepared, new_state, require_unchanged};
 use super::sync::PendingSync;
 use super::treeindex::{encode_index, index_bytes};
+use super::types::Durability;
 use crate::Oid;
 
 pub(crate) const REDO: &str = "redo";
@@ -47,6 +48,10 @@ impl Prepared {
         // The new id invalidates what other processes have cached about the tree.
         let id = fs_at::unique_id();
         redo.add(".git/eccfg/tree".into(), id.as_bytes())?;
+        if self.options.durability == Durability::BeforeExchange {
+            // The new references must not reach the disk before the objects that they name.
+            inner.sync_all(PendingSync::default())?;
+        }
         // Once the journal lists the files, recovery completes the renames.
         redo.commit()?;
         for (i, plan) in self.plans.iter().enumerate() {

@@ -395,3 +395,25 @@ fn exchange_is_settled_after_losing_caches() {
         fixture.git(&["fsck", "--strict"]);
     }
 }
+
+/// Otherwise the base could name a commit that a power loss has taken.
+#[test]
+fn base_moves_only_after_its_objects_are_synced() {
+    let mut fixture = Fixture::filled();
+    let before = fixture.wc.base("default").unwrap();
+    fixture.write("n1/x", "2\n");
+    let target = fixture.commit("default", &[put("n1/x", "2\n")]);
+
+    // A device stands for a new pack whose sync fails.
+    let store = fixture.wc.objects("default").unwrap();
+    let known = store.packs().unwrap();
+    fixture.commit("default", &[put("n1/x", "3\n")]);
+    let new = store.packs().unwrap().into_iter().find(|pack| !known.contains(pack)).unwrap();
+    let file = new.path.with_extension("pack");
+    std::fs::remove_file(&file).unwrap();
+    std::os::unix::fs::symlink("/dev/null", &file).unwrap();
+
+    let error = fixture.wc.committed("default", target.revision, target.commit).unwrap_err();
+    assert!(error.to_string().contains("sync"), "{error}");
+    assert_eq!(fixture.wc.base("default").unwrap(), before);
+}
