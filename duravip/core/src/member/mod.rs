@@ -23,7 +23,7 @@ use self::checks::Checks;
 pub use self::queries::KnownVersions;
 use self::recovery::Recovery;
 use crate::action::{Action, Event, HardState, Notice};
-use crate::config::Config;
+use crate::config::{Config, NoQuorum};
 use crate::group::{Effect, Group, LocalState, TERMS_AHEAD};
 use crate::held::{HeldAddresses, HoldState};
 use crate::hook_spec::{BindingKey, Outcome, Tenure};
@@ -126,6 +126,8 @@ pub struct Member {
     started_at: Time,
     /// When a shutdown stops waiting for hooks.
     leave_at: Option<Time>,
+    /// When a shutdown stops waiting for the next owners.
+    vote_until: Option<Time>,
     recovery: Option<Recovery>,
 }
 
@@ -218,6 +220,7 @@ impl Member {
             has_rejoined: false,
             started_at: now,
             leave_at: None,
+            vote_until: None,
             setbacks: BTreeMap::new(),
             recovery: None,
         };
@@ -731,6 +734,21 @@ impl Member {
         }
     }
 
+    /// Whether a leaving follower stays until the next owners are committed, which may need its vote. Otherwise the
+    /// others could acquire its addresses only after forming a partition, and probing. An address may get no owner
+    /// at all, so the wait ends after a lease.
+    fn handover_needs_vote(&mut self, now: Time) -> bool {
+        let group = self.active();
+        let is_follower = group.leader().is_none() && group.leadership().is_some();
+        if self.config.spec.no_quorum == NoQuorum::Stop || !is_follower {
+            return false;
+        }
+        let is_unowned = group.table.entries.values().any(|entry| entry.owner.is_none());
+        let is_open = is_unowned || group.commit < group.table.version;
+        let limit = now + group.timing().lease();
+        is_open && now < *self.vote_until.get_or_insert(limit)
+    }
+
     /// Finishes the shutdown once this member holds nothing and does not lead work in progress.
     fn finish_shutdown(&mut self, now: Time, out: &mut Vec<Action>) {
         if !self.leaving || self.left || !self.held.is_empty() {
@@ -739,7 +757,7 @@ impl Member {
         let group = self.active();
         let mine = group.table.owned_by(self.me).next().is_some();
         let busy = group.leader().is_some_and(|leader| leader.has_pending_work(group.commit, &group.table));
-        if mine || busy || self.hooks_delay_shutdown(now) {
+        if mine || busy || self.hooks_delay_shutdown(now) || self.handover_needs_vote(now) {
             return;
         }
         self.left = true;

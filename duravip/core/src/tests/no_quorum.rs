@@ -108,6 +108,27 @@ fn with_probe_the_survivor_takes_unanswered_addresses() {
 }
 
 #[test]
+fn either_of_two_members_hands_over_before_leaving() {
+    for seed in 0..12 {
+        for no_quorum in [NoQuorum::Probe, NoQuorum::Serve] {
+            for (leaver, survivor) in [(0, 1), (1, 0)] {
+                let mut world = settled(seed, policy(2, no_quorum));
+                world.event(leaver, Event::Leave);
+                // A tenth of the lease, and less than the survivor needs to notice that it is alone.
+                run_with_network(&mut world, 20, &[survivor]);
+                assert!(world.hosts[leaver].core.is_none(), "seed {seed}: {leaver} does not exit");
+                served_by(&world, &[survivor]).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
+
+                world.checker.changed.clear();
+                run_with_network(&mut world, 1_000, &[survivor]);
+                assert!(world.checker.changed.is_empty(), "seed {seed}: the survivor has removed an address");
+                world.verdict().unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
+            }
+        }
+    }
+}
+
+#[test]
 fn with_probe_disconnected_peers_keep_their_addresses() {
     let mut world = settled(7, policy(2, NoQuorum::Probe));
     let (first, second) = (owned(&world, 0), owned(&world, 1));
