@@ -9,8 +9,8 @@ kinds! {
         .sent_after(5);
     DAEMON_MISSING = warn("daemon-missing", topic::DAEMONS,
         "A daemon that has work was never started on a node",
-        "Run `systemctl enable --now {SUBJECT}` on {NODE}, or move its document to a layer that the node does not \
-         read.")
+        "A managed machine starts it by itself. Otherwise run `systemctl enable --now {SUBJECT}` on {NODE}, or move \
+         its document to a layer that the node does not read.")
         .sent_after(60);
     DAEMON_UNKNOWN = warn("daemon-unknown", topic::DAEMONS,
         "It is unknown how a daemon is doing",
