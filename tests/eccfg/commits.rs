@@ -106,7 +106,7 @@ fn revert_restores_deleted_and_edited_files() {
 fn pull_repairs_a_copy_that_lost_its_commit() {
     let server = Server::start();
     let mut session = two_working_copies(&server);
-    let packs = session.path(".a.eccfg/objects/default.git/objects/pack");
+    let packs = session.dir().join(".a.eccfg/objects/default.git/objects/pack");
     let list = || -> Vec<_> { std::fs::read_dir(&packs).unwrap().map(|entry| entry.unwrap().path()).collect() };
     let known = list();
     session.edit("a/default/nginx/site.conf", "committed\n");
