@@ -254,6 +254,11 @@ impl Leader {
         agreed.checked_sub(1).map(|step| Version { term: self.term, step })
     }
 
+    /// Whether all members that have not expired answer for their addresses of this version.
+    pub(crate) fn peers_have_installed(&self, version: Version) -> bool {
+        self.peers.values().all(|peer| peer.expired || peer.progress.installed >= version)
+    }
+
     /// Whether the leader has work that must be finished before it may step down: addresses that are moving,
     /// or a table that is not committed.
     pub(crate) fn has_pending_work(&self, commit: Version, table: &Table) -> bool {

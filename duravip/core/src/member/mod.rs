@@ -127,7 +127,7 @@ pub struct Member {
     /// When a shutdown stops waiting for hooks.
     leave_at: Option<Time>,
     /// When a shutdown stops waiting for the next owners.
-    vote_until: Option<Time>,
+    handover_until: Option<Time>,
     recovery: Option<Recovery>,
 }
 
@@ -220,7 +220,7 @@ impl Member {
             has_rejoined: false,
             started_at: now,
             leave_at: None,
-            vote_until: None,
+            handover_until: None,
             setbacks: BTreeMap::new(),
             recovery: None,
         };
@@ -734,19 +734,23 @@ impl Member {
         }
     }
 
-    /// Whether a leaving follower stays until the next owners are committed, which may need its vote. Otherwise the
-    /// others could acquire its addresses only after forming a partition, and probing. An address may get no owner
-    /// at all, so the wait ends after a lease.
-    fn handover_needs_vote(&mut self, now: Time) -> bool {
+    /// Whether a leaving member stays for the next owners, who may have no quorum without it. They could then acquire
+    /// its addresses only after forming a partition, and probing. An address may get no owner at all, so the wait
+    /// ends after a lease.
+    fn handover_delays_shutdown(&mut self, now: Time) -> bool {
         let group = self.active();
-        let is_follower = group.leader().is_none() && group.leadership().is_some();
-        if self.config.spec.no_quorum == NoQuorum::Stop || !is_follower {
+        if self.config.spec.no_quorum == NoQuorum::Stop || group.leadership().is_none() {
             return false;
         }
-        let is_unowned = group.table.entries.values().any(|entry| entry.owner.is_none());
-        let is_open = is_unowned || group.commit < group.table.version;
+        let table = &group.table;
+        let is_open = match group.leader() {
+            // Its departure can overtake the heartbeat with the commit.
+            Some(leader) => !leader.peers_have_installed(table.version),
+            // The commit needs its vote.
+            None => group.commit < table.version || table.entries.values().any(|entry| entry.owner.is_none()),
+        };
         let limit = now + group.timing().lease();
-        is_open && now < *self.vote_until.get_or_insert(limit)
+        is_open && now < *self.handover_until.get_or_insert(limit)
     }
 
     /// Finishes the shutdown once this member holds nothing and does not lead work in progress.
@@ -757,7 +761,7 @@ impl Member {
         let group = self.active();
         let mine = group.table.owned_by(self.me).next().is_some();
         let busy = group.leader().is_some_and(|leader| leader.has_pending_work(group.commit, &group.table));
-        if mine || busy || self.hooks_delay_shutdown(now) || self.handover_needs_vote(now) {
+        if mine || busy || self.hooks_delay_shutdown(now) || self.handover_delays_shutdown(now) {
             return;
         }
         self.left = true;
