@@ -275,10 +275,10 @@ pub fn diagnose(error: &CommandError) -> Diagnostic {
     Diagnostic { status, message: Chain(error).to_string(), lines, hint }
 }
 
-/// The message does not list the paths, because all of them follow in lines of their own.
 const MISSING_OBJECT: &str =
     "run `eccfg pull`; if that fails, make a new working copy with `eccfg bootstrap`, and copy your edits to it";
 
+/// The message does not list the paths, because all of them follow in lines of their own.
 fn worktree_diagnostic(error: &WorktreeError) -> Diagnostic {
     let message = match error {
         WorktreeError::Overlap { .. } => "local edits overlap with the update; nothing was changed".to_owned(),
