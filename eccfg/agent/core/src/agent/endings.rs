@@ -175,7 +175,7 @@ impl Agent {
         let problems: String = running.problems.iter().map(|problem| format!(", and {problem}")).collect();
         let detail = format!("{}; this node went back by itself{problems}", returning.failure.message);
         let mut steps = running.steps;
-        if returning.rejects.is_none() || returning.is_unrecorded() {
+        if returning.leaves_node_back() {
             steps.push(Fact::Failure(FailureCause::WentBack.into()).into());
         }
         self.is_install_due = returning.rejects.is_none();
