@@ -97,8 +97,26 @@ fn promises_hold() {
 
 #[test]
 #[ignore = "release tier"]
-fn promises_hold_for_many_seeds() {
-    keep_promises(8..200);
+fn promises_hold_for_many_seeds_0() {
+    keep_promises(8..56);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn promises_hold_for_many_seeds_1() {
+    keep_promises(56..104);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn promises_hold_for_many_seeds_2() {
+    keep_promises(104..152);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn promises_hold_for_many_seeds_3() {
+    keep_promises(152..200);
 }
 
 #[test]
