@@ -43,6 +43,9 @@ const KERNEL_RETRY: Duration = Duration::from_secs(30);
 /// Interval between probes of addresses that another host answers for, until it has released them.
 const CONFLICT_RETRY: Duration = Duration::from_secs(3);
 
+/// The longest that a shutdown waits for the next owners. The daemon gives up on a shutdown after 10 s.
+const MAX_HANDOVER_WAIT: Duration = Duration::from_secs(3);
+
 /// Number of claimed addresses that are probed at a time. The announcements of a former owner may arrive late,
 /// with thousands of them.
 const MAX_CLAIMED: usize = 64;
@@ -736,7 +739,7 @@ impl Member {
 
     /// Whether a leaving member stays for the next owners, who may have no quorum without it. They could then acquire
     /// its addresses only after forming a partition, and probing. An address may get no owner at all, so the wait
-    /// ends after a lease.
+    /// ends after a lease at the latest.
     fn handover_delays_shutdown(&mut self, now: Time) -> bool {
         let group = self.active();
         if self.config.spec.no_quorum == NoQuorum::Stop || group.leadership().is_none() {
@@ -749,7 +752,7 @@ impl Member {
             // The commit needs its vote.
             None => group.commit < table.version || table.entries.values().any(|entry| entry.owner.is_none()),
         };
-        let limit = now + group.timing().lease();
+        let limit = now + group.timing().lease().min(MAX_HANDOVER_WAIT);
         is_open && now < *self.handover_until.get_or_insert(limit)
     }
 

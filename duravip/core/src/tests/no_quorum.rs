@@ -108,6 +108,24 @@ fn with_probe_the_survivor_takes_unanswered_addresses() {
 }
 
 #[test]
+fn address_without_next_owner_delays_leaving_briefly() {
+    for leaver in 0..2 {
+        let mut config = config(1, 2, 0, 1, timing(20_000, 1_000));
+        config.spec.no_quorum = NoQuorum::Serve;
+        config.spec.members.get_mut(&MemberId(leaver as u64 + 1)).unwrap().labels.insert("edge".into());
+        config.spec.vips.get_mut(&address(1)).unwrap().labels.insert("edge".into());
+        let mut world = World::steady(2, Arc::new(config));
+        (0..2).for_each(|node| world.start(node));
+        world.run_ms(200_000);
+        assert_eq!(world.owners(address(1)), [leaver]);
+
+        world.event(leaver, Event::Leave);
+        world.run_ms(9_000);
+        assert!(world.hosts[leaver].core.is_none(), "{leaver} does not exit before the daemon gives up");
+    }
+}
+
+#[test]
 fn either_of_two_members_hands_over_before_leaving() {
     for seed in 0..12 {
         for no_quorum in [NoQuorum::Probe, NoQuorum::Serve] {
