@@ -167,9 +167,8 @@ async fn fetch_commit(client: &ConfigClient, wc: &WorkingCopy, repo: &str, commi
     let base: Option<Base> = wc.base(repo)?;
     if let Some(base) = &base
         && !store.reader()?.contains(base.commit)
-        && let Err(error) = request_commit(client, &store, repo, base.commit, &[]).await
     {
-        tracing::warn!(repo, error = %Chain(&error), "the working copy's own commit is missing, and cannot be fetched");
+        refetch_base(client, &store, repo, base.commit).await;
     }
     if store.reader()?.contains(commit) {
         return Ok(0);
@@ -187,6 +186,13 @@ async fn fetch_commit(client: &ConfigClient, wc: &WorkingCopy, repo: &str, commi
     Ok(u64::from(fetched.objects))
 }
 
+/// Fetches the working copy's own commit with its whole history. The servers may not have it, as after a restore.
+pub(crate) async fn refetch_base(client: &ConfigClient, store: &Store, repo: &str, base: Oid) {
+    if let Err(error) = request_commit(client, store, repo, base, &[]).await {
+        tracing::warn!(repo, error = %Chain(&error), "the objects of the working copy's revision are lost");
+    }
+}
+
 pub(crate) async fn request_commit(
     client: &ConfigClient,
     store: &Store,
@@ -199,9 +205,12 @@ pub(crate) async fn request_commit(
     let (mut stream, store) = (answer.into_blocking_reader(), store.clone());
     let fetched = blocking(move || {
         // What the servers have accepted, by limits that an operator may raise, has to arrive.
-        read_fetch_response(&mut stream, &store, &PackLimits::unlimited(), &mut |text| {
+        let fetched = read_fetch_response(&mut stream, &store, &PackLimits::unlimited(), &mut |text| {
             tracing::debug!("remote: {}", text.trim_end())
-        })
+        })?;
+        // Another process may move the base to this commit, and cannot know that its pack is not durable.
+        store.sync().map_err(ClientError::Store)?;
+        Ok(fetched)
     });
     let fetched = fetched.await.map_err(UpdateError::Died)?;
     fetched.map_err(|source| UpdateError::Fetch { repo: repo.to_owned(), source })

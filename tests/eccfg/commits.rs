@@ -125,6 +125,28 @@ fn pull_repairs_a_copy_that_lost_its_commit() {
     assert!(session.transcript().contains("-committed\n+edited\n"), "{}", session.transcript());
 }
 
+/// The next pull finds the commit, and moves the base to it.
+#[test]
+#[ignore = "system tier"]
+fn refused_pull_syncs_what_it_has_fetched() {
+    lab::needs(&[lab::Need::Tool("strace")]);
+    let server = Server::start();
+    let mut session = two_working_copies(&server);
+    session.edit("a/default/nginx/site.conf", "theirs\n");
+    session.run("a", &["commit", "-m", "change"]);
+    session.edit("b/default/nginx/site.conf", "mine\n");
+
+    let pull = session.command(&["pull", "--wc", "b"]);
+    let mut traced = std::process::Command::new("strace");
+    traced.args(["-f", "-y", "-e", "trace=fsync"]).arg(pull.get_program()).args(pull.get_args());
+    traced.envs(pull.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let output = traced.current_dir(session.dir()).output().unwrap();
+
+    let trace = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "the edits overlap: {trace}");
+    assert!(trace.contains(".pack>") && trace.contains(".idx>"), "{trace}");
+}
+
 /// All commands that take paths accept the root, `.` or `..`, but `delete` refuses it.
 #[test]
 fn root_directory_selects_all_files() {

@@ -113,10 +113,8 @@ impl Stores {
             update::request_commit(&cluster.client, store, repo, commit, &[]).await?;
         }
         // The base may be ahead of the target, or from a history that the servers do not have.
-        if let Some(base) = self.base(repo).filter(|base| !wanted.is_some_and(|tip| is_ancestor(store, *base, tip)))
-            && let Err(error) = update::request_commit(&cluster.client, store, repo, base, &[]).await
-        {
-            tracing::warn!(repo, error = %Chain(&error), "the objects of the working copy's revision are lost");
+        if let Some(base) = self.base(repo).filter(|base| !wanted.is_some_and(|tip| is_ancestor(store, *base, tip))) {
+            update::refetch_base(&cluster.client, store, repo, base).await;
         }
         if let Err(error) = std::fs::remove_dir_all(quarantine(store)) {
             tracing::warn!(repo, %error, "cannot remove the damaged packs");
