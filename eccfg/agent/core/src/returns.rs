@@ -21,9 +21,6 @@ pub(crate) struct Return {
     /// The accepted revisions when it began.
     pub(crate) left: Heads,
     pub(crate) moves_tree: bool,
-    /// The working copy goes back past later updates, whose installed files stay.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    passes_later_updates: bool,
     /// The target that is not tried again. Without one, the node waits for the cluster's decision.
     pub(crate) rejects: Option<Target>,
     /// The plan afterwards, on a node that takes partial updates. The record of other nodes can only say that all
@@ -58,8 +55,7 @@ impl Return {
         } else {
             Some(without_update(accepted, &entry))
         };
-        let passes_later_updates = moves_tree && !is_newest;
-        Self { entry, failure, left: accepted.revisions.clone(), moves_tree, passes_later_updates, rejects, partial }
+        Self { entry, failure, left: accepted.revisions.clone(), moves_tree, rejects, partial }
     }
 
     /// Returns the plan that the record has afterwards.
@@ -74,12 +70,6 @@ impl Return {
     /// Whether the record still names the revisions that the services have left.
     pub(crate) fn is_unrecorded(&self) -> bool {
         self.partial.is_none() && !self.moves_tree
-    }
-
-    /// Whether the node counts as gone back until it accepts another update: it waits for the cluster's decision, or its
-    /// files are not those of the record, and so must not be installed or reported from there.
-    pub(crate) fn leaves_node_back(&self) -> bool {
-        self.rejects.is_none() || self.is_unrecorded() || self.passes_later_updates
     }
 }
 

@@ -96,6 +96,11 @@ fn promises_hold() {
 }
 
 #[test]
+fn return_past_later_updates_installs_the_recorded_revisions() {
+    keep_promises(58..59);
+}
+
+#[test]
 #[ignore = "release tier"]
 fn promises_hold_for_many_seeds_0() {
     keep_promises(8..56);

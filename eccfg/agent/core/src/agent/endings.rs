@@ -175,10 +175,12 @@ impl Agent {
         let problems: String = running.problems.iter().map(|problem| format!(", and {problem}")).collect();
         let detail = format!("{}; this node went back by itself{problems}", returning.failure.message);
         let mut steps = running.steps;
-        if returning.leaves_node_back() {
+        if returning.rejects.is_none() || returning.is_unrecorded() {
             steps.push(Fact::Failure(FailureCause::WentBack.into()).into());
         }
-        self.is_install_due = returning.rejects.is_none();
+        // The journal has left the files of later updates, although the record may no longer name their revisions.
+        let has_later_files = !returning.entry.after().runs_like(&self.ledger.accepted());
+        self.is_install_due = returning.rejects.is_none() || has_later_files;
 
         let record = &mut self.ledger.record;
         record.accept(returning.plan());
