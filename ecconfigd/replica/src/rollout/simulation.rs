@@ -722,12 +722,21 @@ fn members_of_duravip_get_their_document_together() {
     let mut world = World { has_members: true, ..World::new() };
     let cluster = "[node.default0]\n[node.default1]\n[node.default4]\n[node.default3]\nduravip = false\n";
     world.commit(&["global"], vec![put("cluster.toml", cluster)]).unwrap();
+    assert_eq!(world.rollout("default").unwrap().rings[0].nodes, [node("default", 0)], "DuraVIP is not in use");
+    world.finish();
+    let document = "mature = \"5s\"\n";
+    let documents = vec![put("default/duravip.toml", document), put("edge/duravip.toml", document)];
+    world.commit(&["default"], documents).unwrap();
     let first = world.rollout("default").unwrap();
-    assert_eq!((first.rings.len(), &first.rings[0].nodes), (2, &vec![node("default", 2)]), "its members change");
+    assert_eq!((first.rings.len(), &first.rings[0].nodes), (2, &vec![node("default", 2)]));
     world.finish();
-    world.commit(&["default"], vec![put("default/duravip.toml", "mature = \"5s\"\n")]).unwrap();
-    assert_eq!(world.rollout("default").unwrap().rings, first.rings);
-    world.finish();
+
+    for (entry, is_together) in [("groups = ['web']", false), ("groups = ['edge']", true), ("witness = true", true)] {
+        let changed = cluster.replace("[node.default4]\n", &format!("[node.default4]\n{entry}\n"));
+        world.commit(&["global"], vec![put("cluster.toml", &changed)]).unwrap();
+        assert_eq!(world.rollout("default").unwrap().rings == first.rings, is_together, "{entry}");
+        world.finish();
+    }
     world.commit(&["default"], vec![put("default/other", "x")]).unwrap();
     assert_eq!(world.rollout("default").unwrap().rings[0].nodes, [node("default", 0)]);
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
 use cluster_documents::schema::cluster::{Cluster, Node};
 use cluster_documents::schema::rollout_policy::{self, RolloutPolicy};
-use cluster_documents::{MemoryFiles, Mounted, conf};
+use cluster_documents::{Files as _, MemoryFiles, Mounted, SearchPath, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
 use super::plan::Traits;
@@ -13,6 +13,8 @@ use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 use crate::tree_files::{TreeFiles, in_working_copy};
+
+const DURAVIP: &str = "duravip.toml";
 
 /// The revisions of a target.
 pub(crate) type Heads = BTreeMap<RepoName, Head>;
@@ -107,22 +109,40 @@ pub(super) fn traits(view: &View, name: &RepoName, heads: &Heads) -> Result<BTre
 /// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for
 /// each other for ever.
 pub(super) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<BTreeSet<NodeName>> {
-    const FILE: &str = "duravip.toml";
-    let is_layer = |path: &String| path.split_once('/').is_some_and(|(_, file)| file == FILE);
+    let is_layer = |path: &String| path.split_once('/').is_some_and(|(_, file)| file == DURAVIP);
     let is_changed = changed_paths(view, from, to)?.iter().any(is_layer);
-    let (old, new) = (cluster_at(view, from)?, cluster_at(view, to)?);
-    // Labels select nodes, and say nothing to DuraVIP.
-    let members = |cluster: &Cluster| -> BTreeMap<String, Node> {
-        let plain = |node: &Node| (node.name.clone(), Node { labels: BTreeSet::new(), ..node.clone() });
-        cluster.members_of(name.as_str()).map(plain).collect()
-    };
-    let (before, after) = (members(&old), members(&new));
-    if !is_changed && before == after {
+    let before = members_at(view, name, from)?;
+    let after = members_at(view, name, to)?;
+    // Every node is a member by default, also in a cluster that does not use DuraVIP.
+    let is_in_use = before.values().chain(after.values()).any(|member| !member.layers.is_empty());
+    if !is_changed && (before == after || !is_in_use) {
         return Ok(BTreeSet::new());
     }
     let is_member = |node: &NodeName| before.contains_key(node.as_str()) || after.contains_key(node.as_str());
     let all = before.is_empty() && after.is_empty();
     Ok(view.nodes.keys().filter(|node| all || is_member(node)).cloned().collect())
+}
+
+/// What the members of DuraVIP have to agree on about one of them.
+#[derive(PartialEq, Eq)]
+struct Member {
+    /// Its entry in `cluster.toml`, without labels and groups.
+    entry: Node,
+    /// Those of its layers that have a `duravip.toml`.
+    layers: Vec<String>,
+}
+
+fn members_at(view: &View, name: &RepoName, heads: &Heads) -> Result<BTreeMap<String, Member>> {
+    let files = files(view, name, heads)?;
+    let mut members = BTreeMap::new();
+    for node in cluster_at(view, heads)?.members_of(name.as_str()) {
+        let mut layers = SearchPath::of_node(&node.name, &node.groups).directories().to_vec();
+        // A document that cannot be read exists.
+        layers.retain(|layer| !matches!(files.kind(&format!("{layer}/{DURAVIP}")), Ok(None)));
+        let entry = Node { labels: BTreeSet::new(), groups: Vec::new(), ..node.clone() };
+        members.insert(node.name.clone(), Member { entry, layers });
+    }
+    Ok(members)
 }
 
 fn changes(reader: &Reader, from: Oid, to: Oid) -> Result<Vec<Change>> {
