@@ -85,6 +85,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> 
     for (path, file) in &facts.wanted.files {
         decision.install(path, file)?;
     }
+    decision.note_first_files();
     decision.finish()
 }
 
@@ -218,9 +219,30 @@ impl<'a> Decision<'a> {
             if !removed.iter().all(|path| undone.covers(path)) {
                 return Err(Refusal::NothingLeft { service: service.clone() });
             }
+            if !undone.precedes_files_of(service, inventory) {
+                return Err(Refusal::RevertsCorrection { service: service.clone() });
+            }
             self.plan.emptied.insert(service.clone());
         }
         Ok(())
+    }
+
+    /// Records the revisions of the services that get their first files.
+    fn note_first_files(&mut self) {
+        let Facts { wanted, inventory, targets, revisions, .. } = self.facts;
+        for (service, paths) in &self.plan.services {
+            let mut its_targets = targets.iter().filter(|target| target.service == *service);
+            let is_first = paths.iter().any(|path| wanted.files.contains_key(path))
+                && !paths.iter().any(|path| inventory.files.contains_key(path))
+                && !its_targets.any(|target| inventory.files.values().any(|file| file.belongs_to(target)));
+            if !is_first {
+                continue;
+            }
+            if let Some(earlier) = inventory.has_files_since.get(service) {
+                self.plan.earlier.has_files_since.insert(service.clone(), earlier.clone());
+            }
+            self.plan.inventory.has_files_since.insert(service.clone(), revisions.clone());
+        }
     }
 
     fn install(&mut self, path: &str, file: &WantedFile) -> Result<(), Refusal> {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::Path;
 
+use eccfg_agent_core::Revisions;
 use serde::{Deserialize, Serialize};
 
 use super::access::{FileState, NewDirectory};
@@ -41,6 +42,9 @@ pub(crate) struct Inventory {
     /// Files with secrets that no service has any more. They are removed when no way back needs them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) abandoned: BTreeSet<String>,
+    /// For each service, the revisions since which it has had files without a break. Released agents have recorded none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) has_files_since: BTreeMap<String, Revisions>,
 }
 
 /// The entry of `install` that an absent file belongs to.
@@ -120,6 +124,7 @@ impl Inventory {
             | replace(&mut self.absent, &old.absent, &new.absent)
             | replace(&mut self.former, &old.former, &new.former)
             | replace(&mut self.displaced, &old.displaced, &new.displaced)
+            | replace(&mut self.has_files_since, &old.has_files_since, &new.has_files_since)
     }
 
     pub(super) fn store(&self, data: &Path) -> Result<(), cluster_daemon::os::files::FileError> {

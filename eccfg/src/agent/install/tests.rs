@@ -105,14 +105,18 @@ impl Machine {
 
     /// An update that takes the last one back, whose tree was `from`.
     fn revert(&mut self, from: &[(&str, &str)], to: &[(&str, &str)]) {
+        self.plan_revert(from, to).unwrap();
+        self.installer.begin().unwrap();
+        self.installer.complete().unwrap();
+    }
+
+    fn plan_revert(&mut self, from: &[(&str, &str)], to: &[(&str, &str)]) -> Result<Planned, Refusal> {
         let after = [("default".to_owned(), self.revision - 2)].into();
         let spec = wanted::spec_of("n1", "default", &self.targets);
         let changed = changed_files(&tree(from), &tree(to), &changed_paths(&tree(from), &tree(to)), &spec).unwrap();
         let services = changed.keys().cloned().collect();
-        let undone = Undone { paths: changed.into_values().flatten().collect(), services, after, is_everything: false };
-        self.plan_with(&tree(to), Some(&tree(from)), &undone).unwrap();
-        self.installer.begin().unwrap();
-        self.installer.complete().unwrap();
+        let undone = Undone { paths: changed.into_values().flatten().collect(), services, after, ..Undone::default() };
+        self.plan_with(&tree(to), Some(&tree(from)), &undone)
     }
 
     /// An update that the service accepts.
@@ -422,15 +426,16 @@ fn what_the_machine_had_outlasts_undoing_and_redoing() {
     for whole in [false, true] {
         let mut machine = Machine::new(whole);
         ["deleted", "file", "directory/inner"].iter().for_each(|name| machine.write(name, "of the machine"));
-        let before = machine.files();
+        let mut before = machine.files();
+        before.insert("base".into(), "ours".into());
         let all = ["base", "deleted", "file/x", "directory"].map(|name| format!("default/app/{name}"));
         let all: Vec<(&str, &str)> = all.iter().map(|path| (path.as_str(), "ours")).collect();
         machine.update(&all[..2]).unwrap();
         machine.update(&all[..1]).unwrap();
         for _ in 0..2 {
-            machine.revert(&[], &all);
+            machine.revert(&all[..1], &all);
             assert_eq!(machine.read("directory").as_deref(), Some("ours"));
-            machine.revert(&all, &[]);
+            machine.revert(&all, &all[..1]);
             assert_eq!(machine.files(), before, "whole: {whole}");
         }
     }
@@ -470,6 +475,18 @@ fn directory_may_become_a_file() {
         let expected = if is_accepted { ("x", "file") } else { ("x/y/z", "below") };
         assert_eq!(machine.files(), texts(&[expected]), "whole: {whole}, {killed_at}");
     }
+}
+
+#[test]
+fn revert_of_a_correction_empties_no_service() {
+    let mut machine = Machine::new(false);
+    let files = [("default/app/a", "1")];
+    machine.update(&files).unwrap();
+    machine.update(&[]).unwrap_err();
+    machine.update(&files).unwrap();
+    machine.reopen();
+    let refusal = machine.plan_revert(&files, &[]).err();
+    assert!(matches!(refusal, Some(Refusal::RevertsCorrection { .. })), "{refusal:?}");
 }
 
 #[test]

@@ -25,6 +25,9 @@ pub(crate) struct Undone {
     pub(crate) is_everything: bool,
     /// They take back changes after these revisions.
     pub(crate) after: Revisions,
+    /// The services that may lose all files, however long they have had them: they are no longer declared, or a restore
+    /// has made their revision numbers meaningless.
+    pub(crate) may_empty: BTreeSet<String>,
 }
 
 impl Undone {
@@ -39,8 +42,18 @@ impl Undone {
     /// Whether a file comes back when the reverts remove its successor. After a deletion it does only if they reach back
     /// to the commit that has displaced it.
     pub(super) fn brings_back(&self, former: &Former) -> bool {
-        !former.is_deleted
-            || self.after.iter().any(|(repo, after)| former.since.get(repo).is_some_and(|since| after < since))
+        !former.is_deleted || self.reaches_before(&former.since)
+    }
+
+    /// Whether the reverts return to a time at which a service had no files on this node. Otherwise they undo the
+    /// correction of a revision that the node has refused or skipped, and would let that one through.
+    pub(super) fn precedes_files_of(&self, service: &str, inventory: &Inventory) -> bool {
+        let Some(since) = inventory.has_files_since.get(service) else { return true };
+        self.is_everything || self.may_empty.contains(service) || self.reaches_before(since)
+    }
+
+    fn reaches_before(&self, revisions: &Revisions) -> bool {
+        self.after.iter().any(|(repo, after)| revisions.get(repo).is_some_and(|revision| after < revision))
     }
 
     /// Adds all files of entries whose declarations are reverted.

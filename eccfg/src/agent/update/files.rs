@@ -175,6 +175,14 @@ impl Effects {
         for (name, revert) in reverted.services.iter().filter(|(name, _)| !to.held.contains_key(*name)) {
             order.undone.paths.extend(revert.files.iter().cloned());
             order.undone.services.insert(name.clone());
+            if !reverted.forked.is_empty() {
+                order.undone.may_empty.insert(name.clone());
+            }
+        }
+        for name in order.withdrawn.iter().map(|target| &target.service) {
+            if !self.managed.services.0.iter().any(|service| service.name == *name && !service.install.is_empty()) {
+                order.undone.may_empty.insert(name.clone());
+            }
         }
         order
     }
