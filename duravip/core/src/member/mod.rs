@@ -43,7 +43,7 @@ const KERNEL_RETRY: Duration = Duration::from_secs(30);
 /// Interval between probes of addresses that another host answers for, until it has released them.
 const CONFLICT_RETRY: Duration = Duration::from_secs(3);
 
-/// The longest that a shutdown waits for the next owners. The daemon gives up on a shutdown after 10 s.
+/// The longest that a shutdown waits for the next owners. It is well below the daemon's `HANDOVER_TIMEOUT`.
 const MAX_HANDOVER_WAIT: Duration = Duration::from_secs(3);
 
 /// Number of claimed addresses that are probed at a time. The announcements of a former owner may arrive late,

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_documents::files::MAX_DOCUMENT_BYTES;
 use cluster_documents::schema::cluster::{Cluster, Node};
+use cluster_documents::schema::duravip::owners;
 use cluster_documents::schema::rollout_policy::{self, RolloutPolicy};
-use cluster_documents::{Files as _, MemoryFiles, Mounted, SearchPath, conf};
+use cluster_documents::{DocumentKind, Files as _, MemoryFiles, Mounted, conf};
 use repos::{Change, Oid, Reader, RepoPath};
 
 use super::plan::Traits;
@@ -13,8 +14,6 @@ use crate::entry::{Head, NodeName, NodeRecord, RepoName, RevisionRecord};
 use crate::error::{Error, Result};
 use crate::state::{State, View};
 use crate::tree_files::{TreeFiles, in_working_copy};
-
-const DURAVIP: &str = "duravip.toml";
 
 /// The revisions of a target.
 pub(crate) type Heads = BTreeMap<RepoName, Head>;
@@ -109,7 +108,8 @@ pub(super) fn traits(view: &View, name: &RepoName, heads: &Heads) -> Result<BTre
 /// (`duravip/src/daemon/peers/members.rs`). So it follows the rings of its own: rings across subclusters could wait for
 /// each other for ever.
 pub(super) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &Heads) -> Result<BTreeSet<NodeName>> {
-    let is_layer = |path: &String| path.split_once('/').is_some_and(|(_, file)| file == DURAVIP);
+    let is_layer =
+        |path: &String| path.split_once('/').is_some_and(|(_, file)| file == DocumentKind::Duravip.file_name());
     let is_changed = changed_paths(view, from, to)?.iter().any(is_layer);
     let before = members_at(view, name, from)?;
     let after = members_at(view, name, to)?;
@@ -126,9 +126,9 @@ pub(super) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &H
 /// What the members of DuraVIP have to agree on about one of them.
 #[derive(PartialEq, Eq)]
 struct Member {
-    /// Its entry in `cluster.toml`, without labels and groups.
+    /// Its entry in `cluster.toml`. Groups count only as layers. Labels change neither who votes nor where a member is.
     entry: Node,
-    /// Those of its layers that have a `duravip.toml`.
+    /// The paths of the `duravip.toml` that it reads.
     layers: Vec<String>,
 }
 
@@ -136,9 +136,9 @@ fn members_at(view: &View, name: &RepoName, heads: &Heads) -> Result<BTreeMap<St
     let files = files(view, name, heads)?;
     let mut members = BTreeMap::new();
     for node in cluster_at(view, heads)?.members_of(name.as_str()) {
-        let mut layers = SearchPath::of_node(&node.name, &node.groups).directories().to_vec();
+        let mut layers = owners::layer_paths(node);
         // A document that cannot be read exists.
-        layers.retain(|layer| !matches!(files.kind(&format!("{layer}/{DURAVIP}")), Ok(None)));
+        layers.retain(|path| !matches!(files.kind(path), Ok(None)));
         let entry = Node { labels: BTreeSet::new(), groups: Vec::new(), ..node.clone() };
         members.insert(node.name.clone(), Member { entry, layers });
     }
