@@ -180,7 +180,7 @@ impl Agent {
         }
         // The journal has left the files of later updates, although the record may no longer name their revisions.
         let has_later_files = !returning.entry.after().runs_like(&self.ledger.accepted());
-        self.is_install_due = returning.rejects.is_none() || has_later_files;
+        self.is_install_due |= returning.rejects.is_none() || has_later_files;
 
         let record = &mut self.ledger.record;
         record.accept(returning.plan());
