@@ -57,7 +57,7 @@ impl Refusal {
                 NodeFailure { service: Some(service.clone()), ..FailureCause::Edits.into() }
             }
             Self::Immutable(path) => NodeFailure { path: Some(path.clone()), ..at(FailureCause::ImmutableFile, path) },
-            Self::NothingLeft { service } | Self::RevertsCorrection { service } | Self::Taken { service, .. } => {
+            Self::NothingLeft { service } | Self::NothingLeftByRevert { service } | Self::Taken { service, .. } => {
                 NodeFailure { service: Some(service.clone()), ..FailureCause::Change.into() }
             }
             Self::Occupied { path, .. }

@@ -85,7 +85,7 @@ pub(super) fn decide(facts: Facts<'_>) -> Result<(Plan, Vec<Vec<u8>>), Refusal> 
     for (path, file) in &facts.wanted.files {
         decision.install(path, file)?;
     }
-    decision.note_first_files();
+    decision.note_files_since();
     decision.finish()
 }
 
@@ -220,29 +220,37 @@ impl<'a> Decision<'a> {
                 return Err(Refusal::NothingLeft { service: service.clone() });
             }
             if !undone.precedes_files_of(service, inventory) {
-                return Err(Refusal::RevertsCorrection { service: service.clone() });
+                return Err(Refusal::NothingLeftByRevert { service: service.clone() });
             }
             self.plan.emptied.insert(service.clone());
         }
         Ok(())
     }
 
-    /// Records the revisions of the services that get their first files.
-    fn note_first_files(&mut self) {
-        let Facts { wanted, inventory, targets, revisions, .. } = self.facts;
-        for (service, paths) in &self.plan.services {
-            let mut its_targets = targets.iter().filter(|target| target.service == *service);
-            let is_first = paths.iter().any(|path| wanted.files.contains_key(path))
-                && !paths.iter().any(|path| inventory.files.contains_key(path))
-                && !its_targets.any(|target| inventory.files.values().any(|file| file.belongs_to(target)));
-            if !is_first {
-                continue;
-            }
-            if let Some(earlier) = inventory.has_files_since.get(service) {
-                self.plan.earlier.has_files_since.insert(service.clone(), earlier.clone());
+    /// Lets the time for which a service has had files begin with this update, unless an earlier beginning holds.
+    fn note_files_since(&mut self) {
+        let Facts { wanted, inventory, undone, revisions, .. } = self.facts;
+        let services: BTreeSet<&String> = wanted.files.values().map(|file| &file.service).collect();
+        for service in services {
+            if let Some(since) = inventory.has_files_since.get(service) {
+                // A node that has moved has other repositories.
+                let is_comparable = since.keys().eq(revisions.keys());
+                let is_reverted = undone.concerns(service) && undone.reaches_before(since);
+                if is_comparable && !is_reverted && self.has_had_files(service) {
+                    continue;
+                }
+                self.plan.earlier.has_files_since.insert(service.clone(), since.clone());
             }
             self.plan.inventory.has_files_since.insert(service.clone(), revisions.clone());
         }
+    }
+
+    fn has_had_files(&self, service: &str) -> bool {
+        let Facts { wanted, inventory, .. } = self.facts;
+        let is_its = |installed| self.facts.target_of(installed).is_some_and(|target| target.service == service);
+        // The first search is the short one.
+        wanted.files.iter().any(|(path, file)| file.service == service && inventory.files.contains_key(path))
+            || inventory.files.values().any(is_its)
     }
 
     fn install(&mut self, path: &str, file: &WantedFile) -> Result<(), Refusal> {

@@ -42,7 +42,7 @@ pub(crate) struct Inventory {
     /// Files with secrets that no service has any more. They are removed when no way back needs them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) abandoned: BTreeSet<String>,
-    /// For each service, the revisions since which it has had files without a break. Released agents have recorded none.
+    /// For each service, revisions since which it has had files without a break. Released agents have recorded none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) has_files_since: BTreeMap<String, Revisions>,
 }

@@ -61,10 +61,8 @@ pub(crate) enum Refusal {
     Taken { path: String, service: String, holder: String },
     #[error("{service} would be left without any file; remove its `install` from agent.toml to keep what is there")]
     NothingLeft { service: String },
-    #[error(
-        "{service} would be left without any file: the revert returns to a revision that this node has never accepted"
-    )]
-    RevertsCorrection { service: String },
+    #[error("{service} would be left without any file, and had files before the reverted commit; commit a file for it")]
+    NothingLeftByRevert { service: String },
     #[error("{path} is a directory with {other}, which the agent has not installed; move that away")]
     Occupied { path: String, other: String },
     #[error("{to} cannot be exchanged as a whole: {mount} is a mount point")]

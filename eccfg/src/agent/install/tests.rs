@@ -486,7 +486,24 @@ fn revert_of_a_correction_empties_no_service() {
     machine.update(&files).unwrap();
     machine.reopen();
     let refusal = machine.plan_revert(&files, &[]).err();
-    assert!(matches!(refusal, Some(Refusal::RevertsCorrection { .. })), "{refusal:?}");
+    assert!(matches!(refusal, Some(Refusal::NothingLeftByRevert { .. })), "{refusal:?}");
+}
+
+#[test]
+fn reverts_empty_a_service_oldest_first() {
+    let mut machine = Machine::new(false);
+    let files = [("default/app/a", "1"), ("default/app/b", "1")];
+    machine.update(&files[..1]).unwrap();
+    machine.update(&files).unwrap();
+    for (after, left) in [(0, &files[1..]), (1, &[])] {
+        let paths = [machine.path("a"), machine.path("b")].into();
+        let after = [("default".to_owned(), after)].into();
+        let undone = Undone { paths, services: ["app".to_owned()].into(), after, ..Undone::default() };
+        machine.plan_with(&tree(left), None, &undone).unwrap();
+        machine.installer.begin().unwrap();
+        machine.installer.complete().unwrap();
+    }
+    assert_eq!(machine.files(), BTreeMap::new());
 }
 
 #[test]

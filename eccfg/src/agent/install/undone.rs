@@ -45,14 +45,14 @@ impl Undone {
         !former.is_deleted || self.reaches_before(&former.since)
     }
 
-    /// Whether the reverts return to a time at which a service had no files on this node. Otherwise they undo the
-    /// correction of a revision that the node has refused or skipped, and would let that one through.
+    /// Whether the reverts return to a time at which a service had no files on this node. Otherwise emptying it
+    /// would let another commit through, such as a mistake that the node has refused, and whose correction they undo.
     pub(super) fn precedes_files_of(&self, service: &str, inventory: &Inventory) -> bool {
         let Some(since) = inventory.has_files_since.get(service) else { return true };
         self.is_everything || self.may_empty.contains(service) || self.reaches_before(since)
     }
 
-    fn reaches_before(&self, revisions: &Revisions) -> bool {
+    pub(super) fn reaches_before(&self, revisions: &Revisions) -> bool {
         self.after.iter().any(|(repo, after)| revisions.get(repo).is_some_and(|revision| after < revision))
     }
 
