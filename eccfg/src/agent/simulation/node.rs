@@ -285,11 +285,12 @@ impl Servers for Connection<'_> {
         let mut reverts = self.leader.ok_or_else(lost)?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
         match self.broken {
             Some(Promise::Revert) => reverts.clear(),
-            // Each revert seems to reach over all commits that the node lacks.
+            // Each revert seems to reach over all commits that the node lacks, and to before its first files.
             Some(Promise::History) => {
                 let commit_at = |revision| self.leader?.revision(&repo.parse().unwrap(), revision).unwrap();
                 for (revert, first) in reverts.iter_mut().zip(commit_at(after)) {
                     revert.replaced = first.commit.to_string();
+                    revert.after = 0;
                 }
             }
             _ => {}
