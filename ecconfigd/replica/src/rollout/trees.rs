@@ -111,6 +111,11 @@ pub(super) fn changed_members(view: &View, name: &RepoName, from: &Heads, to: &H
     let is_layer =
         |path: &String| path.split_once('/').is_some_and(|(_, file)| file == DocumentKind::Duravip.file_name());
     let is_changed = changed_paths(view, from, to)?.iter().any(is_layer);
+    // The members are in `global`: in `cluster.toml`, or in a file that it includes.
+    let global = RepoName::global();
+    if !is_changed && from.get(&global) == to.get(&global) {
+        return Ok(BTreeSet::new());
+    }
     let before = members_at(view, name, from)?;
     let after = members_at(view, name, to)?;
     // Every node is a member by default, also in a cluster that does not use DuraVIP.
