@@ -105,6 +105,10 @@ impl<'a> Facts<'a> {
         self.targets.iter().find(|target| installed.belongs_to(target))
     }
 
+    fn is_of_service(self, installed: &InstalledFile, service: &str) -> bool {
+        self.target_of(installed).is_some_and(|target| target.service == service)
+    }
+
     /// Whether the desired plan has a file above or below a path.
     fn is_needed_otherwise(self, path: &str) -> bool {
         let stays = |other: &str| self.inventory.files.contains_key(other) && !self.wanted.covers(other);
@@ -210,7 +214,7 @@ impl<'a> Decision<'a> {
     fn check_emptied(&mut self) -> Result<(), Refusal> {
         let Facts { wanted, inventory, undone, .. } = self.facts;
         for (service, removed) in &self.plan.services {
-            let is_its = |installed| self.facts.target_of(installed).is_some_and(|target| target.service == *service);
+            let is_its = |installed| self.facts.is_of_service(installed, service);
             let has_files = wanted.files.values().any(|file| file.service == *service)
                 || inventory.files.iter().any(|(path, installed)| !wanted.covers(path) && is_its(installed));
             if has_files {
@@ -247,10 +251,9 @@ impl<'a> Decision<'a> {
 
     fn has_had_files(&self, service: &str) -> bool {
         let Facts { wanted, inventory, .. } = self.facts;
-        let is_its = |installed| self.facts.target_of(installed).is_some_and(|target| target.service == service);
         // The first search is the short one.
         wanted.files.iter().any(|(path, file)| file.service == service && inventory.files.contains_key(path))
-            || inventory.files.values().any(is_its)
+            || inventory.files.values().any(|installed| self.facts.is_of_service(installed, service))
     }
 
     fn install(&mut self, path: &str, file: &WantedFile) -> Result<(), Refusal> {
