@@ -18,6 +18,7 @@ import http.client
 import json
 import os
 import random
+import select
 import shutil
 import signal
 import ssl
@@ -158,6 +159,9 @@ class Server:
         if not hasattr(self.thread, "connection"):
             self.thread.connection = self.connect()
         connection = self.thread.connection
+        # The server closes an idle connection. The request then opens another one.
+        if connection.sock and select.select([connection.sock], [], [], 0)[0]:
+            connection.close()
         try:
             headers = {name.replace("_", "-"): value for name, value in headers.items()}
             connection.request(method, path, body, {**self.headers, **headers})
