@@ -37,7 +37,7 @@ const PLAN_DELAY_PER_ADDRESS: Duration = Duration::from_nanos(500);
 /// After a decision about more addresses, the next plan waits until it is committed, or for a heartbeat, and
 /// then until the first of them are installed: the new owners of thousands of addresses must not wait for a
 /// plan that changes nothing.
-const MANY_ADDRESSES: usize = 1024;
+pub(super) const MANY_ADDRESSES: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Leader {

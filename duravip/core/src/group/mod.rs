@@ -62,6 +62,8 @@ pub(crate) struct LocalState<'a> {
     pub(crate) progress: Progress,
     pub(crate) report: &'a Arc<Report>,
     pub(crate) config: &'a Arc<Config>,
+    /// Whether the event is a tick.
+    pub(crate) is_tick: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

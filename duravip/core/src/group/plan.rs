@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::leader::Leader;
+use super::leader::{Leader, MANY_ADDRESSES};
 use super::peer::Peer;
 use super::{Effect, Group, LocalState, Role};
 use crate::ascending::Ascending;
@@ -113,11 +113,18 @@ fn mature(now: Time, member: MemberId, leader: &Leader, table: &Table) -> Durati
 
 impl Group {
     pub(super) fn plan_if_due(&mut self, now: Time, local: LocalState<'_>, effects: &mut Vec<Effect>) {
-        let Role::Leader(leader) = &self.role else { return };
+        let Role::Leader(leader) = &mut self.role else { return };
         let silent = leader.peers.values().any(|peer| !peer.expired && now >= peer.expires_at);
-        if now >= leader.plan_not_before && (leader.plan_due || silent || now >= leader.plan_at) {
-            self.plan(now, local, effects);
+        if now < leader.plan_not_before || !(leader.plan_due || silent || now >= leader.plan_at) {
+            return;
         }
+        // The tick follows the events that are waiting. With a long plan after each of them, the acknowledgements among
+        // them would be read too late to extend the leadership.
+        if !local.is_tick && self.table.entries.len() > MANY_ADDRESSES {
+            leader.plan_not_before = now;
+            return;
+        }
+        self.plan(now, local, effects);
     }
 
     fn plan(&mut self, now: Time, local: LocalState<'_>, effects: &mut Vec<Effect>) {

@@ -230,7 +230,7 @@ impl Member {
         member.hooks.configure(&member.config.hooks, &member.held);
         member.hooks.recall(outcomes);
         let mut out = vec![Action::Persist(stored)];
-        member.converge(now, &mut out);
+        member.converge(now, false, &mut out);
         (member, out)
     }
 
@@ -243,6 +243,7 @@ impl Member {
         // Before anything else: the process may have been suspended beyond the end of the lease.
         self.expire_lease(now, &mut out);
         let mut effects = Vec::new();
+        let is_tick = matches!(event, Event::Tick);
         match event {
             Event::Tick => {
                 self.cluster.tick(now, &mut effects);
@@ -303,7 +304,7 @@ impl Member {
                 self.execute(now, GroupId::Cluster, effects, &mut out);
             }
         }
-        self.converge(now, &mut out);
+        self.converge(now, is_tick, &mut out);
         out
     }
 
@@ -632,7 +633,7 @@ impl Member {
 
     /// Runs after every event: applies the table to the network, reports progress, and lets a leader plan,
     /// until a fixed point is reached.
-    pub(crate) fn converge(&mut self, now: Time, out: &mut Vec<Action>) {
+    pub(crate) fn converge(&mut self, now: Time, is_tick: bool, out: &mut Vec<Action>) {
         // Each iteration reacts to changes of the previous one, and a plan is stable under its own result, so
         // this terminates after a few iterations. The limit guards against a defect; the next event would
         // continue from there.
@@ -647,7 +648,8 @@ impl Member {
             let mut effects = Vec::new();
             let progress = self.progress();
             let (report, config) = (self.report.clone(), self.config.clone());
-            self.active_mut().finish(now, LocalState { progress, report: &report, config: &config }, &mut effects);
+            let local = LocalState { progress, report: &report, config: &config, is_tick };
+            self.active_mut().finish(now, local, &mut effects);
             self.execute(now, id, effects, out);
             self.scan_due |= before != (self.active().table.version, self.active().commit);
             if !self.scan_due {

@@ -1,5 +1,5 @@
-//! A leader that owns thousands of addresses dies. Until the first of them is back, every step of the survivors
-//! counts, and `--no-capture` prints what the longer ones take.
+//! A leader owns thousands of addresses, so that each plan takes long. `--no-capture` prints what the longer steps of
+//! the members take.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -31,7 +31,8 @@ impl Cluster {
             config: config.clone(),
             seed: number,
         };
-        let members = (1..=3).map(|number| Some(Member::new(now, start(number)).0)).collect();
+        let members =
+            (1..=config.spec.members.len() as u64).map(|number| Some(Member::new(now, start(number)).0)).collect();
         Self { now, members, flying: VecDeque::new(), installed: Vec::new() }
     }
 
@@ -77,11 +78,15 @@ impl Cluster {
     }
 }
 
-#[test]
-fn new_owners_of_thousands_wait_for_no_plan() {
-    let mut config = config(1, 3, 1, 0, timing(300, 40));
+fn address(number: usize) -> IpAddr {
+    IpAddr::from([10, 77, (number >> 8) as u8, number as u8])
+}
+
+/// The first member leads, and owns all addresses.
+fn settled(members: usize, no_quorum: NoQuorum) -> Cluster {
+    let mut config = config(1, members, 1, 0, timing(300, 40));
+    config.spec.no_quorum = no_quorum;
     let vip = VipSpec { placement: Placement::Preferred(MemberId(1)), ..VipSpec::default() };
-    let address = |number: usize| IpAddr::from([10, 77, (number >> 8) as u8, number as u8]);
     config.spec.vips = (0..ADDRESSES).map(|number| (address(number), vip.clone())).collect();
     let mut cluster = Cluster::start(&Arc::new(config));
     while cluster.now < Time::from_millis(4000) {
@@ -89,6 +94,47 @@ fn new_owners_of_thousands_wait_for_no_plan() {
     }
     let leader = cluster.members[1].as_ref().unwrap().leadership().map(|term| term.leader);
     assert_eq!((leader, cluster.members[0].as_ref().unwrap().held().count()), (Some(MemberId(1)), ADDRESSES));
+    cluster
+}
+
+#[test]
+fn waiting_events_share_one_plan() {
+    let mut cluster = settled(3, NoQuorum::Stop);
+    let version = |cluster: &Cluster| cluster.members[0].as_ref().unwrap().table().version;
+    let before = version(&cluster);
+    for count in 1..=5 {
+        cluster.now = cluster.now + Duration::from_millis(1);
+        let unservable = (0..count).map(|number| (address(number), Unservable::Unknown));
+        cluster.handle(0, Event::Unservable(unservable.collect()));
+    }
+    assert_eq!(version(&cluster), before);
+    assert_eq!(cluster.members[0].as_ref().unwrap().wake_at(), cluster.now, "the plan waits for no timer");
+    cluster.handle(0, Event::Tick);
+    assert_eq!(version(&cluster), Version { step: before.step + 1, ..before });
+    assert_eq!(cluster.members[0].as_ref().unwrap().table().owned_by(MemberId(1)).count(), ADDRESSES - 5);
+}
+
+#[test]
+fn leader_of_a_partition_hands_thousands_over() {
+    let mut cluster = settled(4, NoQuorum::Serve);
+    cluster.members[2] = None;
+    cluster.members[3] = None;
+    while cluster.now < Time::from_millis(8000) {
+        cluster.step();
+    }
+    assert_eq!(cluster.members[0].as_ref().unwrap().cluster.leadership(), None);
+    assert!(cluster.members[0].as_ref().unwrap().active().leader().is_some());
+    cluster.handle(0, Event::Leave);
+    while cluster.members[0].as_ref().unwrap().wake_at() != Time::NEVER {
+        cluster.step();
+        assert!(cluster.now < Time::from_millis(8300), "n1 does not leave");
+    }
+    assert_eq!(cluster.members[1].as_ref().unwrap().held().count(), ADDRESSES);
+}
+
+#[test]
+fn new_owners_of_thousands_wait_for_no_plan() {
+    let mut cluster = settled(3, NoQuorum::Stop);
     println!("n1 dies");
     cluster.members[0] = None;
     let died = cluster.now;
