@@ -269,6 +269,7 @@ class Duravip:
     name = "duravip"
     events = ("crash", "leader", "stop", "drain", "freeze", "kill -9")
     killed_s = 0.5
+    most_addresses = 10_240
 
     def __init__(self, machines, size, times='dead_after = "300ms"\nheartbeat = "40ms"', spread=False):
         """All addresses prefer the first node and the third is a witness, unless they are `spread`."""
@@ -361,6 +362,8 @@ class Keepalived:
     name = "keepalived"
     events = ("crash", "stop", "kill -9")
     killed_s = KILLED_S
+    # With 10,240, a change of owner delays its advertisements for seconds, and the nodes need not settle on an owner.
+    most_addresses = 2_000
 
     def __init__(self, machines, size):
         self.machines = machines[:2]
@@ -629,7 +632,7 @@ def main():
     programs = [program for program in (Duravip, Keepalived) if program.name in options.programs.split(",")]
     for size in map(int, sizes.split(",")):
         results = {}
-        for program in programs:
+        for program in [program for program in programs if size <= program.most_addresses]:
             results[program.name], rounds_done, notes = run_program(program, size, rounds, options.events.split(","), options.minutes)
             if notes:
                 print(f"{size:>9} {notes}", flush=True)
