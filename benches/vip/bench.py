@@ -4,7 +4,7 @@
     apt-get install keepalived
     cargo build --release
     benches/vip/bench.py                              1, 250 and 2,000 addresses, 3 rounds      8 minutes
-    benches/vip/bench.py --full                       10,240 addresses too, and 20 rounds       up to 60 minutes
+    benches/vip/bench.py --full                       20 rounds, and duravip with 10,240 too    up to 60 minutes
     benches/vip/bench.py --sizes 2000 --rounds 20     one size alone                            up to 15 minutes
     benches/vip/bench.py --sizes 2000 --rounds 20 --programs duravip --events crash,leader      4 minutes
     benches/vip/bench.py soak [--minutes 10]          expired leases of idle members            11 minutes
@@ -362,7 +362,7 @@ class Keepalived:
     name = "keepalived"
     events = ("crash", "stop", "kill -9")
     killed_s = KILLED_S
-    # With 10,240, a change of owner delays its advertisements for seconds, and the nodes need not settle on an owner.
+    # With 10,240, a change of owner delays its advertisements for seconds, and both nodes can stay the owner.
     most_addresses = 2_000
 
     def __init__(self, machines, size):
@@ -632,7 +632,10 @@ def main():
     programs = [program for program in (Duravip, Keepalived) if program.name in options.programs.split(",")]
     for size in map(int, sizes.split(",")):
         results = {}
-        for program in [program for program in programs if size <= program.most_addresses]:
+        for program in programs:
+            if size > program.most_addresses:
+                print(f"{size:>9} {program.name}: skipped above {program.most_addresses} addresses", flush=True)
+                continue
             results[program.name], rounds_done, notes = run_program(program, size, rounds, options.events.split(","), options.minutes)
             if notes:
                 print(f"{size:>9} {notes}", flush=True)
