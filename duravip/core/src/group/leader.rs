@@ -36,7 +36,9 @@ const PLAN_DELAY: Duration = Duration::from_micros(20);
 const PLAN_DELAY_PER_ADDRESS: Duration = Duration::from_nanos(500);
 /// After a decision about more addresses, the next plan waits until it is committed, or for a heartbeat, and
 /// then until the first of them are installed: the new owners of thousands of addresses must not wait for a
-/// plan that changes nothing. A table with more addresses is planned only at a tick.
+/// plan that changes nothing.
+///
+/// If the table has more addresses than this, the leader plans only at a tick.
 pub(super) const MANY_ADDRESSES: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -121,7 +121,7 @@ impl Group {
         // The tick follows the events that are waiting. With a long plan after each of them, the acknowledgements among
         // them would be read too late to extend the leadership.
         if !local.is_tick && self.table.entries.len() > MANY_ADDRESSES {
-            // The tick is due now. Without this, `wake_at` would name a past time, and the tick would count as late.
+            // Makes the tick due now rather than in the past, which the metrics would count as lateness.
             leader.plan_not_before = now;
             return;
         }
