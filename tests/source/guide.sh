@@ -43,8 +43,25 @@ on() {
   case $1 in
     'runner, for the pull request') open_pull; check_out "refs/pull/$(cat pulls)/head" preview ;;
     'runner, for main') merge_pull; check_out main ci ;;
+    deployer) set_up_deployer ;;
   esac
 }
+
+set_up_deployer() {
+  mkdir deployer
+  cp ca.pem ci.token deployer/
+  export HOME=$D/deployer
+  git config --global "url.$("${HOST}_url" deployer).insteadOf" $PROJECT
+}
+
+# Runs poll.sh as cron does: in the home directory, and with none of our variables.
+poll() {
+  env --ignore-environment --chdir "$D/deployer" HOME="$D/deployer" PATH="$D/bin:/usr/bin:/bin" \
+    ECCLUSTER_CONFIG="$D/runner" ECCLUSTER_RUN="$D/runner" sh poll.sh
+}
+
+# Whether the deploy machine has fetched the commit that is checked out here.
+is_polled() { git -C "$D/deployer/config.git" cat-file -e "$(git rev-parse HEAD)" 2> /dev/null; }
 
 check_out() {
   export ECCLUSTER_CONFIG=$D/runner ECCLUSTER_RUN=$D/runner GIT_ASKPASS=false
@@ -57,10 +74,14 @@ check_out() {
   git checkout --quiet FETCH_HEAD
 }
 
-# Keeps the status of the last deploy.sh.
+# Keeps the status of the last deploy.sh. With Gitea, the deploy machine runs the first job of each commit.
 sh() {
   local status=0
-  command sh "$@" || status=$?
+  if [ "$HOST $1" = 'gitea deploy.sh' ] && ! is_polled; then
+    poll || status=$?
+  else
+    command sh "$@" || status=$?
+  fi
   [ "$1" != deploy.sh ] || echo $status > "$D/job"
   return $status
 }
@@ -108,11 +129,14 @@ unrelated_preview_fails() {
 
 after_section() {
   case $1 in
-    'Give the jobs their accounts')
+    'Set the project up on the host')
       "${HOST}_protect"
       git clone --quiet $PROJECT direct
       git -C direct commit --quiet --allow-empty -m Direct
       fails git -C direct push | has 'protected branch'
+      ;;
+    'Set up a deploy machine')
+      sed -i "s/n1.example:2027/$LISTEN/" deployer/poll.sh
       ;;
     'Preview a pull request')
       has '+workers 8' < checkout/preview.md
@@ -144,6 +168,19 @@ failed_global_spares_production() {
   test "$(xargs < tried)" = 'global staging'
 }
 
+# Bob may push, but not merge. The deploy machine runs nothing of his, whatever he calls it.
+deploy_machine_runs_only_main() {
+  poll
+  git clone --quiet "$("${HOST}_url" Bob)" bob
+  echo 'echo unreviewed' > bob/deploy.sh
+  git -C bob commit --quiet --all -m Unreviewed
+  fails git -C bob push origin HEAD:refs/heads/main | has 'protected branch'
+  git -C bob push --quiet origin HEAD:refs/heads/unreviewed HEAD:refs/tags/main
+  if [ "$HOST" = gitea ]; then gitea_refuses_merge $(($(cat pulls) + 1)) unreviewed; fi
+  poll > polled
+  test ! -s polled
+}
+
 after_guide() {
   failed_global_spares_production
   nodes_run_main
@@ -153,4 +190,5 @@ after_guide() {
   has node.web3 < web3/conf/global/cluster.toml
   eccfg audit list --action commit.emergency | has 'the database is overloaded'
   test "$(git -C main log --format=%s | wc -l)" = 5
+  deploy_machine_runs_only_main
 }
