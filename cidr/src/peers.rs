@@ -13,7 +13,7 @@ use cluster_api::error::Chain;
 use cluster_api::sync::locked;
 use cluster_daemon::client::silence::Activity;
 use cluster_daemon::client::{Body, escape, node_connection};
-use cluster_daemon::identity::ReloadingIdentity;
+use cluster_daemon::identity::{Peer, ReloadingIdentity};
 use cluster_documents::schema::values::HostPort;
 use futures::future::join_all;
 use http::{Method, Request, Response, StatusCode};
@@ -257,6 +257,9 @@ impl PeerClient {
     async fn connect(&self) -> Result<http2::SendRequest<Body>, PeerError> {
         let stream = node_connection::connect(&self.identity, &self.node, &self.address.to_string(), b"h2").await;
         let stream = stream.map_err(|error| self.unreachable(error))?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = certificate.ok_or_else(|| self.unreachable("it has no certificate"))?;
+        let peer = Peer::from_certificate(certificate).map_err(|error| self.unreachable(error))?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(1 << 20)
@@ -268,7 +271,13 @@ impl PeerClient {
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| self.unreachable(error))?;
-        tokio::spawn(connection);
+        let identity = self.identity.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = connection => {}
+                () = identity.until_distrusted(&peer) => {}
+            }
+        });
         Ok(sender)
     }
 }

@@ -245,16 +245,8 @@ async fn replaced_certificate_is_used_without_restart() {
     let before = certificate_of(&trust, server.address).await;
     // Another process (`eccfg node enroll`, an administrator) replaces the files.
     let fresh = trust.issue("n1", 2 * DEFAULT_VALIDITY, OffsetDateTime::now_utc());
-    // The watch may not be active yet, so replace the files until it reports a change.
-    within_deadline("the reload", async {
-        while !changes.has_changed().unwrap() {
-            fresh.store(&trust.dir_of("n1")).unwrap();
-            let _ = tokio::time::timeout(Duration::from_millis(200), changes.changed())
-                .await
-                .map(|_| changes.mark_changed());
-        }
-    })
-    .await;
+    fresh.store(&trust.dir_of("n1")).unwrap();
+    within_deadline("the reload", changes.changed()).await.unwrap();
     let after = certificate_of(&trust, server.address).await;
     assert_ne!(before.fingerprint, after.fingerprint);
     assert_eq!(after.fingerprint, fresh.peer().fingerprint);
@@ -266,6 +258,76 @@ async fn replaced_certificate_is_used_without_restart() {
     assert_eq!(server.identity.current().node(), "n1");
     stop.cancel();
     within_deadline("the watch", watching).await.unwrap();
+}
+
+/// An identity of `n1` that a CA has issued, and that trusts these CAs.
+fn issued_by(ca: &Ca, trusted: &[&Ca]) -> Identity {
+    let key = KeyRequest::generate("n1").unwrap();
+    let chain = ca.issue(key.csr_pem(), &NodeCert::new("n1", "default", NodeRole::Voter), DEFAULT_VALIDITY).unwrap();
+    let ca_pem: String = trusted.iter().map(|ca| ca.certificate_pem()).collect();
+    key.into_identity(&chain.pem, &ca_pem).unwrap()
+}
+
+#[tokio::test]
+async fn identity_follows_its_path_through_replaced_directories() {
+    let trust = Trust::new();
+    let path = |name: &str| trust.dir_of(name);
+    let first = issued_by(&trust.ca, &[&trust.ca]);
+    first.store(&path("data/identity")).unwrap();
+    std::fs::write(path("data/identity/refused"), "a rule\n").unwrap();
+    std::os::unix::fs::symlink(path("data/identity"), path("link")).unwrap();
+    let identity = ReloadingIdentity::load(path("link")).unwrap();
+    let trusted = identity.trusted();
+    tokio::spawn(identity.clone().watch(CancellationToken::new()));
+
+    // While the directory is absent or half written, the identity and its refusals remain.
+    std::fs::rename(path("data"), path("data.lost")).unwrap();
+    identity.reload().unwrap_err();
+    let restored_ca = trust.ca.successor().unwrap();
+    let restored = issued_by(&restored_ca, &[&restored_ca]);
+    std::fs::create_dir_all(path("data/identity")).unwrap();
+    std::fs::copy(path("data.lost/identity/key.pem"), path("data/identity/key.pem")).unwrap();
+    std::fs::write(path("data/identity/cert.pem"), restored.cert_pem()).unwrap();
+    std::fs::write(path("data/identity/ca.pem"), restored.ca_pem()).unwrap();
+    identity.reload().unwrap_err();
+    assert_eq!(identity.trusted(), trusted);
+
+    restored.store(&path("data/identity")).unwrap();
+    within_deadline("the new directory", identity.until_distrusted(first.peer())).await;
+    assert_eq!(identity.current().peer(), restored.peer());
+
+    let linked_ca = trust.ca.successor().unwrap();
+    issued_by(&linked_ca, &[&linked_ca]).store(&path("other")).unwrap();
+    std::os::unix::fs::symlink(path("other"), path("link.new")).unwrap();
+    std::fs::rename(path("link.new"), path("link")).unwrap();
+    within_deadline("the exchanged link", identity.until_distrusted(restored.peer())).await;
+}
+
+#[tokio::test]
+async fn connections_to_a_server_end_with_its_ca() {
+    use cluster::client::Incoming;
+    let trust = Trust::new();
+    let silent = || futures::stream::pending::<Result<String, std::io::Error>>();
+    let events = async move || ([("content-type", "text/event-stream")], axum::body::Body::from_stream(silent()));
+    let router = Router::new().route("/events", get(events)).route("/ping", get(async || "pong"));
+    let server = trust.serve("n1", router).await;
+    let new = trust.ca.successor().unwrap();
+    let key = KeyRequest::generate("n2").unwrap();
+    let contents = NodeCert::new("n2", "default", NodeRole::Client);
+    let chains = [&new, &trust.ca].map(|ca| ca.issue(key.csr_pem(), &contents, DEFAULT_VALIDITY).unwrap().pem);
+    let both = [trust.ca.certificate_pem(), new.certificate_pem()].concat();
+    key.into_identity(&chains.concat(), &both).unwrap().store(&trust.dir_of("n2")).unwrap();
+    let identity = ReloadingIdentity::load(trust.dir_of("n2")).unwrap();
+    let client = ApiClient::as_node(vec![server.url()], identity.clone()).unwrap();
+    client.get_bytes("/ping", 10).await.unwrap();
+    let mut stream = client.events("/events", None);
+    assert!(matches!(stream.next().await, Ok(Incoming::Connected)));
+
+    std::fs::write(trust.dir_of("n2").join("ca.pem"), new.certificate_pem()).unwrap();
+    assert!(identity.reload().unwrap());
+    client.get_bytes("/ping", 10).await.unwrap_err();
+    let after = tokio::time::timeout(common::DEADLINE / 2, stream.next()).await.expect("the stream has to end");
+    assert!(matches!(after, Err(_) | Ok(Incoming::Lost(_))), "{after:?}");
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_api::sync::locked;
 use cluster_daemon::client::silence::Activity;
+use cluster_daemon::identity::Peer;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -65,11 +66,14 @@ impl Client {
             CredentialsError::Missing => ClientError::Credentials(error),
             error => failed(cluster_api::error::Chain(&error).to_string()),
         })?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let peer = certificate.and_then(|certificate| Peer::from_certificate(certificate).ok());
         let (reader, writer) = tokio::io::split(stream);
         let (requests, queue) = mpsc::channel(QUEUE_REQUESTS);
         let (ended, stop) = (CancellationToken::new(), CancellationToken::new());
         let pending = Pending::default();
         tokio::spawn(send(writer, queue, pending.clone(), stop.clone(), ended.clone()));
+        tokio::spawn(end_when_distrusted(credentials.clone(), peer, ended.clone()));
         let activity = Activity::default();
         tokio::spawn(receive(activity.watch(reader), pending, stop.clone(), ended.clone()));
         let mut client =
@@ -120,6 +124,11 @@ impl Client {
         tracing::debug!(?response, node = self.node, "an unexpected response");
         ClientError::Unexpected { node: self.node.clone() }
     }
+}
+
+async fn end_when_distrusted(credentials: Credentials, peer: Option<Peer>, ended: CancellationToken) {
+    ended.run_until_cancelled(credentials.until_distrusted(peer)).await;
+    ended.cancel();
 }
 
 async fn send(

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cluster_daemon::client::node_connection::{self, ConnectError};
-use cluster_daemon::identity::{ClusterKey, IdentityError, Peer, ReloadingIdentity, tls};
+use cluster_daemon::identity::{Admission, ClusterKey, IdentityError, Peer, ReloadingIdentity, tls};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::client::TlsStream;
@@ -76,7 +76,7 @@ impl Credentials {
     /// The TLS side of a server. It offers the log protocol and HTTP.
     pub fn acceptor(&self) -> Result<TlsAcceptor, CredentialsError> {
         let identity = self.identity()?;
-        let mut config = tls::server_config(identity.clone(), identity.current().ca_pem())?;
+        let mut config = tls::node_server_config(identity.clone(), Admission::Present)?;
         config.alpn_protocols = vec![LOG_PROTOCOL.into(), HTTP_PROTOCOL.into()];
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
@@ -86,7 +86,7 @@ impl Credentials {
         Ok(node_connection::connect(self.identity()?, node, address, LOG_PROTOCOL).await?)
     }
 
-    /// Returns once the certificate of a connected client no longer counts, as after the removal of its node.
+    /// Returns once the certificate of a connected peer no longer counts, as after the removal of its node.
     pub async fn until_distrusted(&self, peer: Option<Peer>) {
         match (self, peer) {
             (Self::Identity(identity), Some(peer)) => identity.until_distrusted(&peer).await,

@@ -47,7 +47,8 @@ pub use cluster_api::{ApiError, Attempt, ClientError, ServerUrl};
 use self::learned::Learned;
 use self::silence::Activity;
 use crate::identity::tls::{self, PinnedCa};
-use crate::identity::{Fingerprint, IdentityError, ReloadingIdentity};
+use crate::identity::{Fingerprint, Identity, IdentityError, ReloadingIdentity};
+use cluster_api::sync::blocking;
 use cluster_api::text::printable_with;
 use cluster_api::{Problem, X_REQUEST_ID, X_SERVERS};
 
@@ -86,11 +87,28 @@ pub enum Credentials {
 }
 
 impl Credentials {
-    /// The client certificate for new connections.
-    fn certificate(&self) -> Option<Fingerprint> {
+    /// The client certificate and the trusted CAs for new connections.
+    fn identity(&self) -> Option<Arc<Identity>> {
         match self {
-            Self::Identity(identity) => Some(identity.current().peer().fingerprint),
+            Self::Identity(identity) => Some(identity.current()),
             _ => None,
+        }
+    }
+
+    /// Reloads the identity, and returns whether it has another certificate than `former`.
+    async fn was_renewed(&self, former: Option<Arc<Identity>>) -> bool {
+        let (Self::Identity(identity), Some(former)) = (self, former) else { return false };
+        let shared = identity.clone();
+        // The poll logs a failure.
+        drop(blocking(move || shared.reload()).await);
+        identity.current().peer() != former.peer()
+    }
+
+    /// Returns once a CA has ended that was trusted when a connection was opened with `former`.
+    async fn until_ca_ends(&self, former: Option<&Identity>) {
+        match (self, former) {
+            (Self::Identity(identity), Some(former)) => identity.until_ca_ends(former).await,
+            _ => std::future::pending().await,
         }
     }
 
@@ -153,13 +171,19 @@ struct Revoked {
     since: Instant,
 }
 
-/// Connection pools for one client certificate.
+/// Connection pools for one identity.
 struct Connections {
     prompt: Pools,
     /// For uploads, and for a second attempt to connect.
     patient: Pools,
+    identity: Option<Arc<Identity>>,
+}
+
+impl Connections {
     /// The client certificate of these connections.
-    certificate: Option<Fingerprint>,
+    fn certificate(&self) -> Option<Fingerprint> {
+        self.identity.as_ref().map(|identity| identity.peer().fingerprint)
+    }
 }
 
 struct Pools {
@@ -221,7 +245,7 @@ impl ApiClient {
         if servers.is_empty() {
             return Err(no_server());
         }
-        let connections = ArcSwap::from_pointee(connections(&tls, credentials.certificate())?);
+        let connections = ArcSwap::from_pointee(connections(&tls, credentials.identity())?);
         let authorization = credentials.header()?;
         let servers = ArcSwap::from_pointee(servers);
         let (learned, preferred) = (OnceLock::new(), ArcSwapOption::empty());
@@ -230,15 +254,15 @@ impl ApiClient {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The connections for the current certificate. They are replaced after a renewal, because a server may
-    /// stop trusting the old certificate at any time; streams on old connections continue.
+    /// The connections for the current identity. They are replaced with it: a server may stop trusting the old
+    /// certificate at any time, and the CA of a server's certificate may have ended. Streams on old connections continue.
     fn connections(&self) -> Result<Arc<Connections>, ClientError> {
-        let certificate = self.inner.credentials.certificate();
+        let identity = self.inner.credentials.identity();
         let current = self.inner.connections.load_full();
-        if current.certificate == certificate {
+        if current.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr) {
             return Ok(current);
         }
-        let fresh = Arc::new(connections(&self.inner.tls, certificate)?);
+        let fresh = Arc::new(connections(&self.inner.tls, identity)?);
         self.inner.connections.store(fresh.clone());
         Ok(fresh)
     }
@@ -344,7 +368,15 @@ impl ApiClient {
         while let Some((server, is_patient)) = queue.pop_front() {
             let activity = Activity::default();
             let Some(body) = call.take_body(&activity) else { break };
-            match self.try_server(&server, &call, body, &activity, is_patient).await {
+            let sent_with = self.inner.credentials.identity();
+            let answer = self.try_server(&server, &call, body, &activity, is_patient).await;
+            // Another program of the node may have renewed the certificate since the last poll.
+            let is_refused = answer.as_ref().is_err_and(|error| error.status() == Some(401));
+            if is_refused && self.inner.credentials.was_renewed(sent_with).await && !call.is_upload() {
+                queue.push_front((server, is_patient));
+                continue;
+            }
+            match answer {
                 Ok(reply) => {
                     self.inner.preferred.store(Some(Arc::new(server)));
                     if let Some((learned, list)) = self.inner.learned.get().zip(reply.header(X_SERVERS)) {
@@ -388,7 +420,7 @@ impl ApiClient {
     ) -> Result<Reply, ClientError> {
         let connections = self.connections()?;
         if let Some(revoked) = self.inner.revoked.load().as_deref()
-            && connections.certificate == Some(revoked.certificate)
+            && connections.certificate() == Some(revoked.certificate)
             && revoked.since.elapsed() < REVOKED_RETRY
         {
             return Err(ClientError::Api(Box::new(revoked.error.clone())));
@@ -417,7 +449,7 @@ impl ApiClient {
             return Ok(Reply::new(server.clone(), response, if call.is_stream { Duration::MAX } else { call.silence }));
         }
         let error = api_error(server.clone(), response, call.silence).await;
-        if let Some(certificate) = connections.certificate.filter(|_| error.problem.certificate_revoked) {
+        if let Some(certificate) = connections.certificate().filter(|_| error.problem.certificate_revoked) {
             self.stop_asking(certificate, &error);
         }
         Err(ClientError::Api(Box::new(error)))
@@ -452,7 +484,7 @@ fn no_server() -> ClientError {
     ClientError::Setup { what: "servers", why: "no server is configured".into() }
 }
 
-fn connections(tls: &rustls::ClientConfig, certificate: Option<Fingerprint>) -> Result<Connections, ClientError> {
+fn connections(tls: &rustls::ClientConfig, identity: Option<Arc<Identity>>) -> Result<Connections, ClientError> {
     let mut http1 = tls.clone();
     http1.alpn_protocols = vec![b"http/1.1".to_vec()];
     let pools = |connect, ping| -> Result<Pools, ClientError> {
@@ -460,7 +492,7 @@ fn connections(tls: &rustls::ClientConfig, certificate: Option<Fingerprint>) -> 
         Ok(Pools { http, streams: http_over(http1.clone(), connect, ping, STREAM_LOST_AFTER)? })
     };
     let prompt = pools(CONNECT_TIMEOUT, PING_TIMEOUT)?;
-    Ok(Connections { prompt, patient: pools(PATIENT_CONNECT_TIMEOUT, PATIENT_PING_TIMEOUT)?, certificate })
+    Ok(Connections { prompt, patient: pools(PATIENT_CONNECT_TIMEOUT, PATIENT_PING_TIMEOUT)?, identity })
 }
 
 fn http_over(

@@ -1,10 +1,12 @@
 //! Server-sent events: a parser with limits, and a stream that reconnects and resumes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{ApiClient, Call, Reply};
+use crate::identity::Identity;
 use cluster_api::backoff::Backoff;
 use cluster_api::epoch::X_EPOCH;
 use cluster_api::{ANSWER_LIMIT_BYTES, ClientError};
@@ -123,6 +125,8 @@ pub struct EventStream {
     /// The epoch that `last_event_id` belongs to, if it is known.
     epoch: Option<u64>,
     state: State,
+    /// The identity with which the stream was opened. The stream does not outlast a CA of it.
+    opened_with: Option<Arc<Identity>>,
     backoff: Backoff,
     reconnect_delay: Option<Duration>,
 }
@@ -136,7 +140,7 @@ enum State {
 impl EventStream {
     pub(super) fn new(client: ApiClient, path: String, last_event_id: Option<String>) -> Self {
         let (state, backoff) = (State::Idle, Backoff::default());
-        Self { client, path, last_event_id, epoch: None, state, backoff, reconnect_delay: None }
+        Self { client, path, last_event_id, epoch: None, state, opened_with: None, backoff, reconnect_delay: None }
     }
 
     /// Says in which epoch the client has learnt the id that the stream resumes after.
@@ -191,7 +195,17 @@ impl EventStream {
             }
             let heartbeat_s = reply.header(X_HEARTBEAT).and_then(|text| text.parse::<u16>().ok());
             let silence = heartbeat_s.map_or(SILENCE_TIMEOUT, |seconds| Duration::from_secs(3 * u64::from(seconds)));
-            let error = match tokio::time::timeout(silence, reply.chunk()).await {
+            let read = tokio::select! {
+                biased;
+                () = self.client.credentials().until_ca_ends(self.opened_with.as_deref()) => None,
+                read = tokio::time::timeout(silence, reply.chunk()) => Some(read),
+            };
+            let Some(read) = read else {
+                // The server has not failed, so the caller sees only the new connection.
+                self.state = State::Idle;
+                return self.connect().await;
+            };
+            let error = match read {
                 Ok(Ok(Some(bytes))) => match parse(parser, &bytes) {
                     Ok(events) => {
                         ready.extend(events);
@@ -218,6 +232,7 @@ impl EventStream {
         if let Some(epoch) = self.epoch {
             call = call.header(X_EPOCH, &epoch.to_string());
         }
+        self.opened_with = self.client.credentials().identity();
         match self.client.send(call).await {
             Ok(reply) if is_event_stream(&reply) => {
                 let ready = std::collections::VecDeque::new();

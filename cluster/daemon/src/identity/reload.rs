@@ -1,4 +1,7 @@
 //! Identities that are replaced at run time: each new handshake, as server or client, uses the current one.
+//!
+//! The directory is polled by its path. A watch of the kernel would stay with a directory that was moved away, and
+//! would miss the exchange of a symbolic link on the way to it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -14,13 +17,12 @@ use tokio_util::sync::CancellationToken;
 use super::chains::name_bytes;
 use super::trusted::Refusals;
 use super::{Identity, IdentityError, Peer, Trusted};
-use crate::os::watch_dir::DirWatch;
 use cluster_api::authority::Trust;
 use cluster_api::error::Chain;
-use cluster_api::sync::locked;
+use cluster_api::sync::{blocking, locked};
 
-/// How often the directory is read if it cannot be watched. A certificate is renewed weeks before it expires.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the directory is read. For so long, a program still accepts a machine that its node refuses.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The identity of this node; it is reloaded when the files in its directory change.
 pub struct ReloadingIdentity {
@@ -36,8 +38,9 @@ impl ReloadingIdentity {
     /// Loads the identity of a directory.
     pub fn load(dir: impl Into<PathBuf>) -> Result<Arc<Self>, IdentityError> {
         let dir = dir.into();
-        let current = ArcSwap::from_pointee(Identity::load(&dir)?);
-        let refused = ArcSwap::from_pointee(Refusals::read(&dir)?);
+        let (identity, refusals) = read(&dir)?;
+        let current = ArcSwap::from_pointee(identity);
+        let refused = ArcSwap::from_pointee(refusals);
         Ok(Arc::new(Self { dir, current, refused, changed: watch::Sender::new(0), reloading: Mutex::new(()) }))
     }
 
@@ -58,9 +61,8 @@ impl ReloadingIdentity {
     /// use.
     pub fn reload(&self) -> Result<bool, IdentityError> {
         let _reloading = locked(&self.reloading);
-        let loaded = Identity::load(&self.dir)?;
+        let (loaded, refused) = read(&self.dir)?;
         let current = self.current();
-        let refused = Refusals::read(&self.dir)?;
         let is_same = loaded.cert_pem() == current.cert_pem() && loaded.ca_pem() == current.ca_pem();
         if is_same && refused == **self.refused.load() {
             return Ok(false);
@@ -128,21 +130,43 @@ impl ReloadingIdentity {
         }
     }
 
-    /// Reloads on every change of the directory, until `stop`. Errors are logged, and the current identity
-    /// remains in use.
+    /// Returns once a CA that `former` trusts is no longer trusted.
+    pub(crate) async fn until_ca_ends(&self, former: &Identity) {
+        let mut changes = self.changes();
+        while self.current().trusts_all_cas_of(former) {
+            // The sender is a field of `self`, so this cannot fail.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Reloads every second, until `stop`. While the directory has no usable identity, the current one remains in use.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
-        let mut changes = DirWatch::or_polling(&self.dir, POLL_INTERVAL);
-        while stop.run_until_cancelled(changes.changed()).await.is_some() {
-            match self.reload() {
-                Ok(true) => {
-                    let until = self.current().peer().not_after;
-                    tracing::info!(dir = %self.dir.display(), %until, "certificate reloaded");
-                }
-                Ok(false) => {}
-                Err(error) => {
-                    tracing::warn!(dir = %self.dir.display(), error = %Chain(&error), "cannot reload the identity");
-                }
+        let mut last_failure = None;
+        while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+            let identity = self.clone();
+            let Some(Ok(reloaded)) = stop.run_until_cancelled(blocking(move || identity.reload())).await else {
+                continue;
+            };
+            let dir = self.dir.display();
+            let failure = reloaded.as_ref().err().map(|error| Chain(error).to_string());
+            if let Some(error) = failure.as_ref().filter(|_| failure != last_failure) {
+                tracing::warn!(%dir, %error, "cannot reload the identity");
             }
+            if matches!(reloaded, Ok(true)) {
+                tracing::info!(%dir, until = %self.current().peer().not_after, "certificate reloaded");
+            }
+            last_failure = failure;
+        }
+    }
+}
+
+/// Reads an identity with its refusals. A directory that is absent for a moment must not count as one without refusals.
+fn read(dir: &Path) -> Result<(Identity, Refusals), IdentityError> {
+    loop {
+        let refusals = Refusals::read(dir)?;
+        let identity = Identity::load(dir)?;
+        if Refusals::read(dir)? == refusals {
+            return Ok((identity, refusals));
         }
     }
 }

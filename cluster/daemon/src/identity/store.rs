@@ -282,6 +282,10 @@ impl Identity {
         self.cas.iter().any(|ca| Fingerprint::of_bytes(&peer::subject_of(ca)) == other.issuer)
     }
 
+    pub(super) fn trusts_all_cas_of(&self, other: &Self) -> bool {
+        other.cas.iter().all(|ca| self.cas.contains(ca))
+    }
+
     pub(super) fn roots(&self) -> Arc<RootCertStore> {
         self.roots.clone()
     }
