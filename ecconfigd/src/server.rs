@@ -143,7 +143,11 @@ impl Server {
             tokio::spawn(acceptor.clone().listen(listener));
         }
         // Tracked, so that nothing holds the state open after shutdown.
-        acceptor.tasks.spawn(app.identity.clone().watch(app.draining.clone()));
+        acceptor.tasks.spawn(cluster_daemon::program_trust::follow(
+            "ecconfigd".into(),
+            app.identity.clone(),
+            app.draining.clone(),
+        ));
         acceptor.tasks.spawn(own_certificate::watch(app.core.clone(), app.identity.clone(), app.draining.clone()));
         acceptor.tasks.spawn(ecconfigd_api::diagnosis::run(app.clone()));
         acceptor.tasks.spawn(ecconfigd_api::alerts::run(app.clone()));

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::authority::{CaRotation, RotationStep};
+use cluster_api::authority::{CaRotation, RotationStep, X_PROGRAMS};
 use cluster_api::error::Chain;
-use cluster_daemon::client::{ApiClient, node_connection};
+use cluster_daemon::client::{ApiClient, Call, node_connection};
 use cluster_daemon::enroll::reissue::reissue;
 use cluster_daemon::enroll::{fetch_trust, refusal_hint, renew};
 use cluster_daemon::identity::{Ca, Identity, IdentityError, KeyRequest, NodeCert, NodeRole, ReloadingIdentity};
@@ -182,6 +182,38 @@ async fn learner_with_a_former_key_renews_nothing() {
         async || renew_now(copy.app(), &[]).await.unwrap_err().to_string().contains("has used a newer key");
     until("the refusal", is_refused).await;
     let _ = copy.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotation_waits_only_for_programs_that_report() {
+    let server = start().await;
+    let former = server.enroll("former").await;
+    let web = server.enroll("web1").await;
+    let sibling = ReloadingIdentity::load(web.dir()).unwrap();
+    let old = web.current().ca_fingerprint().to_string();
+    let report = async |logd: &[&str]| {
+        let programs = json!([{"program": "logd", "cas": logd}]).to_string();
+        client(&server, &web).send(Call::get("/api/v1/trust").header(X_PROGRAMS, &programs)).await.unwrap();
+    };
+    let behind = async || rotation(&server).await.behind.iter().map(ToString::to_string).collect::<Vec<_>>();
+    use_key(&server, &former).await;
+    use_key(&server, &web).await;
+    report(&[&old]).await;
+
+    assert_eq!(server.request(Method::POST, ROTATION).send().await.unwrap().status(), 200);
+    until("the new certificate of the server", async || rotation(&server).await.lacking == ["former", "web1"]).await;
+    for node in [&former, &web] {
+        node.replace(&renew(&client(&server, node), &node.current()).await.unwrap()).unwrap();
+        use_key(&server, node).await;
+    }
+    assert!(is_accepted(&server, &sibling).await, "a program that is refused reloads at once");
+    let new = web.current().ca_fingerprint().to_string();
+    for without_new_certificate in [vec![old.as_str()], vec![old.as_str(), new.as_str()]] {
+        report(&without_new_certificate).await;
+        until("logd alone is behind", async || behind().await == ["logd on web1"]).await;
+    }
+    report(&[&new, &old]).await;
+    assert_eq!(behind().await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -126,6 +126,8 @@ pub const OF_BLOCKS: &[Fault] = &[
     fault("configuration-refused", sh!("cp web/conf/web/cidr.toml .; echo '[[' >> web/conf/web/cidr.toml"),
         sh!("cp cidr.toml web/conf/web"), "systemctl reload cidr"),
     fault("daemon-down", |f| f.kill("web", "cidr"), NOTHING, "systemctl restart cidr"),
+    fault("ca-outdated", |f| { f.signal("web", "logd", Signal::SIGSTOP); f.sh("eccfg cluster rotate-ca || true"); },
+        |f| f.restart("web", "logd"), "and restart it"),
 ];
 
 const FULL_DISK: &str = "[limits]\nmin_free_bytes = '1000TiB'\n";

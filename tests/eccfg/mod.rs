@@ -20,6 +20,7 @@ mod ownership;
 mod rights;
 mod rings;
 mod rollout;
+mod rotation;
 mod saved_edits;
 mod session;
 mod subclusters;

@@ -1,6 +1,40 @@
 //! Whom the nodes trust, and the rotation that replaces the cluster's CA.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
+
+/// The header in which a node that asks for its [`Trust`] lists its running programs: [`ProgramTrust`]s as JSON.
+pub const X_PROGRAMS: &str = "x-programs";
+/// The most programs of a node that are reported. Their list has to fit into a header.
+pub const MAX_PROGRAMS: usize = 32;
+
+/// The CAs that a running program has in force.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProgramTrust {
+    pub program: String,
+    /// SHA-256 in hex of each trusted CA. The first one has issued the program's own certificate.
+    pub cas: Vec<String>,
+}
+
+/// A program that is not known to have the cluster's present CAs in force.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ProgramBehind {
+    pub node: String,
+    /// Absent if the node has not reported on its programs since the CAs have changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub program: Option<String>,
+}
+
+impl fmt::Display for ProgramBehind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.program {
+            Some(program) => write!(f, "{program} on {}", self.node),
+            None => write!(f, "the programs on {} (no report)", self.node),
+        }
+    }
+}
 
 /// The certificates that a node has to accept and to refuse.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +72,9 @@ pub struct CaRotation {
     pub fingerprint: String,
     /// The nodes that have not used a certificate of the new CA. The last step cuts them off.
     pub lacking: Vec<String>,
+    /// The programs that have not followed the last step. Those of former releases cannot report, and are not listed.
+    #[serde(default)]
+    pub behind: Vec<ProgramBehind>,
     /// The nodes whose key is not on record. They may have to enrol again.
     pub unrecorded: Vec<String>,
     /// Whether all values of secrets are encrypted with the new key.

@@ -107,6 +107,8 @@ pub enum Feature {
     NodeMoves,
     /// Deployments from a source, emergencies, the ids of commits in the audit log, and the permission to read that log.
     Sources,
+    /// The records of which programs of a node have other CAs than the cluster.
+    ProgramTrust,
 }
 
 impl Feature {
@@ -153,6 +155,7 @@ impl Feature {
             | Self::Authority
             | Self::NodeMoves
             | Self::PartialUpdates => 4,
+            Self::ProgramTrust => 5,
         }
     }
 }

@@ -4,8 +4,9 @@
 //!
 //! * [`os`], [`clock_leaps`], [`own_address`], [`telemetry`]: the machine.
 //! * [`identity`], `backup`: keys, certificates and TLS; the file of a backup.
-//! * [`client`], [`enroll`]: requests to the servers.
+//! * [`client`]: requests to the servers.
 //! * [`control`], [`delegation`], [`command_line`]: commands for a program.
+//! * [`program_trust`], [`enroll`]: keeping the identity up to date.
 //! * [`subscription`], [`relocation`], `http_server`: what a daemon is built from.
 
 #[cfg(feature = "backup")]
@@ -22,6 +23,7 @@ pub mod http_server;
 pub mod identity;
 pub mod os;
 pub mod own_address;
+pub mod program_trust;
 pub mod relocation;
 pub mod subscription;
 pub mod telemetry;

@@ -183,7 +183,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError>
     }
     shutdown.spawn(following);
     shutdown.spawn(reporting);
-    shutdown.spawn(Arc::clone(&identity).watch(stop.clone()));
+    shutdown.spawn(cluster_daemon::program_trust::follow(PROGRAM.into(), Arc::clone(&identity), stop.clone()));
     if let Some(report) = &ledger.record().report {
         // The last run may have ended before a server received it.
         reporter.send(report.clone(), accepted.partial());

@@ -21,11 +21,11 @@ const PATIENCE: Duration = Duration::from_secs(25);
 /// Replace the cluster's CA and the key of the secrets while everything runs
 ///
 /// The first call makes a new CA. All nodes trust both CAs, and get new keys and certificates. The command waits for
-/// that, and lists the nodes that still lack the new CA. Its exit status is 0 once all nodes have it, and 1 if it stops
-/// waiting before that. The rotation goes on. Call the command again to see the progress.
+/// that, and lists the nodes and programs that still lack the new CA. Its exit status is 0 once all have it, and 1 if it
+/// stops waiting before that. The rotation goes on. Call the command again to see the progress.
 ///
 /// --finish ends the old CA. Nodes that lack the new one have to enrol again, and git, curl and other clients need the
-/// new ca.pem by then.
+/// new ca.pem by then. The exit status is 1 if a program is not known to have dropped the old CA.
 ///
 /// If an intruder is still active, use `ecconfigd restore --new-ca` instead.
 #[derive(clap::Args, Debug)]
@@ -60,17 +60,29 @@ pub async fn run(args: &Args, cx: &mut Context<'_>) -> Result<u8, CommandError> 
     if !args.finish && !is_complete(&after) {
         return Err(incomplete(&after));
     }
+    if args.finish && !after.behind.is_empty() {
+        let message = format!("the old CA has ended, but these may still trust it: {}", programs_behind(&after));
+        let hint =
+            "restart those programs; a node that is off follows when it returns; `eccfg doctor` shows what is left";
+        return Err(CommandError::failed(message).or_hint(hint));
+    }
     Ok(0)
 }
 
 /// Whether the old CA could end without loss.
 fn is_complete(rotation: &CaRotation) -> bool {
-    rotation.lacking.is_empty() && rotation.secrets_encrypted
+    rotation.lacking.is_empty() && rotation.behind.is_empty() && rotation.secrets_encrypted
+}
+
+fn programs_behind(rotation: &CaRotation) -> String {
+    rotation.behind.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// The failure of a command that has stopped waiting. Its hint advises `--finish` only if the servers would accept it.
 fn incomplete(rotation: &CaRotation) -> CommandError {
-    let hint = if rotation.lacking.is_empty() {
+    let hint = if rotation.lacking.is_empty() && !rotation.behind.is_empty() {
+        "read the logs of the programs that lack it, restart them, and run `eccfg cluster rotate-ca` again"
+    } else if rotation.lacking.is_empty() {
         "the rotation goes on: run `eccfg cluster rotate-ca` again; the log of the leader says why it waits"
     } else if rotation.obstacles.is_empty() {
         "start the nodes that lack it, and run `eccfg cluster rotate-ca` again; `--finish` would cut them off"
@@ -96,17 +108,17 @@ async fn begin(
         rotation = client.api().send(Call::post(ROTATION).idempotency_key(&random_key())).await?.json().await?;
     }
     cx.ui.progress("Waiting for the nodes to renew their certificates")?;
-    Ok(wait_for_nodes(client.api(), rotation).await)
+    Ok(wait_until(is_complete, client.api(), rotation).await)
 }
 
-/// Returns when the old CA could end without loss, or when nothing has changed for a while.
-async fn wait_for_nodes(client: &ApiClient, mut rotation: CaRotation) -> CaRotation {
+/// Returns when `is_done` holds, or when nothing has changed for a while.
+async fn wait_until(is_done: fn(&CaRotation) -> bool, client: &ApiClient, mut rotation: CaRotation) -> CaRotation {
     let mut changed = Instant::now();
-    while !is_complete(&rotation) && changed.elapsed() < PATIENCE {
+    while !is_done(&rotation) && changed.elapsed() < PATIENCE {
         sleep(POLL_INTERVAL).await;
         // The rotation goes on while the servers elect a leader.
         let Ok(next) = client.get_json::<CaRotation>(ROTATION).await else { continue };
-        if (next.step, &next.lacking) != (rotation.step, &rotation.lacking) {
+        if (next.step, &next.lacking, &next.behind) != (rotation.step, &rotation.lacking, &rotation.behind) {
             changed = Instant::now();
         }
         rotation = next;
@@ -123,19 +135,40 @@ async fn finish(
     // Otherwise the server refuses, and says why.
     if rotation.step != RotationStep::Idle && rotation.obstacles.is_empty() {
         warn_before_finish(client, rotation, cx);
-        if !rotation.lacking.is_empty() && !args.yes && cx.ui.terminal().is_none() {
-            let error = CommandError::failed(format!("this would cut off {}", rotation.lacking.join(", ")));
-            return Err(error.or_hint("start those machines first, or add --yes"));
+        if !args.yes && cx.ui.terminal().is_none() {
+            refuse_losses(rotation)?;
         }
         confirm(args, "End the old CA?", cx)?;
     }
     let request = FinishRotationRequest { cut_off: rotation.lacking.clone() };
-    Ok(client.api().post_json(&format!("{ROTATION}/finish"), &request).await?)
+    let finished: CaRotation = client.api().post_json(&format!("{ROTATION}/finish"), &request).await?;
+
+    // This eccfg may know only the old CA.
+    let api = ApiClient::new(client.api().known_servers(), &finished.ca_pem, client.api().credentials().clone())?;
+    cx.ui.progress("Waiting for the programs to drop the old CA")?;
+    let behind = wait_until(|rotation| rotation.behind.is_empty(), &api, finished.clone()).await.behind;
+    Ok(CaRotation { behind, ..finished })
+}
+
+/// A script cuts off nodes and programs only with `--yes`.
+fn refuse_losses(rotation: &CaRotation) -> Result<(), CommandError> {
+    if !rotation.lacking.is_empty() {
+        let error = CommandError::failed(format!("this would cut off {}", rotation.lacking.join(", ")));
+        return Err(error.or_hint("start those machines first, or add --yes"));
+    }
+    if !rotation.behind.is_empty() {
+        let error = CommandError::failed(format!("this would cut off {}", programs_behind(rotation)));
+        return Err(error.or_hint("restart those programs first, or add --yes"));
+    }
+    Ok(())
 }
 
 fn warn_before_finish(client: &ConfigClient, rotation: &CaRotation, cx: &mut Context<'_>) {
     if !rotation.lacking.is_empty() {
         cx.ui.warning(format!("these nodes lack the new CA, and will be cut off: {}", rotation.lacking.join(", ")));
+    }
+    if !rotation.behind.is_empty() {
+        cx.ui.warning(format!("these programs lack the new CA: {}", programs_behind(rotation)));
     }
     let made = &rotation.made_meanwhile;
     for (kind, names) in [("accounts", &made.accounts), ("tokens", &made.tokens), ("nodes", &made.nodes)] {
@@ -161,10 +194,13 @@ fn print_progress(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
     cx.ui.line(format!("The new CA has the fingerprint {}", rotation.fingerprint))?;
     if rotation.step == RotationStep::Trusting {
         cx.ui.line("It issues nothing until a majority of the voters has its key.")?;
-    } else if rotation.lacking.is_empty() {
-        cx.ui.line("All nodes have it.")?;
-    } else {
+    } else if !rotation.lacking.is_empty() {
         cx.ui.line(format!("These nodes still lack it: {}", rotation.lacking.join(", ")))?;
+    } else if rotation.behind.is_empty() {
+        cx.ui.line("All nodes have it.")?;
+    }
+    if !rotation.behind.is_empty() {
+        cx.ui.line(format!("These programs still lack it: {}", programs_behind(rotation)))?;
     }
     for obstacle in &rotation.obstacles {
         cx.ui.line(format!("The old CA cannot end yet: {obstacle}"))?;
@@ -176,7 +212,8 @@ fn print_progress(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
 }
 
 fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), CommandError> {
-    cx.ui.line(format!("The old CA has ended. The CA has the fingerprint {}", rotation.fingerprint))?;
+    let place = if rotation.behind.is_empty() { "" } else { " on the servers" };
+    cx.ui.line(format!("The old CA has ended{place}. The CA has the fingerprint {}", rotation.fingerprint))?;
     if !rotation.lacking.is_empty() {
         cx.ui.line(format!("These nodes have to enrol or join again: {}", rotation.lacking.join(", ")))?;
     }
@@ -194,7 +231,7 @@ fn print_finished(rotation: &CaRotation, cx: &mut Context<'_>) -> Result<(), Com
 
 #[cfg(test)]
 mod tests {
-    use cluster_api::authority::MadeMeanwhile;
+    use cluster_api::authority::{MadeMeanwhile, ProgramBehind};
 
     use super::*;
     use crate::error::{FAILED, diagnose};
@@ -205,6 +242,7 @@ mod tests {
             ca_pem: String::new(),
             fingerprint: String::new(),
             lacking: Vec::new(),
+            behind: Vec::new(),
             unrecorded: Vec::new(),
             secrets_encrypted: true,
             obstacles: Vec::new(),
@@ -230,6 +268,8 @@ mod tests {
         assert!(hint(&node_off).contains("`--finish` would cut them off"));
         let blocked = hint(&CaRotation { obstacles: vec!["no majority".into()], ..node_off });
         assert!(blocked.starts_with("start the nodes") && !blocked.contains("--finish"), "{blocked}");
+        let logd = ProgramBehind { node: "a2".into(), program: Some("logd".into()) };
+        assert!(hint(&CaRotation { behind: vec![logd], ..complete() }).contains("restart them"));
         let encrypting = hint(&CaRotation { secrets_encrypted: false, ..complete() });
         assert!(encrypting.starts_with("the rotation goes on") && !encrypting.contains("--finish"), "{encrypting}");
     }

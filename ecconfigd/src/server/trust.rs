@@ -9,6 +9,7 @@ use cluster_api::sync::blocking;
 use cluster_daemon::client::{ApiClient, Credentials};
 use cluster_daemon::identity::{IdentityError, Trusted};
 use cluster_daemon::os::files;
+use cluster_daemon::program_trust;
 use ecconfigd_api::app::App;
 use ecconfigd_replica::core::Advanced;
 use tokio::time::Instant;
@@ -17,6 +18,8 @@ use super::own_certificate::voter_urls;
 use crate::setup::data_dir::CA_FILE;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the programs of this machine are compared with the cluster's CAs.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a leader tries to fetch the key of a new CA before it makes another one.
 const KEY_LOST_AFTER: Duration = Duration::from_secs(10);
 /// Two certificates have a few kilobytes.
@@ -36,7 +39,8 @@ enum TrustError {
 
 /// Runs until shutdown.
 pub(super) async fn run(app: Arc<App>) {
-    let work = async { tokio::join!(follow(&app), rotate(&app), app.accounts.key_uses.record(&app.core)) };
+    let work =
+        async { tokio::join!(follow(&app), report(&app), rotate(&app), app.accounts.key_uses.record(&app.core)) };
     app.draining.run_until_cancelled(work).await;
 }
 
@@ -48,6 +52,17 @@ async fn follow(app: &Arc<App>) {
             if app.core.quorum().is_isolated() { ask_voters(app).await } else { store(app, &mut stored).await };
         log_once(&mut failure, "the trusted CAs are not up to date", result);
         tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Reports the programs of this machine, which may have no agent.
+async fn report(app: &App) {
+    loop {
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        let identity = app.identity.clone();
+        if let Ok(programs) = blocking(move || program_trust::of_machine(&identity)).await {
+            app.record_programs(app.core.node_name(), &programs).await;
+        }
     }
 }
 

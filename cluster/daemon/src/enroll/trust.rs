@@ -1,9 +1,10 @@
-//! Keeps the CAs that a node trusts, and the machines that it refuses, equal to those of the cluster.
+//! Keeps the CAs that a node trusts, and the machines that it refuses, equal to those of the cluster. Each request
+//! also reports which CAs the programs of the machine have in force.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_api::authority::Trust;
+use cluster_api::authority::{Trust, X_PROGRAMS};
 use cluster_api::backoff::Backoff;
 use cluster_api::error::Chain;
 use cluster_api::sync::blocking;
@@ -12,9 +13,12 @@ use super::refusal::{OTHER_CA_HINT, is_of_other_ca};
 use super::{Renewer, renew};
 use crate::client::{ApiClient, Call, StatusCode};
 use crate::identity::{Identity, IdentityError, ReloadingIdentity};
+use crate::program_trust;
 
 /// A node hears of a removal or a rotation within this time. An unchanged answer has no body, and costs no write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// After a change, the other programs have loaded it within this time, and an operator waits for their report.
+const REPORT_DELAY: Duration = Duration::from_millis(1500);
 /// The longest pause while no server answers. Servers of former releases never do.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
 
@@ -24,11 +28,12 @@ impl Renewer {
         let mut backoff = Backoff::new(CHECK_INTERVAL, MAX_PAUSE);
         let mut has_warned = false;
         loop {
+            let before = self.identity.current();
             let pause = match self.update_trust(client).await {
                 Ok(()) => {
                     backoff.reset();
                     has_warned = false;
-                    CHECK_INTERVAL
+                    if Arc::ptr_eq(&before, &self.identity.current()) { CHECK_INTERVAL } else { REPORT_DELAY }
                 }
                 // The next renewal would say so too, but it may be months away.
                 Err(error) if !has_warned && is_of_other_ca(&error) => {
@@ -65,7 +70,11 @@ pub async fn fetch_trust(
     identity: &Arc<ReloadingIdentity>,
 ) -> Result<Option<Trust>, IdentityError> {
     let failed = |source| IdentityError::Request { action: "ask for the trusted CAs", source: Box::new(source) };
-    let call = Call::get("/api/v1/trust").header("if-none-match", &identity.trusted().tag());
+    let mut call = Call::get("/api/v1/trust").header("if-none-match", &identity.trusted().tag());
+    let own = identity.clone();
+    if let Ok(Ok(programs)) = blocking(move || serde_json::to_string(&program_trust::of_machine(&own))).await {
+        call = call.header(X_PROGRAMS, &programs);
+    }
     let reply = client.send(call).await.map_err(failed)?;
     if reply.status() == StatusCode::NOT_MODIFIED {
         return Ok(None);

@@ -13,6 +13,7 @@ use crate::identity::{ClusterKey, IdentityError, ReloadingIdentity, check_node_n
 use crate::os::files::{self, FileError};
 use crate::os::fstab;
 use crate::os::shutdown::Shutdown;
+use crate::program_trust;
 use cluster_api::{ClientError, ServerUrl};
 use cluster_documents::SearchPath;
 use cluster_documents::search_path::SearchPathError;
@@ -129,7 +130,7 @@ impl DaemonOptions {
             (None, Some(client)) => Subscription::server(client.clone(), settings),
             (None, None) => return Err(no_source().into()),
         };
-        maintain_identity(identity.as_ref(), client.as_ref(), shutdown);
+        maintain_identity(program, identity.as_ref(), client.as_ref(), shutdown);
         shutdown.spawn(disks::watch(program.into(), data.clone(), shutdown.token()));
         Ok(Daemon { node, subcluster, data, identity, client, cluster_key, subscription, lock })
     }
@@ -175,13 +176,18 @@ pub fn default_data(program: &str, node: &str) -> PathBuf {
     Path::new("/var/lib/eccluster").join(program).join(node)
 }
 
-fn maintain_identity(identity: Option<&Arc<ReloadingIdentity>>, client: Option<&ApiClient>, shutdown: &Shutdown) {
+fn maintain_identity(
+    program: &str,
+    identity: Option<&Arc<ReloadingIdentity>>,
+    client: Option<&ApiClient>,
+    shutdown: &Shutdown,
+) {
     let Some(identity) = identity else { return };
     let peer = identity.current().peer().clone();
     if peer.has_expired() {
         tracing::warn!(until = %peer.not_after, "by this machine's clock the node's certificate has expired");
     }
-    shutdown.spawn(identity.clone().watch(shutdown.token()));
+    shutdown.spawn(program_trust::follow(program.into(), identity.clone(), shutdown.token()));
     if let Some(client) = client {
         shutdown.spawn(Renewer::new(identity.clone()).run(client.clone(), shutdown.token()));
     }

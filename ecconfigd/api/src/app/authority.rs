@@ -1,6 +1,6 @@
 //! What the servers tell nodes about the CA, and how far a rotation of it has come.
 
-use cluster_api::authority::{CaRotation, EndingCa, MadeMeanwhile, RotationStep, Trust};
+use cluster_api::authority::{CaRotation, EndingCa, MadeMeanwhile, ProgramBehind, RotationStep, Trust};
 use cluster_daemon::identity::Fingerprint;
 use ecconfigd_replica::entry::{KeyState, NodeName, RotationRecord};
 use ecconfigd_replica::environment::now_ms;
@@ -36,6 +36,7 @@ impl App {
             fingerprint: Fingerprint::of_pem_bundle(&ca_pem).last().map(ToString::to_string).unwrap_or_default(),
             ca_pem,
             lacking: Vec::new(),
+            behind: self.programs_behind(view)?,
             unrecorded: unrecorded.map(NodeName::to_string).collect(),
             secrets_encrypted: true,
             obstacles: Vec::new(),
@@ -49,7 +50,7 @@ impl App {
         Ok(CaRotation {
             step: if rotation.is_renewing { RotationStep::Renewing } else { RotationStep::Trusting },
             secrets_encrypted: rotation.is_resealed,
-            obstacles: self.obstacles(view, rotation, &lacking)?,
+            obstacles: self.obstacles(view, rotation, &lacking, &idle.behind)?,
             made_meanwhile: self.made_since(view, rotation.began_time_ms)?,
             lacking,
             ..idle
@@ -57,7 +58,13 @@ impl App {
     }
 
     /// Why the old CA cannot end yet.
-    fn obstacles(&self, view: &View, rotation: &RotationRecord, lacking: &[String]) -> Result<Vec<String>, ApiError> {
+    fn obstacles(
+        &self,
+        view: &View,
+        rotation: &RotationRecord,
+        lacking: &[String],
+        behind: &[ProgramBehind],
+    ) -> Result<Vec<String>, ApiError> {
         let mut obstacles = Vec::new();
         if !rotation.is_resealed {
             obstacles.push("the secrets are not encrypted with the new key yet".to_owned());
@@ -65,9 +72,11 @@ impl App {
         let voters = view.members.values().filter(|member| member.voter);
         let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
         obstacles.extend(lost_majority("the voters", &voters, lacking));
+        let duravips = behind.iter().filter(|behind| behind.program.as_deref() == Some("duravip"));
+        let lost: Vec<String> = lacking.iter().chain(duravips.map(|behind| &behind.node)).cloned().collect();
         for group in self.address_groups()?.iter() {
             let name = format!("DuraVIP's members in {}", group.subcluster);
-            obstacles.extend(lost_majority(&name, &group.voters, lacking));
+            obstacles.extend(lost_majority(&name, &group.voters, &lost));
         }
         Ok(obstacles)
     }

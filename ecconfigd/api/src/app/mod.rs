@@ -8,6 +8,7 @@ mod client_names;
 pub mod metrics;
 mod node_address;
 pub(crate) mod node_repos;
+mod program_trust;
 pub(crate) mod required_daemons;
 mod server_list;
 pub(crate) mod virtual_addresses;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cluster_api::authority::ProgramBehind;
 use cluster_api::maintenance::MaintenanceLock;
 use cluster_api::source::SourceStatus;
 use cluster_api::sync::locked;
@@ -68,6 +69,7 @@ pub(super) struct AuthorityFacts {
     pub end_ms: Option<u64>,
     /// The nodes without the new CA; `None` unless a rotation runs.
     pub lacking: Option<Vec<String>>,
+    pub behind: Vec<ProgramBehind>,
     /// When the last rotation was finished; 0 without one.
     pub rotated_ms: u64,
     /// The nodes that it, or a restore with a new CA, has left without a certificate.
@@ -166,6 +168,7 @@ impl AuthorityFacts {
         Ok(Self {
             end_ms: end.map(|end| u64::try_from(end.unix_timestamp()).unwrap_or(0) * 1000),
             lacking: view.rotation().map(|rotation| lacking_nodes(&view, rotation)),
+            behind: app.programs_behind(&view)?,
             rotated_ms: view.authority.as_ref().map_or(0, |authority| authority.finished_time_ms),
             cut_off: cut_off.map(|node| node.name.to_string()).collect(),
             server_names,

@@ -21,6 +21,12 @@ pub(super) fn judge(facts: &Facts, verdicts: &mut Verdicts) {
     for node in &facts.authority.cut_off {
         verdicts.add(Found::new(&codes::NODE_CUT_OFF, "it has no certificate of the new CA").on(node));
     }
+    for behind in &facts.authority.behind {
+        // A node that does not report has a finding of its own.
+        let Some(program) = &behind.program else { continue };
+        let message = format!("{program} has other CAs in force than the cluster");
+        verdicts.add(Found::new(&codes::CA_OUTDATED, message).on(&behind.node).about(program));
+    }
     for (server, name) in missing_names(&facts.authority.server_names) {
         let message = format!("its certificate lacks {name}, which all other voters have");
         verdicts.add(Found::new(&codes::CERTIFICATE_NAME_MISSING, message).on(server));

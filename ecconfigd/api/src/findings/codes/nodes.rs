@@ -54,6 +54,11 @@ kinds! {
         "The CA was replaced without a node",
         "Run `eccfg node enroll --replace` on {NODE} with a token for its name. For a server, run `eccfg node replace \
          {NODE}`.");
+    CA_OUTDATED = bad("ca-outdated", topic::CERTIFICATE,
+        "A program has not followed a change of the CA",
+        "Look for `cannot reload the identity` in the log of {SUBJECT} on {NODE}. Check that the program uses the \
+         node's identity directory, and restart it.")
+        .shown_after(30);
     UPDATE_FAILED = bad("update-failed", topic::TARGET,
         "A node could not apply a revision",
         "Commit a correction, or run `eccfg revert --commit {REV} --repo {REPO}`. If the cause is on the node, remove \

@@ -6,8 +6,9 @@ use axum::Json as JsonBody;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use cluster_api::Problem;
-use cluster_api::authority::{CaRotation, FinishRotationRequest, RotationStep, Trust};
+use cluster_api::authority::{CaRotation, FinishRotationRequest, ProgramTrust, RotationStep, Trust, X_PROGRAMS};
 use cluster_daemon::identity::Trusted;
+use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::state::View;
 use http::{HeaderMap, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
@@ -32,6 +33,9 @@ pub(in crate::routes) fn routes() -> OpenApiRouter<Arc<App>> {
 ))]
 async fn trust(State(app): State<Arc<App>>, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     authorize(&caller, Action::Renew)?;
+    if let Some((node, programs)) = reported_programs(&caller, &headers) {
+        app.record_programs(&node, &programs).await;
+    }
     let known = headers.get(header::IF_NONE_MATCH).and_then(|tag| tag.to_str().ok());
     let present = trust_of(&app, &caller);
     if !present.renew && known == Some(Trusted::of(&present).tag().as_str()) {
@@ -41,6 +45,13 @@ async fn trust(State(app): State<Arc<App>>, caller: Caller, headers: HeaderMap) 
     app.core.catch_up().await?;
     let present = trust_of(&app, &caller);
     Ok(([(header::ETAG, Trusted::of(&present).tag())], JsonBody(present)).into_response())
+}
+
+/// Nodes of former releases report none.
+fn reported_programs(caller: &Caller, headers: &HeaderMap) -> Option<(NodeName, Vec<ProgramTrust>)> {
+    let Authentication::Certificate { peer } = &caller.authentication else { return None };
+    let programs = serde_json::from_slice(headers.get(X_PROGRAMS)?.as_bytes()).ok()?;
+    Some((peer.node.parse().ok()?, programs))
 }
 
 fn trust_of(app: &App, caller: &Caller) -> Trust {
@@ -103,7 +114,8 @@ async fn finish(
     }
     let cut_off = before.lacking.iter().filter_map(|node| node.parse().ok()).collect();
     app.core.authority().finish(&caller.actor(), rotation, cut_off).await?;
-    Ok(JsonBody(CaRotation { step: RotationStep::Finished, ca_pem: rotation.next.pem.clone(), ..before }))
+    let behind = describe(&app, app.core.authority().view()).await?.behind;
+    Ok(JsonBody(CaRotation { step: RotationStep::Finished, ca_pem: rotation.next.pem.clone(), behind, ..before }))
 }
 
 async fn describe(app: &Arc<App>, view: Arc<View>) -> Result<CaRotation, ApiError> {
