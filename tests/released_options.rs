@@ -94,3 +94,8 @@ fn options_of_second_release_keep_their_meaning() {
 fn options_of_third_release_keep_their_meaning() {
     check(released::THIRD);
 }
+
+#[test]
+fn options_of_fourth_release_keep_their_meaning() {
+    check(released::FOURTH);
+}

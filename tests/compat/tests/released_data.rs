@@ -137,6 +137,15 @@ fn data_of_third_release_give_same_answers() {
     check_answers(released::THIRD, &[binary().as_ref()]);
 }
 
+/// Also continues what the data have in progress: prerequisites, deployments from a source, a partial update, a
+/// rotation of the CA, and a stopped maintenance.
+#[test]
+#[ignore = "system tier"]
+fn data_of_fourth_release_give_same_answers() {
+    needs(&[Tool("apt-get"), Tool("useradd")]);
+    check_answers(released::FOURTH, &[binary().as_ref()]);
+}
+
 /// The scripts mount over `/tmp`, where a checkout with its programs may be.
 #[test]
 #[ignore = "release tier"]
@@ -168,8 +177,15 @@ fn third_release_opens_its_data_again() {
 
 #[test]
 #[ignore = "release tier"]
+fn fourth_release_opens_its_data_again() {
+    needs(&[Tool("apt-get"), Tool("useradd")]);
+    check_answers(released::FOURTH, &[binary().as_ref(), &released::FOURTH.program()]);
+}
+
+#[test]
+#[ignore = "release tier"]
 fn cidr_of_each_release_works_with_this_one() {
-    for release in [released::FIRST, released::SECOND, released::THIRD] {
+    for release in released::ALL {
         ok(Command::new(script("mixed")).arg(release.program()).arg(binary()));
     }
 }

@@ -15,6 +15,8 @@ pub struct Release {
 pub const FIRST: Release = Release { commit: "775c8bc", cluster_version: 1 };
 pub const SECOND: Release = Release { commit: "f418dec9", cluster_version: 2 };
 pub const THIRD: Release = Release { commit: "69845c69", cluster_version: 3 };
+pub const FOURTH: Release = Release { commit: "a4b17069", cluster_version: 4 };
+pub const ALL: [Release; 4] = [FIRST, SECOND, THIRD, FOURTH];
 
 impl Release {
     /// The directory with the data that it wrote, and with its answers and options.
