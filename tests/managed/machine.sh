@@ -147,7 +147,7 @@ maintenance_stops_at_a_failure_and_resumes() {
   { eccfg doctor --json || :; } | grep maintenance-stopped | has 'a has stopped at the step running'
   fails eccfg node maintain b | has 'another maintenance'
   rm a/broken
-  eccfg node maintain --resume
+  eccfg node maintain --resume | has "  cat: $D/b/broken"
   echo "<$(xargs < runs)>" | has '<a a b>'
   eccfg node maintain --status | has 'No maintenance'
   eccfg doctor --json > findings || :

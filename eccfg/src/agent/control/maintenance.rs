@@ -216,8 +216,12 @@ impl Runs {
     fn launch(&self, id: &str) -> Result<(), Failure> {
         let unit = format!("--unit=eccluster-maintenance-{id}");
         let has_units = os::has_systemd() && nix::unistd::geteuid().is_root();
-        let starter =
-            if has_units { vec!["systemd-run", "--quiet", "--collect", &unit] } else { vec!["setsid", "--fork"] };
+        let starter = if has_units {
+            // After an upgrade of a library, needrestart restarts every unit that uses it. This unit must be spared.
+            vec!["systemd-run", "--quiet", "--collect", "--property=RefuseManualStop=yes", &unit]
+        } else {
+            vec!["setsid", "--fork"]
+        };
         let mut command = std::process::Command::new(starter[0]);
         command.args(&starter[1..]).arg("sh").arg(self.0.join(SCRIPT));
         for private in ["ECCFG_PASSWORD", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {

@@ -41,10 +41,16 @@ pub(super) async fn ask<T: DeserializeOwned>(client: &ConfigClient, node: &str, 
     let answer = client.ask_nodes(&request, ANSWER_TIMEOUT).await?.answers.remove(node).unwrap_or_default();
     match (answer.ok, answer.error.as_deref().map(printable)) {
         (Some(value), _) => serde_json::from_value(value).map_err(|error| Setback::Failed(error.to_string())),
-        (None, Some(why)) if PASSING.contains(&answer.code.as_str()) => Err(Setback::NotYet(why)),
+        (None, Some(why)) if may_pass(line, &answer.code) => Err(Setback::NotYet(why)),
         (None, Some(why)) => Err(Setback::Failed(why)),
         (None, None) => Err(Setback::NotYet("it does not answer".to_owned())),
     }
+}
+
+/// A command that only reads says nothing about the machine when it fails. While an upgrade restarts the agent, the
+/// node's server gets such a command, and may not use the agent's socket.
+fn may_pass(line: &str, code: &str) -> bool {
+    line.starts_with(' ') || PASSING.contains(&code)
 }
 
 /// Repeats an attempt until it succeeds or fails, or for this long.
@@ -58,5 +64,17 @@ where
             Err(Setback::NotYet(_) | Setback::Outage(_)) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             ended => return ended,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_question_is_repeated_and_failed_order_is_not() {
+        assert!(may_pass(" agent machine", "failed"));
+        assert!(may_pass("agent maintain a1", "not-running"));
+        assert!(!may_pass("agent maintain a1", "failed"));
     }
 }

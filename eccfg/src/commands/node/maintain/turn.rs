@@ -26,7 +26,7 @@ const MOMENT: Duration = Duration::from_secs(5);
 /// For how long the services have to pass their probes.
 const STEADY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Lines of a failed command's output.
+/// Lines of a command's output.
 const SHOWN_LINES: usize = 10;
 
 pub(super) struct Turns<'a> {
@@ -45,6 +45,8 @@ struct Turn<'a> {
     timeout: Duration,
     /// How long the cluster may take until it can do without this machine.
     patience: Duration,
+    /// The last lines of the command, if it has succeeded in this step.
+    output: Vec<String>,
 }
 
 impl Turns<'_> {
@@ -61,6 +63,7 @@ impl Turns<'_> {
                 accepts_outage: self.accepts_outage,
                 timeout: self.timeout,
                 patience: patience.min(self.timeout),
+                output: Vec::new(),
             };
             let taken = turn.take_step().await;
             let node = turn.node;
@@ -69,6 +72,9 @@ impl Turns<'_> {
             }
             if node.step == Step::Done {
                 patience = SETTLING;
+            }
+            for line in &turn.output {
+                ui.progress(format!("  {}", printable(line)))?;
             }
             ui.progress(format!("{}  {}", node.name, node.step))?;
             self.lock.change(|maintenance| maintenance.nodes[at] = node).await?;
@@ -186,7 +192,10 @@ impl Turn<'_> {
                 continue;
             };
             let why = match state {
-                RunState::Exited(0) => return Ok(machine),
+                RunState::Exited(0) => {
+                    self.output = last_lines(&output);
+                    return Ok(machine);
+                }
                 RunState::Running => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
@@ -196,11 +205,7 @@ impl Turn<'_> {
             };
             // Resuming runs it again.
             self.node.run.clear();
-            let lines: Vec<&str> = output.lines().collect();
-            return Err(Setback::Failed(format!(
-                "{why}\n{}",
-                lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n")
-            )));
+            return Err(Setback::Failed(format!("{why}\n{}", last_lines(&output).join("\n"))));
         }
     }
 
@@ -329,4 +334,9 @@ impl Turn<'_> {
     async fn ask<T: serde::de::DeserializeOwned>(&self, line: &str) -> Result<T, Setback> {
         ask(self.client, &self.node.name, line).await
     }
+}
+
+fn last_lines(output: &str) -> Vec<String> {
+    let mut lines: Vec<String> = output.lines().map(str::to_owned).collect();
+    lines.split_off(lines.len().saturating_sub(SHOWN_LINES))
 }
