@@ -52,6 +52,30 @@ fn named_versions_are_held_during_a_maintenance() {
     play("named_versions_are_held_during_a_maintenance", PACKAGES);
 }
 
+fn play_patch_day(story: &str) {
+    let machines = Machines::boot(&["n1"], &["needrestart"]);
+    machines.copy("n1", &tiers::checkout().join("docs/guides/maintenance.md"), "/run/maintenance.md");
+    play_on(&machines, story);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn patch_day_installs_a_new_kernel() {
+    play_patch_day("patch_day_installs_a_new_kernel");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn patch_day_fails_without_its_mirror() {
+    play_patch_day("patch_day_fails_without_its_mirror");
+}
+
+#[test]
+#[ignore = "system tier"]
+fn firewall_spares_the_tables_of_others() {
+    play("firewall_spares_the_tables_of_others", PACKAGES);
+}
+
 #[test]
 #[ignore = "release tier"]
 fn misspelt_source_is_named_during_its_rollout() {

@@ -302,6 +302,83 @@ named_versions_are_held_during_a_maintenance() {
   dpkg-query --show --showformat '${Version}' shop | grep -x 1
 }
 
+# The maintenance of the guide, which booted.rs has copied to the machine.
+declare_patch_day() {
+  start
+  sed -n '/^\[maintenance\]/,/^timeout/p' /run/maintenance.md > ~/conf/default/services.toml
+  commit
+}
+
+# hold_lock FILE: locks it as apt does, until the maintenance's output has a line about it.
+hold_lock() {
+  perl -MFcntl -e '
+    open my $file, ">", $ARGV[0] or die;
+    my $whole = pack "s x30", F_WRLCK;
+    fcntl $file, F_SETLK, $whole or die;
+    system "touch $ARGV[0].held; until grep -qs $ARGV[0] /var/lib/eccluster/agent/n1/maintenance/output; do sleep 0.1; done"' "$1" &
+  eventually "test -e $1.held"
+}
+
+# A kernel is a package with a new name. The upgrade of the library makes needrestart restart all that use it.
+patch_day_installs_a_new_kernel() {
+  echo 'deb [trusted=yes] file:/srv/own ./' > /etc/apt/sources.list
+  deb kernel-1 1 ''
+  deb kernel 1 'Depends: kernel-1\n'
+  deb clock 1 '' clock.service
+  deb shop 1 ''
+  apt-get update; apt install kernel clock shop
+  deb kernel-2 1 ''
+  deb kernel 2 'Depends: kernel-2\n'
+  deb shop 2 'Conflicts: clock\n'
+  declare_patch_day
+
+  echo '$nrconf{restart} = "a";' > /etc/needrestart/conf.d/automatic.conf
+  local library=$(realpath /lib/*-linux-gnu/libc.so.6) before=$(systemctl show --property MainPID clock)
+  echo "DPkg::Pre-Invoke { \"cp -a $library $library.new; mv $library.new $library\"; };" > /etc/apt/apt.conf.d/library
+  hold_lock /var/lib/apt/lists/lock
+  hold_lock /var/lib/dpkg/lock-frontend
+  eccfg node maintain n1 > said
+  dpkg-query --show kernel-2
+  grep -A 1 'kept back' said | has shop
+  test "$(systemctl show --property MainPID clock)" != "$before"
+  journalctl --unit 'eccluster-maintenance-*' --grep Started --quiet | wc -l | grep -x 1
+}
+
+patch_day_fails_without_its_mirror() {
+  echo 'deb http://127.0.0.1:9/debian stable main' > /etc/apt/sources.list
+  declare_patch_day
+  fails eccfg node maintain n1 | has 'Failed to fetch http://127.0.0.1:9/'
+}
+
+firewall_spares_the_tables_of_others() {
+  local own='table inet filter; delete table inet filter; table inet filter { chain input { accept; }; }'
+  nft 'add table inet containers; add chain inet containers forward'
+  start
+  file services.toml "[service.nftables]\nuse = 'nftables'"
+  file nftables/nftables.conf "$own"
+  commit > said
+  fails grep warning said
+
+  # The rollback removes the table that has cut the node off.
+  file nftables/nftables.conf "$own\ntable inet out { chain out { type filter hook output priority 0; policy drop; }; }"
+  fails commit | has 'no longer reaches'
+  fails nft list table inet out
+
+  file nftables/nftables.conf "$own\ntable ip nat { chain ours {}; }"
+  commit
+  nft add chain ip nat theirs
+  file nftables/nftables.conf "$own"
+  commit | has 'the table ip nat is no longer declared, and stays because of the chain theirs'
+  nft list chain ip nat theirs
+  nft list chain inet containers forward
+
+  file nftables/nftables.conf "flush ruleset\n$own"
+  commit | has 'warning: n1: nftables: the reload has removed the table inet containers'
+  file nftables/nftables.conf "$own"
+  commit > said
+  fails grep warning said
+}
+
 # package_for_dnf NAME VERSION [TAGS]: a package in /srv/own, with a unit.
 package_for_dnf() {
   unit /root/units "$1.service"

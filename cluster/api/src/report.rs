@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::spec::Declarations;
 use crate::{Head, NodeFailure, NodeReport, ServiceState};
 
+/// Begins a line in the output of a successful step that is meant for the client which waits for the update.
+pub const WARNING_MARK: &str = "warning: ";
+
 /// An agent's report about its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]

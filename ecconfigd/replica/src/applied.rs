@@ -9,7 +9,7 @@ mod evidence;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cluster_api::report::{HeldService, Probation, Report};
+use cluster_api::report::{HeldService, Probation, Report, WARNING_MARK};
 use cluster_api::units::HumanDuration;
 use cluster_api::version;
 use cluster_api::{
@@ -35,6 +35,8 @@ const BY_HAND: &str = "it is updated by hand";
 const REPORT_LEAD: time::Duration = time::Duration::seconds(2);
 /// The longest reason in a rollout.
 const REASON_CHARS: usize = 300;
+/// The most warnings of one node's steps in a rollout.
+const STEP_WARNINGS: usize = 10;
 
 /// When the servers last heard the nodes' agents.
 #[derive(Debug, Clone, Default)]
@@ -256,15 +258,34 @@ impl Agent {
         // An answer has thousands of nodes, and the whole text is in the node's report.
         let reason = reason.as_deref().map(first_line);
         let services = self.services().into_iter().filter(|(_, service)| service.needs_attention());
+        let mut warnings: Vec<String> = services.map(|(name, service)| format!("{name} is {service}")).collect();
+        if at >= Some(revision) {
+            warnings.extend(self.step_warnings());
+        }
         RolloutNode {
             state,
             revision: at,
             reason,
             heard: self.heard(),
             degraded: self.is_degraded(),
-            warnings: services.map(|(name, service)| format!("{name} is {service}")).collect(),
+            warnings,
             failure: self.failure().filter(|_| state == NodeHealth::Failed && at >= Some(revision)),
         }
+    }
+
+    /// The warnings of the steps that have succeeded in the last update.
+    fn step_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for step in self.report.iter().flat_map(|report| &report.steps).filter(|step| step.ok && step.is_command()) {
+            for text in step.output.lines().filter_map(|line| line.strip_prefix(WARNING_MARK)) {
+                warnings.push(first_line(&format!("{}: {text}", step.service)));
+            }
+        }
+        if warnings.len() > STEP_WARNINGS {
+            let more = warnings.split_off(STEP_WARNINGS).len();
+            warnings.push(format!("{more} more warnings are in its report"));
+        }
+        warnings
     }
 
     fn rollout_state(
@@ -470,6 +491,18 @@ mod tests {
         report.steps.extend(["web", "no `name`"].map(|name| Fact::Service(name.into(), healthy.clone()).into()));
         assert_eq!(agent(Some(1), Some(report.clone())).services(), [("web".to_owned(), healthy)].into());
         assert_eq!(agent(Some(31), Some(report)).services()["web"].state, ServiceHealth::Unknown);
+    }
+
+    #[test]
+    fn warnings_of_successful_steps_reach_the_rollout() {
+        let steps = serde_json::json!([
+            { "service": "wall", "step": "reload", "ok": true, "exit": 0, "output": "loaded\nwarning: a table is gone" },
+            { "service": "web", "step": "check", "ok": false, "exit": 1, "output": "warning: part of a failure" },
+        ]);
+        let steps = serde_json::from_value(steps).unwrap();
+        let agent = agent(Some(1), Some(NodeReport { steps, ..report(3, 3, ReportState::Healthy, "") }));
+        assert_eq!(agent.rollout("default", 3, None).warnings, ["wall: a table is gone"]);
+        assert!(agent.rollout("default", 4, None).warnings.is_empty());
     }
 
     #[test]

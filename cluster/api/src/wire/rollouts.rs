@@ -255,7 +255,7 @@ pub struct RolloutNode {
     /// True while a service of the node is failing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub degraded: bool,
-    /// A line for each service that is failing, or whose steps were skipped.
+    /// A line for each service that is failing, or whose steps were skipped, and for each warning of a step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Why the node has failed. If it blames another revision, that one blocks this one. If `state` is `healthy`, the

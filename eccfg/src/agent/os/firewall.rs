@@ -11,10 +11,10 @@ use cluster_daemon::os::files;
 use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
-use crate::agent::recipe_steps::{declared_tables, run_program, run_with_input};
+use crate::agent::recipe_steps::{Rules, run_program, run_with_input};
 
 /// Our daemons keep their own tables right.
-const OWN_PREFIX: &str = "eccluster";
+pub(super) const OWN_PREFIX: &str = "eccluster";
 
 #[derive(Default, Serialize, Deserialize)]
 struct Saved {
@@ -52,7 +52,7 @@ impl FormerRules {
     /// Before it leaves, while its files are in place.
     pub(crate) fn add_others(&self) -> Result<(), Obstacle> {
         let mut saved = self.read();
-        let own = declared_tables();
+        let own = Rules::installed().tables;
         saved.tables.extend(present()?.into_iter().filter(|(name, _)| !own.contains(name)));
         saved.is_due = true;
         self.write(&saved)
@@ -75,6 +75,12 @@ impl FormerRules {
         Ok(result?)
     }
 
+    /// Returns the tables that come back when the firewall has left.
+    pub(super) fn returning(&self) -> Vec<String> {
+        let saved = self.read();
+        if saved.is_due { saved.tables.into_keys().collect() } else { Vec::new() }
+    }
+
     /// Restores them for the last time.
     pub(crate) fn finish(&self) -> Result<(), Obstacle> {
         if self.read().is_due {
@@ -94,7 +100,7 @@ impl FormerRules {
     }
 }
 
-fn names() -> Result<Vec<String>, Obstacle> {
+pub(super) fn names() -> Result<Vec<String>, Obstacle> {
     Ok(run_program(&["nft", "list", "tables"])?.stdout.lines().map(str::to_owned).collect())
 }
 

@@ -36,7 +36,7 @@ use error::{Error, Result};
 pub(crate) use machine::note::notes_directory;
 use machine::program::print;
 pub(crate) use machine::program::{attempt as attempt_program, run as run_program, run_with_input};
-pub(crate) use nftables::declared_tables;
+pub(crate) use nftables::Rules;
 use step::{Kind, Step};
 pub(crate) use sysctl::overridden_parameters;
 

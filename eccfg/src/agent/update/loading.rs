@@ -1,10 +1,13 @@
 //! Makes a service load its files: starts its units at the first installation, and runs its `reload`.
 
+use cluster_api::report::WARNING_MARK;
 use cluster_api::{ServiceState, StepReport};
 
 use super::activation::{Activation, Commands, Interrupted, is_reload};
 use super::managed::Managed;
 use crate::agent::fault;
+use crate::agent::os::firewall_reload::FirewallReload;
+use crate::agent::os::{self, firewall};
 use crate::agent::services::Service;
 use crate::agent::services::running::Units;
 use crate::agent::services::step::StepKind;
@@ -116,6 +119,7 @@ impl Commands {
             step.argv = command.iter().map(Into::into).collect();
             let _ = step.run(&self.stop).await;
         }
+        let firewall = self.begin_firewall_reload(&plan).await;
         for command in &plan.commands {
             step.argv = command.iter().map(Into::into).collect();
             let mut report = step.run(&self.stop).await;
@@ -131,6 +135,11 @@ impl Commands {
                 return Ok(Loaded::Failed(why));
             }
         }
+        if let Some(reload) = firewall
+            && let Some(report) = steps.last_mut()
+        {
+            finish_firewall_reload(reload, report).await;
+        }
         if let Some(units) = &plan.acted_on
             && let Some(member) = units.failed_member().await
         {
@@ -139,6 +148,14 @@ impl Commands {
                 .await;
         }
         Ok(if plan.commands.is_empty() { Loaded::LeftAlone } else { Loaded::Done(Units::new(plan.acted_on)) })
+    }
+
+    /// `None` if the commands do not load the firewall, or the agent may not read its tables.
+    async fn begin_firewall_reload(&self, plan: &systemd::Plan) -> Option<FirewallReload> {
+        plan.acted_on.as_ref()?.units.iter().find(|unit| firewall::is_its_unit(unit))?;
+        let data = self.data.clone();
+        let begun = os::perform(move || FirewallReload::begin(&data)).await;
+        begun.inspect_err(|error| tracing::warn!(%error, "the firewall's tables are not compared")).ok()
     }
 
     /// Records a failure that no command has reported.
@@ -178,6 +195,20 @@ impl Commands {
                 *known = ServiceState { skipped, ..found.unwrap_or(kept) };
             }
         });
+    }
+}
+
+/// Adds the warnings to the report of the reload.
+async fn finish_firewall_reload(reload: FirewallReload, report: &mut StepReport) {
+    let finished = os::perform(move || reload.finish()).await;
+    let warnings = finished.unwrap_or_else(|error| vec![format!("former tables may still be loaded: {error}")]);
+    for warning in warnings {
+        tracing::warn!(service = report.service, "{warning}");
+        if !report.output.is_empty() {
+            report.output.push('\n');
+        }
+        report.output.push_str(WARNING_MARK);
+        report.output.push_str(&warning);
     }
 }
 

@@ -301,7 +301,7 @@ fn hide_texts(rollout: &mut Rollout) {
     for node in rollout.nodes.values_mut() {
         hide(&mut node.reason);
         if !node.warnings.is_empty() {
-            node.warnings = vec![format!("a service is failing or has failed, or its steps were skipped: {HIDDEN}")];
+            node.warnings = vec![format!("a service has a warning or a failure, or its steps were skipped: {HIDDEN}")];
         }
         node.failure.iter_mut().for_each(|failure| (failure.service, failure.path) = (None, None));
     }
