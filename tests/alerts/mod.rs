@@ -51,7 +51,7 @@ fn listed_names_get_the_operators_certificate() {
 #[test]
 #[ignore = "release tier"]
 fn released_programs_keep_the_clusters_certificate() {
-    for release in [lab::released::FIRST, lab::released::SECOND, lab::released::THIRD] {
+    for release in lab::released::ALL {
         play(&format!("RELEASED='{}'; released_program_keeps_the_clusters_certificate", release.program().display()));
     }
 }

@@ -43,9 +43,15 @@ fn servers_are_upgraded_from_version_2_and_back() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn servers_are_upgraded_from_version_3_and_back() {
     upgrade(&Former::Simulated(3), 3);
+}
+
+#[test]
+#[ignore = "system tier"]
+fn servers_are_upgraded_from_version_4_and_back() {
+    upgrade(&Former::Simulated(4), 4);
 }
 
 #[test]
@@ -64,6 +70,12 @@ fn servers_are_upgraded_from_second_release_and_back() {
 #[ignore = "release tier"]
 fn servers_are_upgraded_from_third_release_and_back() {
     upgrade(&Former::Program(released::THIRD.program()), released::THIRD.cluster_version);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn servers_are_upgraded_from_fourth_release_and_back() {
+    upgrade(&Former::Program(released::FOURTH.program()), released::FOURTH.cluster_version);
 }
 
 /// Version 2 has no records of enrolments and addresses.

@@ -280,6 +280,14 @@ fn upgrade_from_third_release_loses_nothing() {
 
 #[test]
 #[ignore = "release tier"]
+fn upgrade_from_fourth_release_loses_nothing() {
+    let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
+    install(&machines, &SERVERS, &former_package(released::FOURTH, "usr", "usr/lib/systemd/system", dir.path()));
+    upgrade_under_load(&machines, "");
+}
+
+#[test]
+#[ignore = "release tier"]
 fn upgrade_guide_leads_forth_and_back() {
     let (dir, machines) = (tempfile::tempdir().unwrap(), Machines::boot(&SERVERS, PACKAGES));
     install(&machines, &SERVERS, &former_package(released::SECOND, "usr", "usr/lib/systemd/system", dir.path()));

@@ -482,9 +482,10 @@ unhealthy_canaries_count_against_max_failed() {
   reloaded c mail
 }
 
-# The following stories begin with all programs at the release 0.3.0, which is $RELEASED.
+# The following stories begin with all programs at a release. Its program is $RELEASED, and its cluster version is
+# $RELEASED_VERSION.
 upgraded_agent_ends_a_begun_update() {
-  local new=$E E=$RELEASED NEWEST=3
+  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
   web_and_mail
   for point in begun install-begun exchanged installing installed recorded; do
     for text in $point BAD; do
@@ -501,7 +502,7 @@ upgraded_agent_ends_a_begun_update() {
 }
 
 upgraded_agent_ends_a_begun_rollback() {
-  local new=$E E=$RELEASED NEWEST=3
+  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
   web_and_mail
   for point in failed back-exchanged back-activated; do
     stop a
@@ -515,7 +516,7 @@ upgraded_agent_ends_a_begun_rollback() {
 }
 
 upgraded_agent_follows_confirm_and_abort() {
-  local new=$E E=$RELEASED NEWEST=3
+  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
   web_and_mail
   put default/web/conf kept --confirm 1h --wait
   has unconfirmed < a/data/way-back.json
@@ -539,7 +540,7 @@ upgraded_agent_follows_confirm_and_abort() {
 }
 
 upgraded_agent_takes_an_interrupted_commit_back() {
-  local new=$E E=$RELEASED NEWEST=3
+  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
   web_and_mail
   stop a
   put default/web/conf risky --confirm 30s
@@ -554,7 +555,7 @@ upgraded_agent_takes_an_interrupted_commit_back() {
 }
 
 upgraded_agent_takes_an_unconfirmed_commit_back() {
-  local new=$E E=$RELEASED NEWEST=3
+  local new=$E E=$RELEASED NEWEST=$RELEASED_VERSION
   web_and_mail
   put default/web/conf risky --confirm 30s --wait
   stop n1; stop a

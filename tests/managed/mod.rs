@@ -6,6 +6,8 @@ mod booted;
 
 use std::process::Command;
 
+use lab::released::{self, Release};
+
 fn play(story: &str) {
     let dir = tempfile::tempdir().unwrap();
     let address = lab::reserve_port([127, 0, 0, 1]);
@@ -112,41 +114,50 @@ stories! {
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_ends_a_begun_update() {
-    play_from_release("upgraded_agent_ends_a_begun_update");
+    play_from_each_release("upgraded_agent_ends_a_begun_update");
 }
 
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_ends_a_begun_rollback() {
-    play_from_release("upgraded_agent_ends_a_begun_rollback");
+    play_from_each_release("upgraded_agent_ends_a_begun_rollback");
 }
 
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_follows_confirm_and_abort() {
-    play_from_release("upgraded_agent_follows_confirm_and_abort");
+    play_from_each_release("upgraded_agent_follows_confirm_and_abort");
 }
 
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_takes_an_interrupted_commit_back() {
-    play_from_release("upgraded_agent_takes_an_interrupted_commit_back");
+    play_from_each_release("upgraded_agent_takes_an_interrupted_commit_back");
 }
 
 #[test]
 #[ignore = "release tier"]
 fn upgraded_agent_takes_an_unconfirmed_commit_back() {
-    play_from_release("upgraded_agent_takes_an_unconfirmed_commit_back");
+    play_from_each_release("upgraded_agent_takes_an_unconfirmed_commit_back");
 }
 
 #[test]
 #[ignore = "release tier"]
 fn moved_released_agent_gets_a_harmless_remedy() {
-    play_from_release("moved_released_agent_gets_a_harmless_remedy");
+    // Later agents follow a move.
+    play_from_release(released::THIRD, "moved_released_agent_gets_a_harmless_remedy");
 }
 
-fn play_from_release(story: &str) {
-    play(&format!("RELEASED='{}'; {story}", lab::released::THIRD.program().display()));
+/// Earlier releases have no managed nodes.
+fn play_from_each_release(story: &str) {
+    for release in [released::THIRD, released::FOURTH] {
+        play_from_release(release, story);
+    }
+}
+
+fn play_from_release(release: Release, story: &str) {
+    let program = release.program();
+    play(&format!("RELEASED='{}' RELEASED_VERSION={}; {story}", program.display(), release.cluster_version));
 }
 
 #[test]

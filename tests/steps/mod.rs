@@ -42,5 +42,7 @@ fn readers_on_a_node_get_every_update() {
 #[test]
 #[ignore = "release tier"]
 fn released_daemon_gets_every_update() {
-    play(&format!("readers_on_a_node_get_every_update '{}'", lab::released::THIRD.program().display()));
+    for release in [lab::released::THIRD, lab::released::FOURTH] {
+        play(&format!("readers_on_a_node_get_every_update '{}'", release.program().display()));
+    }
 }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use lab::Need::Tool;
-use lab::{needs, ok, released};
+use lab::released::{self, Release};
+use lab::{needs, ok};
 
 /// A workspace in the shape of ours. `cluster/src/lib.rs` varies.
 const SAMPLE: [(&str, &str); 6] = [
@@ -32,13 +33,23 @@ const ITEMS: &str = "
 #[test]
 #[ignore = "release tier"]
 fn items_of_third_release_are_unchanged() {
+    check_items(released::THIRD);
+}
+
+#[test]
+#[ignore = "release tier"]
+fn items_of_fourth_release_are_unchanged() {
+    check_items(released::FOURTH);
+}
+
+fn check_items(release: Release) {
     needs(&[Tool("python3")]);
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("source.tar");
     let source = dir.path().join("source");
     std::fs::create_dir(&source).unwrap();
     let mut git = Command::new("git");
-    ok(git.current_dir(checkout()).args(["archive", released::THIRD.commit, "--output"]).arg(&archive));
+    ok(git.current_dir(checkout()).args(["archive", release.commit, "--output"]).arg(&archive));
     // With the times of the archive, Cargo would reuse the output of a build script that names an earlier directory.
     ok(Command::new("tar").args(["--touch", "-xf"]).arg(&archive).arg("-C").arg(&source));
 
