@@ -72,6 +72,12 @@ fn patch_day_fails_without_its_mirror() {
 
 #[test]
 #[ignore = "system tier"]
+fn maintenance_command_ends_only_when_killed() {
+    play("maintenance_command_ends_only_when_killed", PACKAGES);
+}
+
+#[test]
+#[ignore = "system tier"]
 fn firewall_spares_the_tables_of_others() {
     play("firewall_spares_the_tables_of_others", PACKAGES);
 }

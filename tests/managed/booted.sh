@@ -350,6 +350,19 @@ patch_day_fails_without_its_mirror() {
   fails eccfg node maintain n1 | has 'Failed to fetch http://127.0.0.1:9/'
 }
 
+maintenance_command_ends_only_when_killed() {
+  start
+  file services.toml "[maintenance]\nrun = ['sh', '-c', 'echo begun >> /root/runs; sleep infinity']"
+  commit
+  fails eccfg node maintain n1 > said & local driver=$!
+  eventually 'test -s /root/runs'
+  fails systemctl restart 'eccluster-maintenance-*'
+  systemctl kill 'eccluster-maintenance-*'
+  wait $driver
+  has 'its command was interrupted' < said
+  test "$(cat /root/runs)" = begun
+}
+
 firewall_spares_the_tables_of_others() {
   local own='table inet filter; delete table inet filter; table inet filter { chain input { accept; }; }'
   nft 'add table inet containers; add chain inet containers forward'
