@@ -1,13 +1,13 @@
 //! A rotation of the CA reports success only for what the running programs have in force.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use cluster_api::authority::CaRotation;
 use cluster_api::version::NEWEST;
 use cluster_daemon::identity::ReloadingIdentity;
 use cluster_daemon::program_trust::Record;
-use lab::{Agent, Program, Server, eccluster, eventually, fails, ok, signal};
+use lab::{Agent, Server, eccluster, eventually, fails, ok, signal};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -31,14 +31,15 @@ fn start() -> Server {
 }
 
 /// Enrols the client `web`, and starts its agent. Returns the node's directory, too.
-fn start_client(server: &Server) -> (Program, PathBuf) {
+fn start_client(server: &Server) -> (Agent, PathBuf) {
     let home = server.dir.path().join("web");
     let token = ok(&mut eccfg(server, &["node", "token", "--client", "--node", "web"]));
     let enroll = ["eccfg", "node", "enroll", "--node", "web", "--server", &server.url(), "--token", token.trim()];
     ok(eccluster(&home).args(enroll));
-    let mut agent = eccluster(&home);
-    agent.args(["eccfg", "agent", "--wc"]).arg(home.join("conf")).arg("--data").arg(home.join("agent"));
-    let agent = Program::start(agent.stderr(Stdio::null()));
+    let mut command = eccluster(&home);
+    command.args(["eccfg", "agent", "--wc"]).arg(home.join("conf")).arg("--data").arg(home.join("agent"));
+    let mut agent = Agent::new(server, "");
+    agent.spawn_command(command);
     wait_for_record(&home, "agent");
     (agent, home)
 }
