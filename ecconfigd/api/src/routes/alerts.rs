@@ -7,12 +7,12 @@ use axum::extract::State;
 use cluster_api::Problem;
 use cluster_api::alerts::TestAlert;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::alerts::test_alert;
 use crate::app::App;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(send_test))

@@ -18,13 +18,13 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::backup::write::{self, WriteError};
 use crate::extract::{Json, Payload, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::transport::bridge::{BodyWriter, TransferLimits};
 
 impl Payload for BackupRequest {}

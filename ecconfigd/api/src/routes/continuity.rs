@@ -11,13 +11,13 @@ use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::diagnosis::{forgotten, moved};
 use crate::extract::{self, Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for FollowedTarget {}
 

@@ -13,13 +13,13 @@ use http::{HeaderValue, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::Caller;
 use crate::app::App;
 use crate::diagnosis;
 use crate::extract::Query;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 /// Parameters of an examination.
 #[derive(Debug, Clone, Copy, Default, Deserialize, IntoParams)]

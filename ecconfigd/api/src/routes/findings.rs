@@ -14,7 +14,6 @@ use http::StatusCode;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
@@ -22,6 +21,7 @@ use crate::diagnosis::{self, conditions};
 use crate::extract::{Json, Path, Payload, Query};
 use crate::findings::{self, codes, one_line};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for Condition {}
 impl Payload for SilenceRequest {}

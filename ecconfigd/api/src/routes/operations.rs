@@ -13,10 +13,10 @@ use cluster_daemon::http_server::metrics_response;
 use ecconfigd_replica::core::Readiness;
 use http::{HeaderMap, HeaderValue, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::app::App;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()

@@ -13,12 +13,12 @@ use cluster_documents::secrets::{name_error, path_of, version_error};
 use ecconfigd_replica::entry::{GrantRecord, Limits, NodeName, RepoName, Role, SecretId};
 use http::{HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for SecretBytes {}
 impl Payload for LostSecretsRequest {}

@@ -15,7 +15,6 @@ use http::{HeaderValue, StatusCode, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::auditors::HiddenLogins;
 use crate::accounts::{Action, Caller, authorize};
@@ -24,6 +23,7 @@ use crate::audit::Sender;
 use crate::extract;
 use crate::extract::{Query, number};
 use crate::problem::{ApiError, ProblemBody};
+use crate::routes::erased::routes;
 
 /// Entries of a list unless the request names a limit.
 const LIST_DEFAULT: u64 = 50;

@@ -6,12 +6,12 @@ use axum::extract::State;
 use cluster_api::{AuditEntry, AuditResult, Problem};
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, NO_ACCOUNT, authorize};
 use crate::app::App;
 use crate::extract::Path;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Entries that are read together.
 const PAGE: u64 = 10_000;

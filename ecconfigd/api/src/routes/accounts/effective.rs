@@ -8,13 +8,13 @@ use cluster_api::{AccountRights, EffectiveRight, Problem};
 use ecconfigd_replica::entry::{GrantRecord, Limits, Role};
 use ecconfigd_replica::state::Grant;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::find_user;
 use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
 use crate::extract::Path;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(account_rights))

@@ -9,12 +9,12 @@ use cluster_api::{LoginLink, Problem};
 use ecconfigd_replica::entry::rfc3339;
 use http::{Extensions, HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(login_link))

@@ -17,13 +17,13 @@ use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::Grant as CompiledGrant;
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::password::Secret;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Patterns in one list. More belong into groups.
 const MAX_PATTERNS: usize = 10_000;

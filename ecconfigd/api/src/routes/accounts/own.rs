@@ -12,13 +12,13 @@ use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::Rights;
 use http::{HeaderValue, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::{check_grant, grant, set_password, stored_role};
 use crate::accounts::{Action, Authentication, Caller, Principal, authorize, token};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::routes::nodes::trust::ttl;
 
 /// Lifetime of an API token unless the request names one.

@@ -12,12 +12,12 @@ use ecconfigd_replica::entry::NodeName;
 use ecconfigd_replica::state::View;
 use http::{HeaderMap, StatusCode, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Authentication, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for FinishRotationRequest {}
 

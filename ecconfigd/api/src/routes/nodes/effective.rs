@@ -16,13 +16,13 @@ use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use ecconfigd_replica::tree_files::TreeFiles;
 use http::{HeaderMap, HeaderValue, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::app::node_repos::NodeRepos;
 use crate::extract::{Path, Query, accepts};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::routes::repos::MinRevision;
 use crate::routes::repos::read::with_revision;
 use crate::routes::repos::visible::{reads_layer, visible_values};

@@ -9,12 +9,12 @@ use ecconfigd_replica::core::{Core, UnusedToken};
 use ecconfigd_replica::entry::rfc3339;
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::Path;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(list)).routes(routes!(revoke))

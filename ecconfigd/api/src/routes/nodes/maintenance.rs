@@ -8,12 +8,12 @@ use cluster_api::maintenance::{Maintenance, MaintenanceLock};
 use cluster_api::{AccountRole, Problem};
 use ecconfigd_replica::entry::NodeName;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for MaintenanceLock {}
 

@@ -9,12 +9,12 @@ use cluster_api::Problem;
 use cluster_api::managed::{Clearance, ClearanceRequest, FirstFacts};
 use ecconfigd_replica::entry::{Head, NodeName, RepoName};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for ClearanceRequest {}
 impl Payload for FirstFacts {}

@@ -30,7 +30,6 @@ use ecconfigd_replica::entry::{Head, NodeKind, NodeName, NodeRecord, RepoName};
 use http::StatusCode;
 use time::OffsetDateTime;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::nodes::effective::named_nodes;
 use super::repos::MinRevision;
@@ -40,6 +39,7 @@ use crate::app::App;
 use crate::app::required_daemons::RequiredDaemons;
 use crate::extract::{Path, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()

@@ -12,13 +12,13 @@ use cluster_api::moves::{MoveRequest, MovedNode};
 use ecconfigd_replica::applied::AGENT;
 use ecconfigd_replica::entry::{BadName, NodeName, RepoName};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::diagnosis::moved;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for MoveRequest {}
 

@@ -11,7 +11,6 @@ use cluster_plan::{PlanError, Planner, Usage};
 use ecconfigd_replica::entry::{NodeName, RepoName};
 use http::{HeaderValue, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::effective::document_error;
 use crate::accounts::{Action, Caller, authorize};
@@ -19,6 +18,7 @@ use crate::app::App;
 use crate::app::node_repos::NodeRepos;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 use crate::routes::repos::MinRevision;
 use crate::routes::repos::read::with_revision;
 

@@ -12,13 +12,13 @@ use ecconfigd_replica::entry::{NodeName, RepoName, ReportRecord, rfc3339};
 use ecconfigd_replica::environment::now_ms;
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::diagnosis::moved;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Bytes that are kept of a command's output: its end, where errors are.
 const OUTPUT_MAX_BYTES: usize = 16 << 10;

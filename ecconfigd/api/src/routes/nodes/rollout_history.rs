@@ -7,13 +7,13 @@ use axum::extract::State;
 use cluster_api::{Problem, RolloutSummary};
 use ecconfigd_replica::entry::RepoName;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::undo::Range;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 const MAX_REVISIONS: usize = 100;
 

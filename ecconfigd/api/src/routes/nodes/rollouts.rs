@@ -25,12 +25,12 @@ use time::OffsetDateTime;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload, accepts};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::routes::repos::watch::{EVENT_STREAM, event_stream};
 
 /// The shortest time between two events of a stream.

@@ -26,7 +26,6 @@ use ecconfigd_replica::environment::now_ms;
 use ecconfigd_replica::state::node_key;
 use http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, header};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Authentication, Caller, ENROL_AGAIN, Principal, authorize};
 use crate::app::App;
@@ -34,6 +33,7 @@ use crate::app::certify::{CertificateRequest, Issued};
 use crate::extract;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Lifetime of a node token unless the request names one: a day of installing machines.
 const NODE_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);

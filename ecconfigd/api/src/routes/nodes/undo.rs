@@ -15,12 +15,12 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{self, Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// For a connection to another member. A dropped packet is sent again after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

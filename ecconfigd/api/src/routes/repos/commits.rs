@@ -22,7 +22,6 @@ use repos::{Content, Mode, RepoPath, TreeChange};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::read::with_revision;
 use crate::accounts::{Action, Caller, authorize};
@@ -30,6 +29,7 @@ use crate::app::App;
 use crate::extract::{Json, Path, Payload, Query, work_on};
 use crate::limits::Limits;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(crate) const MESSAGE_MAX_BYTES: usize = 64 << 10;
 pub(crate) const REPOS_MAX: usize = 64;

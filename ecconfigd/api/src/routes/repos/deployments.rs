@@ -17,7 +17,6 @@ use repos::Oid;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::commits::{deliver, idempotency_key, repo_change, response};
 use super::effect::{Trees, compare};
@@ -27,6 +26,7 @@ use crate::app::App;
 use crate::extract::{Json, Path, Payload, Query};
 use crate::limits::Limits;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Of the title, the author and the directory. Further characters are left out.
 pub(crate) const TEXT_MAX_CHARS: usize = 500;

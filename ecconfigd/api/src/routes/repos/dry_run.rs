@@ -10,13 +10,13 @@ use ecconfigd_replica::entry::{NodeName, RepoName};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::commits::repo_change;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(dry_run))

@@ -16,7 +16,6 @@ use repos::{Entry, Mode, Oid, Reader, RepoPath};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::read::{ReadQuery, with_revision};
 use super::visible::Visible;
@@ -24,11 +23,12 @@ use crate::accounts::Caller;
 use crate::app::App;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::{erased, routes};
 
 const X_MODE: HeaderName = HeaderName::from_static("x-mode");
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
-    let root_with_slash = axum::routing::get(root);
+    let root_with_slash = axum::routing::get(erased!(root));
     OpenApiRouter::new()
         .routes(routes!(file))
         .routes(routes!(tree))

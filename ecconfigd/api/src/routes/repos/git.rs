@@ -37,6 +37,7 @@ use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Path, Query};
 use crate::problem::{ApiError, Code, ProblemBody};
+use crate::routes::erased::erased;
 use crate::transport::bridge::{BodyReader, BodyWriter, TransferLimits};
 use crate::transport::connection::PausingClient;
 
@@ -54,10 +55,10 @@ const GIT_PROTOCOL: HeaderName = HeaderName::from_static("git-protocol");
 
 pub(crate) fn routes() -> Router<Arc<App>> {
     Router::new()
-        .route("/{repo}/info/refs", get(info_refs))
-        .route("/{repo}/git-upload-pack", post(upload))
-        .route("/{repo}/git-receive-pack", post(receive))
-        .route("/{repo}/git-upload-archive", post(refuse_archive))
+        .route("/{repo}/info/refs", get(erased!(info_refs)))
+        .route("/{repo}/git-upload-pack", post(erased!(upload)))
+        .route("/{repo}/git-receive-pack", post(erased!(receive)))
+        .route("/{repo}/git-upload-archive", post(erased!(refuse_archive)))
 }
 
 /// git shows the reason only in a successful response.

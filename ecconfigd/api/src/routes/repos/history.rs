@@ -16,7 +16,6 @@ use repos::{BlamedLine, Change, CommitInfo, LogOptions, Mode, Oid, Patch, PatchO
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::MinRevision;
 use super::committers::Committers;
@@ -27,6 +26,7 @@ use crate::accounts::Caller;
 use crate::app::App;
 use crate::extract::{Path, Query, accepts, number, revision_number};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Entries of a log unless the request names a limit.
 const LOG_DEFAULT: usize = 50;

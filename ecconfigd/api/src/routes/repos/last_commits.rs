@@ -12,7 +12,6 @@ use repos::{Mode, Oid, Reader, RepoPath};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::committers::Committers;
 use super::files::repo_path;
@@ -23,6 +22,7 @@ use crate::accounts::Caller;
 use crate::app::App;
 use crate::extract::{Path, Query, number};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 /// An entry that never changed must not cost a history of any length.
 const DEPTH_MAX: usize = 100_000;

@@ -31,7 +31,6 @@ use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::repos::commits::idempotency_key;
 use super::repos::read::with_revision;
@@ -39,6 +38,7 @@ use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload, Query, revision_number};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for CreateRepo {}
 

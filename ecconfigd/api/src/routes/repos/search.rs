@@ -13,7 +13,6 @@ use repos::{Entry, Reader};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::files::repo_path;
 use super::read::{ReadQuery, with_revision};
@@ -22,6 +21,7 @@ use crate::accounts::Caller;
 use crate::app::App;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 /// Bounds of one response. Further files follow with `after`.
 const FILES: usize = 50;

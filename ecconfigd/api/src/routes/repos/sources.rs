@@ -9,12 +9,12 @@ use cluster_api::source::{SourceRequest, SourceStatus};
 use ecconfigd_replica::entry::RepoName;
 use http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(crate) const URL_MAX_BYTES: usize = 500;
 

@@ -10,7 +10,6 @@ use ecconfigd_replica::core::RequestKey;
 use ecconfigd_replica::entry::{BadName, Head, NodeName, RepoName};
 use http::{HeaderMap, StatusCode};
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::commits::idempotency_key;
 use super::read::with_revision;
@@ -18,6 +17,7 @@ use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for CopyRepo {}
 impl Payload for PinRequest {}

@@ -22,7 +22,6 @@ use http::{StatusCode, header};
 use repos::protocol::receive_pack::{Outcome, Push, RefOutcome};
 use time::OffsetDateTime;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::commits::{changes_of, commit_request};
 use super::git::{outcome_of, refusal};
@@ -31,6 +30,7 @@ use crate::app::App;
 use crate::extract::{Json, Payload};
 use crate::limits::Limits;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// How long the nodes may take unless the request says otherwise.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -32,7 +32,6 @@ use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::visible::VisibleEvents;
 use crate::accounts::{Action, Caller, Principal, authorize};
@@ -40,6 +39,7 @@ use crate::app::App;
 use crate::extract;
 use crate::extract::{Path, Query, accepts, preferred_wait_s, revision_number};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::transport::connection::FinalResponse;
 use crate::transport::liveness::FollowAnswers;
 

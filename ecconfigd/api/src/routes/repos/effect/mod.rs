@@ -21,7 +21,6 @@ use repos::{Draft, MergeMode, Oid, Reader};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use self::groups::Groups;
 use super::commits::repo_change;
@@ -30,6 +29,7 @@ use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::extract::{Json, Path, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(of_revisions, of_change))
