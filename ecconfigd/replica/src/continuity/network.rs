@@ -13,8 +13,8 @@ use openraft::alias::SnapshotOf;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
@@ -85,11 +85,11 @@ impl Guard {
         &self,
         member: u64,
         (vote, acknowledged): (Vote, Option<u64>),
-        result: &StreamAppendResult<C>,
+        result: &AppendResult<C>,
     ) -> Result<(), Barred> {
         match result {
             Ok(Some(last)) => self.ledger().note_acknowledged(member, vote, last.index),
-            Err(StreamAppendError::Conflict(id)) if Some(id.index) <= acknowledged && self.is_active() => {
+            Err(AppendError::Conflict { log_id: id, .. }) if Some(id.index) <= acknowledged && self.is_active() => {
                 tracing::error!(member, index = id.index, "a server lacks an entry that it has acknowledged");
                 self.ledger().note_went_back(member);
             }
@@ -102,11 +102,7 @@ impl Guard {
 impl<C: RaftTypes, L: RaftNetworkV2<C>> RaftNetworkV2<C> for GuardedLink<L> {
     type SnapshotData = L::SnapshotData;
 
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<C>,
-        option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<C>, C> {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<C>, option: RPCOption) -> Rpc<AppendResult<C>, C> {
         self.guard.admit(self.member).map_err(barred)?;
         self.link.append_entries(rpc, option).await
     }
@@ -115,7 +111,7 @@ impl<C: RaftTypes, L: RaftNetworkV2<C>> RaftNetworkV2<C> for GuardedLink<L> {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<C>, C>>, C>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<C>, C>>, C>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
@@ -123,22 +119,20 @@ impl<C: RaftTypes, L: RaftNetworkV2<C>> RaftNetworkV2<C> for GuardedLink<L> {
         // One item per append in flight, which the link bounds.
         let in_flight = Arc::new(Mutex::new(VecDeque::new()));
         let (guard, sent) = (self.guard.clone(), in_flight.clone());
-        let mut input = input.fuse().map(move |request: AppendEntriesRequest<C>| {
+        let input = input.map(move |request: AppendEntriesRequest<C>| {
             locked(&sent).push_back((request.vote, guard.ledger().acknowledged(member, request.vote)));
             request
         });
         let guard = self.guard.clone();
-        let check = move |result: Rpc<StreamAppendResult<C>, C>| {
+        let check = move |result: Rpc<AppendResult<C>, C>| {
             if let (Some(sent), Ok(result)) = (locked(&in_flight).pop_front(), &result) {
                 guard.check_append(member, sent, result).map_err(barred)?;
             }
             result
         };
         Box::pin(async move {
-            // openraft backs off inside its stream of requests. A refusal that takes none would be repeated at once.
-            let first = if self.guard.admit(member).is_err() { input.next().await } else { None };
             self.guard.admit(member).map_err(barred::<C>)?;
-            let results = self.link.stream_append(futures::stream::iter(first).chain(input), option).await?;
+            let results = self.link.stream_append(input, option).await?;
             Ok(results.map(check).boxed())
         })
     }

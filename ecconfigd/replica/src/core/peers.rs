@@ -299,8 +299,9 @@ impl PeerService {
         if !request.entries.is_empty() && self.is_replacing_state() {
             return Err(Refusal::new(RefusalCode::Unavailable, "this node's state is being replaced"));
         }
-        let response = self.raft.append_entries(request).await.map_err(raft_stopped)?;
-        Ok(wire::encode_append_response(&response))
+        let last = request.last_log_id();
+        let result = self.raft.append_entries(request).await.map_err(raft_stopped)?;
+        Ok(wire::encode_append_response(&wire::AppendResponse::new(result, last)))
     }
 
     /// Answers [`Method::STATUS`].

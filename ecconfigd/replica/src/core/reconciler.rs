@@ -192,9 +192,8 @@ pub(super) async fn run(core: Core) {
         let mut work = std::pin::pin!(work);
         tokio::select! {
             () = &mut work => {}
-            // A change of the voters takes two entries. If this leader stopped between them, the group would
-            // be left in joint consensus, which needs more live members, until the next leader completes the
-            // change.
+            // If this leader stopped during a change of the voters, the group could need more live members until
+            // the next leader completes the change.
             () = stopping.cancelled() => drop(tokio::time::timeout(core.timing().stretch(SHUTDOWN_TIMEOUT), work).await),
         }
     }

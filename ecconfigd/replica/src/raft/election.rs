@@ -162,12 +162,12 @@ impl Election {
 
     /// The request as openraft is to decide it, or the refusal of a member that has a leader.
     pub(crate) fn admit_vote<C: RaftTypes>(&self, request: VoteRequest<C>) -> Result<VoteRequest<C>, VoteResponse<C>> {
-        if !request.leadership_transfer && matches!(self.bound_by(), Some(Phase::Following(_))) {
-            let (vote, last) = self.position();
+        let (vote, last) = self.position();
+        if request.leadership_transfer_from.is_none() && matches!(self.bound_by(), Some(Phase::Following(_))) {
             return Err(VoteResponse::new(vote, last, false));
         }
-        // The only effect of this mark is that openraft ignores its own lease.
-        Ok(VoteRequest { leadership_transfer: true, ..request })
+        // openraft ignores its own lease if this mark names the member's present vote. The mark has no other effect.
+        Ok(VoteRequest { leadership_transfer_from: Some(vote), ..request })
     }
 
     pub(super) fn pulse_for(&self, to: u64, leads_at: Option<u64>) -> Pulse {

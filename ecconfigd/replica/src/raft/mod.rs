@@ -58,6 +58,8 @@ pub trait RaftTypes:
         LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>,
         Term = u64,
         Vote = Vote,
+        Membership = openraft::Membership<u64, RaftNode>,
+        MembershipEdit = openraft::ChangeMembers<u64, RaftNode>,
         Entry = Entry,
         Responder<openraft::raft::ClientWriteResult<Self>> = openraft::impls::ProgressResponder<
             Self,
@@ -83,6 +85,17 @@ pub(crate) fn weight(entry: &Entry) -> usize {
         openraft::EntryPayload::Normal(command) => command.0.len(),
         _ => 0,
     }
+}
+
+/// The membership with which a leader of a former release begins a change of the voters. openraft needs no joint
+/// consensus for a single voter, but the next leader may find the group in it.
+#[cfg(test)]
+pub(crate) fn joint_consensus(
+    present: &openraft::Membership<u64, RaftNode>,
+    target: std::collections::BTreeSet<u64>,
+) -> openraft::Membership<u64, RaftNode> {
+    let nodes: std::collections::BTreeMap<_, _> = present.nodes().map(|(id, node)| (*id, node.clone())).collect();
+    openraft::Membership::new(vec![present.voter_ids().collect(), target], nodes).expect("all voters are members")
 }
 
 /// openraft's settings.

@@ -20,8 +20,8 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable as UnreachableError};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::io::AsyncReadExt as _;
@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use super::election::{Election, Pulse};
 use super::pacemaker::Calls;
 use super::shortcut::Shortcut;
+use super::wire::AppendResponse;
 use super::{FAR_BEHIND, LogId, RaftNode, TypeConfig, Vote, wire};
 use crate::entry::SnapshotFile;
 use crate::peer::{Client, Lane, Method, PeerError, Target};
@@ -144,15 +145,16 @@ impl Member {
         let body = wire::encode_append(&request);
         let bytes = body.len();
         let prev = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+        let last = request.last_log_id();
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         let progress = Progress { sent: index(last), committed: index(request.leader_commit) };
         let far_behind = (progress.sent + FAR_BEHIND < progress.committed).then_some(progress);
         let response = async move {
             let response = client.call_on(lane, &target, Method::APPEND, body, APPEND_TIMEOUT).await;
-            wire::decode_append_response(response.map_err(unreachable)?).map_err(unreachable)
+            let response = wire::decode_append_response(response.map_err(unreachable)?).map_err(unreachable)?;
+            append_result(response, prev, last)
         };
-        Ok(PendingAppend { prev, last, bytes, far_behind, response: response.boxed() })
+        Ok(PendingAppend { last, bytes, far_behind, response: response.boxed() })
     }
 }
 
@@ -179,12 +181,11 @@ impl Progress {
 
 /// An append in flight.
 struct PendingAppend {
-    prev: Option<LogId>,
     last: Option<LogId>,
     bytes: usize,
     /// The follower's progress, if it is far behind even with this append.
     far_behind: Option<Progress>,
-    response: BoxFuture<'static, Rpc<AppendEntriesResponse<TypeConfig>>>,
+    response: BoxFuture<'static, Rpc<AppendResult<TypeConfig>>>,
 }
 
 /// The appends of one stream to a follower.
@@ -200,9 +201,9 @@ struct Pipeline<'s, S> {
     /// An append has succeeded. Before that only one is in flight: while the connection is being made, later
     /// requests could overtake earlier ones.
     connected: bool,
-    responses: FuturesOrdered<BoxFuture<'static, Rpc<AppendEntriesResponse<TypeConfig>>>>,
-    /// Previous log id, last log id and size of each append, in the order of `responses`.
-    ranges: VecDeque<(Option<LogId>, Option<LogId>, usize)>,
+    responses: FuturesOrdered<BoxFuture<'static, Rpc<AppendResult<TypeConfig>>>>,
+    /// Last log id and size of each append, in the order of `responses`.
+    sent: VecDeque<(Option<LogId>, usize)>,
     bytes: usize,
     /// The one append in flight to a follower that is far behind: when it was sent, and the factor for the
     /// pause after it.
@@ -222,7 +223,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'s
             failed: false,
             connected: false,
             responses: FuturesOrdered::new(),
-            ranges: VecDeque::new(),
+            sent: VecDeque::new(),
             bytes: 0,
             throttled: None,
             fell_behind: None,
@@ -234,13 +235,13 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'s
         let window = if self.connected && self.throttled.is_none() { WINDOW } else { 1 };
         !self.input_ended
             && self.pause_until.is_none()
-            && self.ranges.len() < window
-            && (self.bytes < WINDOW_BYTES || self.ranges.is_empty())
+            && self.sent.len() < window
+            && (self.bytes < WINDOW_BYTES || self.sent.is_empty())
     }
 
-    async fn next(&mut self) -> Option<Rpc<StreamAppendResult<TypeConfig>>> {
+    async fn next(&mut self) -> Option<Rpc<AppendResult<TypeConfig>>> {
         loop {
-            if self.failed || (self.input_ended && self.ranges.is_empty()) {
+            if self.failed || (self.input_ended && self.sent.is_empty()) {
                 return None;
             }
             tokio::select! {
@@ -274,39 +275,42 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<'s
             None => append.response,
         };
         self.responses.push_back(response);
-        self.ranges.push_back((append.prev, append.last, append.bytes));
+        self.sent.push_back((append.last, append.bytes));
         self.bytes += append.bytes;
         Ok(())
     }
 
-    fn receive(&mut self, response: Rpc<AppendEntriesResponse<TypeConfig>>) -> Rpc<StreamAppendResult<TypeConfig>> {
-        let (prev, last, bytes) = self.ranges.pop_front().expect("every response has its range");
+    fn receive(&mut self, result: Rpc<AppendResult<TypeConfig>>) -> Rpc<AppendResult<TypeConfig>> {
+        let (last, bytes) = self.sent.pop_front().expect("every response has its request");
         self.bytes -= bytes;
         if let Some((sent, factor)) = self.throttled {
             self.pause_until = Some(Instant::now() + (sent.elapsed() * factor).min(MAX_PAUSE));
         }
-        let response = response.inspect_err(|_| self.failed = true)?;
-        self.member.shortcut.record(&response);
-        let success = match &response {
-            AppendEntriesResponse::Success => true,
-            AppendEntriesResponse::PartialSuccess(upto) => *upto == last,
-            _ => false,
-        };
+        let result = result.inspect_err(|_| self.failed = true)?;
+        self.member.shortcut.record(&result);
+        let success = result == Ok(last);
         self.failed = !success;
         self.connected |= success;
-        if matches!(response, AppendEntriesResponse::Conflict) {
-            // The follower has what it missed: appends in flight take different connections when the lane or the
-            // member's address changes. openraft would believe that it has lost entries which it acknowledged.
-            if self.connected {
-                return Err(unreachable("an append has overtaken the one before it"));
-            }
-            // openraft needs the conflicting log id, and there is none before the first entry.
-            if prev.is_none() {
-                return Err(unreachable("it reports a conflict before the first entry"));
-            }
+        // The follower has what it missed: appends in flight take different connections when the lane or the
+        // member's address changes. openraft would believe that it has lost entries which it acknowledged.
+        if self.connected && matches!(result, Err(AppendError::Conflict { .. })) {
+            return Err(unreachable("an append has overtaken the one before it"));
         }
-        Ok(response.into_stream_result(prev, last))
+        Ok(result)
     }
+}
+
+/// Completes a response by the previous and the last log id of its request.
+fn append_result(response: AppendResponse, prev: Option<LogId>, last: Option<LogId>) -> Rpc<AppendResult<TypeConfig>> {
+    Ok(match response {
+        AppendResponse::Success => Ok(last),
+        AppendResponse::PartialSuccess(written) => Ok(written),
+        AppendResponse::Conflict => {
+            let log_id = prev.ok_or_else(|| unreachable("it reports a conflict before the first entry"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
+        AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+    })
 }
 
 /// Sleeps until a time; forever without one.
@@ -324,7 +328,7 @@ impl RaftNetworkV2<TypeConfig> for Member {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         self.start_append(rpc)?.response.await
     }
 
@@ -332,7 +336,7 @@ impl RaftNetworkV2<TypeConfig> for Member {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -420,21 +424,31 @@ mod tests {
 
     #[test]
     fn an_append_that_has_overtaken_another_is_no_conflict() {
-        use AppendEntriesResponse::{Conflict, Success};
+        use AppendResponse::{Conflict, Success};
         let target = Target { raft_id: 2, node: "n2".into(), address: "n2:1".into() };
         let mut member = Member { network: Network::default(), shortcut: Shortcut::Done, target, lane: Lane::Log };
-        let mut last_result = |responses: Vec<AppendEntriesResponse<TypeConfig>>| {
+        let mut last_result = |responses: Vec<AppendResponse>| {
             let mut pipeline = Pipeline::new(&mut member, futures::stream::empty());
             let id = |index| Some(crate::raft::log_id(1, 1, index));
             let results = (7..).zip(responses).map(|(index, response)| {
-                pipeline.ranges.push_back((id(index), id(index + 1), 0));
-                pipeline.receive(Ok(response))
+                pipeline.sent.push_back((id(index + 1), 0));
+                pipeline.receive(append_result(response, id(index), id(index + 1)))
             });
             results.collect::<Vec<_>>().pop().expect("a response")
         };
         assert!(matches!(last_result(vec![Success, Success]), Ok(Ok(_))));
         assert!(matches!(last_result(vec![Conflict]), Ok(Err(_))), "the follower lacks entries");
         assert!(matches!(last_result(vec![Success, Conflict]), Err(RPCError::Unreachable(_))));
+    }
+
+    #[test]
+    fn responses_get_the_log_ids_of_their_request() {
+        let prev = crate::raft::log_id(1, 1, 7);
+        let last = Some(crate::raft::log_id(2, 1, 9));
+        assert_eq!(append_result(AppendResponse::Success, Some(prev), last), Ok(Ok(last)));
+        let conflict = AppendError::Conflict { log_id: prev, hint: None };
+        assert_eq!(append_result(AppendResponse::Conflict, Some(prev), last), Ok(Err(conflict)));
+        assert!(matches!(append_result(AppendResponse::Conflict, None, last), Err(RPCError::Unreachable(_))));
     }
 
     #[test]

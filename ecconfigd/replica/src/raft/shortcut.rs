@@ -1,10 +1,11 @@
 //! How a new leader finds the end of a follower's log in one round trip.
 //!
-//! openraft bisects the whole log, and sends old entries with every step: up to eight round trips and megabytes before
-//! the first commit. Nearly always the follower has the leader's last entry, or at least the committed one. So the
+//! openraft first asks for the entry before the leader's term. If the follower lacks it, openraft bisects the whole log,
+//! because our responses carry no hint, and sends old entries with every step: up to eight round trips and megabytes
+//! before the first commit. Nearly always the follower has the leader's last entry, or at least the committed one. So the
 //! first steps ask for these two. Each answer is the follower's own, and openraft continues from it.
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use super::election::Election;
 use super::{LogId, RaftTypes};
@@ -35,9 +36,9 @@ impl Shortcut {
         saves_entries.then(|| AppendEntriesRequest { vote, prev_log_id: guess, entries: Vec::new(), leader_commit })
     }
 
-    pub(crate) fn record<C: RaftTypes>(&mut self, response: &AppendEntriesResponse<C>) {
-        *self = match (*self, response) {
-            (Self::Last(last), AppendEntriesResponse::Conflict) => Self::Committed(last),
+    pub(crate) fn record<C: RaftTypes>(&mut self, result: &AppendResult<C>) {
+        *self = match (*self, result) {
+            (Self::Last(last), Err(AppendError::Conflict { .. })) => Self::Committed(last),
             _ => Self::Done,
         };
     }

@@ -4,17 +4,20 @@
 //! `codec.rs` has votes, log ids and entries.
 //!
 //! ```text
-//! append            vote, optional previous log id, optional committed log id, u32 count, then u32 length and entry
-//! each append response   u8: 0 all written · 1 written up to an optional log id · 2 conflict · 3 a higher vote, which
-//! follows vote request      vote, optional last log id, u8 1 for a leadership transfer vote response     vote,
-//! optional last log id, u8 granted transfer          vote of the leader, u64 to, optional last log id snapshot
-//! vote, then the meta as JSON
+//! append            vote, optional previous log id, optional committed log id, u32 count, then each u32 length, entry
+//! append response   u8: 0 all written · 1 written up to an optional log id · 2 conflict · 3 a higher vote, which follows
+//! vote request      vote, optional last log id, u8 1 for a leadership transfer
+//! vote response     vote, optional last log id, u8 granted
+//! transfer          vote of the leader, u64 to, optional last log id
+//! snapshot          vote, then the meta as JSON
 //! ```
 //!
 //! An optional log id is preceded by u8 0 (absent) or 1.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 
 use super::codec::{self, DecodeError};
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
@@ -27,6 +30,28 @@ pub struct MalformedMessage(DecodeError);
 impl From<DecodeError> for MalformedMessage {
     fn from(error: DecodeError) -> Self {
         Self(error)
+    }
+}
+
+/// A follower's answer to an append. It leaves out the log ids that the leader knows from its request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AppendResponse {
+    Success,
+    PartialSuccess(Option<LogId>),
+    /// The follower lacks the entry before those of the request.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendResponse {
+    /// The answer to a request that ends with the log id `last`.
+    pub(crate) fn new(result: AppendResult<TypeConfig>, last: Option<LogId>) -> Self {
+        match result {
+            Ok(written) if written == last => Self::Success,
+            Ok(written) => Self::PartialSuccess(written),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
     }
 }
 
@@ -99,16 +124,16 @@ pub(crate) fn decode_append(mut bytes: Bytes) -> Decoded<AppendEntriesRequest<Ty
     finish(&bytes, AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-pub(crate) fn encode_append_response(response: &AppendEntriesResponse<TypeConfig>) -> Bytes {
+pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
     let mut out = BytesMut::new();
     match response {
-        AppendEntriesResponse::Success => out.put_u8(0),
-        AppendEntriesResponse::PartialSuccess(id) => {
+        AppendResponse::Success => out.put_u8(0),
+        AppendResponse::PartialSuccess(id) => {
             out.put_u8(1);
             put_optional(&mut out, id.as_ref());
         }
-        AppendEntriesResponse::Conflict => out.put_u8(2),
-        AppendEntriesResponse::HigherVote(vote) => {
+        AppendResponse::Conflict => out.put_u8(2),
+        AppendResponse::HigherVote(vote) => {
             out.put_u8(3);
             codec::put_vote(&mut out, vote);
         }
@@ -116,12 +141,12 @@ pub(crate) fn encode_append_response(response: &AppendEntriesResponse<TypeConfig
     out.freeze()
 }
 
-pub(crate) fn decode_append_response(mut bytes: Bytes) -> Decoded<AppendEntriesResponse<TypeConfig>> {
+pub(crate) fn decode_append_response(mut bytes: Bytes) -> Decoded<AppendResponse> {
     let response = match codec::take_u8(&mut bytes)? {
-        0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(take_optional(&mut bytes)?),
-        2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(codec::take_vote(&mut bytes)?),
+        0 => AppendResponse::Success,
+        1 => AppendResponse::PartialSuccess(take_optional(&mut bytes)?),
+        2 => AppendResponse::Conflict,
+        3 => AppendResponse::HigherVote(codec::take_vote(&mut bytes)?),
         kind => return Err(DecodeError::UnknownKind { what: "a response", kind }.into()),
     };
     finish(&bytes, response)
@@ -131,13 +156,14 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
     let mut out = BytesMut::new();
     codec::put_vote(&mut out, &request.vote);
     put_optional(&mut out, request.last_log_id.as_ref());
-    out.put_u8(u8::from(request.leadership_transfer));
+    out.put_u8(u8::from(request.leadership_transfer_from.is_some()));
     out.freeze()
 }
 
 pub(crate) fn decode_vote_request(mut bytes: Bytes) -> Decoded<VoteRequest<TypeConfig>> {
     let mut request = VoteRequest::new(codec::take_vote(&mut bytes)?, take_optional(&mut bytes)?);
-    request.leadership_transfer = codec::take_u8(&mut bytes)? != 0;
+    // The message does not name the former leader's vote. `Election::admit_vote` replaces this placeholder.
+    request.leadership_transfer_from = (codec::take_u8(&mut bytes)? != 0).then_some(request.vote);
     finish(&bytes, request)
 }
 
@@ -207,18 +233,23 @@ pub(crate) fn decode_log_id(mut bytes: Bytes) -> Decoded<LogId> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::fmt::Debug;
+
     use openraft::EntryPayload;
+    use openraft::raft::{ConflictHint, TransferLeaderError, TransferLeaderResponse};
+    use serde::Serialize;
+    use serde::de::DeserializeOwned;
 
     use super::*;
     use crate::entry::Command;
-    use crate::raft::log_id;
+    use crate::raft::{RaftNode, StoredMembership, log_id};
 
     fn sample() -> AppendEntriesRequest<TypeConfig> {
         let vote = Vote { leader_id: log_id(3, 2, 0).leader_id, committed: true };
         let command = Command(Bytes::from_static(b"command"));
         let membership = openraft::Membership::new(
             vec![std::collections::BTreeSet::from([1])],
-            std::collections::BTreeMap::from([(1, super::super::RaftNode::default())]),
+            std::collections::BTreeMap::from([(1, RaftNode::default())]),
         )
         .unwrap();
         let entries = vec![
@@ -245,15 +276,15 @@ mod tests {
     fn other_messages_round_trip() {
         let higher = Vote { leader_id: log_id(9, 2, 0).leader_id, committed: false };
         for response in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(Some(log_id(1, 2, 3))),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(higher),
+            AppendResponse::Success,
+            AppendResponse::PartialSuccess(Some(log_id(1, 2, 3))),
+            AppendResponse::Conflict,
+            AppendResponse::HigherVote(higher),
         ] {
             assert_eq!(decode_append_response(encode_append_response(&response)).unwrap(), response);
         }
         let mut request = VoteRequest::new(higher, Some(log_id(1, 2, 3)));
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(higher);
         assert_eq!(decode_vote_request(encode_vote_request(&request)).unwrap(), request);
         let response = VoteResponse::new(higher, None, true);
         assert_eq!(decode_vote_response(encode_vote_response(&response)).unwrap(), response);
@@ -270,5 +301,69 @@ mod tests {
             19000000 030000000000000002000000000000000800000000000000 00 \
             20000000 030000000000000002000000000000000900000000000000 01 636f6d6d616e64";
         assert_eq!(hex::encode(encode_append(&request)), expected.replace([' ', '\n'], ""));
+    }
+
+    #[test]
+    fn responses_and_votes_keep_their_released_bytes() {
+        const VOTE: &str = "0900000000000000020000000000000000";
+        const LOG_ID: &str = "01010000000000000002000000000000000300000000000000";
+        let vote = Vote::new(9, 2);
+        let last = Some(log_id(1, 2, 3));
+        let hint = Some(ConflictHint::new(vec![log_id(1, 2, 1)]));
+        let response = |result, last| encode_append_response(&AppendResponse::new(result, last));
+        let transferred = VoteRequest { vote, last_log_id: last, leadership_transfer_from: Some(Vote::new(8, 1)) };
+        for (bytes, expected) in [
+            (response(Ok(last), last), "00".to_owned()),
+            (response(Ok(last), Some(log_id(1, 2, 4))), format!("01{LOG_ID}")),
+            (response(Err(AppendError::Conflict { log_id: log_id(1, 2, 2), hint }), last), "02".to_owned()),
+            (response(Err(AppendError::HigherVote(vote)), last), format!("03{VOTE}")),
+            (encode_vote_request(&VoteRequest::new(vote, last)), format!("{VOTE}{LOG_ID}00")),
+            (encode_vote_request(&transferred), format!("{VOTE}{LOG_ID}01")),
+            (encode_vote_response(&VoteResponse::new(vote, None, true)), format!("{VOTE}0001")),
+            (encode_transfer(&TransferLeaderRequest::new(vote, 4, last)), format!("{VOTE}0400000000000000{LOG_ID}")),
+        ] {
+            assert_eq!(hex::encode(bytes), expected);
+        }
+    }
+
+    fn assert_json<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, released: &str) {
+        assert_eq!(serde_json::to_string(value).unwrap(), released);
+        assert_eq!(&serde_json::from_str::<T>(released).unwrap(), value);
+    }
+
+    /// These types reach disks and other members in the form that openraft's own serde gives them.
+    #[test]
+    fn openrafts_json_keeps_its_released_form() {
+        const MEMBERS: &str = concat!(
+            r#"{"configs":[[1],[1,2]],"#,
+            r#""nodes":{"1":{"name":"n1","address":"n1:2027"},"2":{"name":"n2","address":"n2:2027"}}}"#
+        );
+        const LOG_ID: &str = r#"{"leader_id":{"term":3,"node_id":2},"index":8}"#;
+        const VOTE: &str = r#"{"leader_id":{"term":9,"node_id":2},"committed":false}"#;
+        let node = |id: u64| (id, RaftNode { name: format!("n{id}"), address: format!("n{id}:2027") });
+        let nodes = std::collections::BTreeMap::from([node(1), node(2)]);
+        let members = openraft::Membership::new(vec![[1].into(), [1, 2].into()], nodes).unwrap();
+        assert_json(&members, MEMBERS);
+
+        let id = Some(log_id(3, 2, 8));
+        let meta = SnapshotMeta { last_log_id: id, last_membership: StoredMembership::new(id, members) };
+        let stored = format!(r#"{{"log_id":{LOG_ID},"membership":{MEMBERS}}}"#);
+        assert_json(&meta, &format!(r#"{{"last_log_id":{LOG_ID},"last_membership":{stored},"snapshot_id":""}}"#));
+        assert_json(&StoredMembership::default(), r#"{"log_id":null,"membership":{"configs":[],"nodes":{}}}"#);
+
+        let vote = Vote::new(9, 2);
+        for (response, released) in [
+            (Ok(()), r#"{"Ok":null}"#.to_owned()),
+            (
+                Err(TransferLeaderError::VoteChanged { expected: vote, actual: vote }),
+                format!(r#"{{"Err":{{"VoteChanged":{{"expected":{VOTE},"actual":{VOTE}}}}}}}"#),
+            ),
+            (
+                Err(TransferLeaderError::LogNotFlushed { expected: id, actual: None }),
+                format!(r#"{{"Err":{{"LogNotFlushed":{{"expected":{LOG_ID},"actual":null}}}}}}"#),
+            ),
+        ] {
+            assert_json::<TransferLeaderResponse<TypeConfig>>(&response, &released);
+        }
     }
 }

@@ -18,17 +18,19 @@
 //! The system tier runs 500 seeds, and the release tier 2,500 more and the mutants. More seeds; one seed with its trace;
 //! the same with a mutant:
 //!
-//!     ECC_SIM_SEEDS=100000 ECC_SIM_START=100000 cargo test -p ecconfigd --lib sim::tests::seeds_ -- --ignored --nocapture
-//!     ECC_SIM_SEED=97 cargo test -p ecconfigd --lib sim::tests::one_seed -- --ignored --nocapture
-//!     ECC_SIM_SEED=97 ECC_SIM_MUTANT=NoKeys cargo test -p ecconfigd --lib sim::tests::one_seed -- --ignored --nocapture
+//!     ECC_SIM_SEEDS=100000 ECC_SIM_START=100000 cargo test -p ecconfigd-replica --lib sim::tests::seeds_ -- --ignored --nocapture
+//!     ECC_SIM_SEED=97 cargo test -p ecconfigd-replica --lib sim::tests::one_seed -- --ignored --nocapture
+//!     ECC_SIM_SEED=97 ECC_SIM_MUTANT=NoKeys cargo test -p ecconfigd-replica --lib sim::tests::one_seed -- --ignored --nocapture
 //!
 //! A seed that fails prints the command that replays it. A change of the code or of `plan.rs` changes what a
 //! seed does, so turn each finding into a test of its own.
 
+mod channel;
 mod clients;
 mod cluster;
 mod damage;
 mod disk;
+mod executor;
 mod faults;
 mod forward;
 mod health;

@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::{AsyncRuntime as _, ChangeMembers};
+use openraft::{AsyncRuntime as _, ChangeMembers, EntryPayload};
 
 use super::cluster::Simulation;
 use super::faults::Fault;
 use super::node::Node;
 use super::rng::Rng;
 use super::runtime::{Scheduler, sleep_us};
-use crate::raft::RaftNode;
+use crate::raft::{RaftNode, joint_consensus};
 
 /// Injects faults until the run stops.
 pub(super) async fn faults(sim: Simulation) {
@@ -236,7 +236,7 @@ pub(super) async fn membership(sim: Simulation, dir: PathBuf) {
         }
         let members = leader.raft.metrics().borrow_watched().membership_config.clone();
         let voters: Vec<u64> = members.voter_ids().collect();
-        let learners: Vec<u64> = members.membership().learner_ids().collect();
+        let learners: Vec<u64> = members.membership().non_write_voter_ids().collect();
         let total = voters.len() + learners.len();
         match rng.between(0, 4) {
             0 if total < 6 => {
@@ -290,9 +290,27 @@ async fn change(sim: &Simulation, leader: &Node, change: ChangeMembers<u64, Raft
         return false;
     }
     let what = format!("{change:?}");
-    let done = succeeds_in_time(leader.raft.change_membership(change, retain)).await;
+    // Half of the runs change the voters as former releases do.
+    let may_continue = sim.plan.seed.is_multiple_of(2) || enter_joint_consensus(leader, &change).await;
+    let done = may_continue && succeeds_in_time(leader.raft.change_membership(change, retain)).await;
     sim.trace(|| format!("n{} {what}: {done}", leader.id));
     done
+}
+
+/// Commits the joint consensus before a change of the voters. Returns whether the change can continue.
+async fn enter_joint_consensus(leader: &Node, change: &ChangeMembers<u64, RaftNode>) -> bool {
+    let present = leader.raft.metrics().borrow_watched().membership_config.clone();
+    let voters: BTreeSet<u64> = present.voter_ids().collect();
+    let target = match change {
+        ChangeMembers::AddVoterIds(added) => &voters | added,
+        ChangeMembers::RemoveVoters(removed) => &voters - removed,
+        _ => return true,
+    };
+    if target.iter().any(|id| present.membership().get_node(id).is_none()) {
+        return false;
+    }
+    let joint = joint_consensus(present.membership(), target);
+    succeeds_in_time(leader.raft.append_membership(joint, EntryPayload::Blank, [])).await
 }
 
 /// Whether the work succeeded before a timeout.

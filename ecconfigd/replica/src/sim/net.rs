@@ -18,13 +18,13 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, AsyncRuntime as _, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, Snapshot};
-use openraft_rt_sim::SimRuntime;
 use tokio::sync::oneshot;
 
+use super::executor;
 use super::health::Packs;
 use super::mutants::{self, Mutant};
 use super::rng::Rng;
@@ -141,14 +141,14 @@ impl Network {
         let until = locked(&self.inner).lines.get_mut(&(from, to)).filter(|_| bytes > 0).map(occupy);
         let Some(until) = until else { return };
         while now() + STEP < until {
-            SimRuntime::sleep(STEP).await;
+            executor::sleep(STEP).await;
             for (end, other) in [(from, to), (to, from)] {
                 if let Some(peer) = self.peer(end) {
                     peer.proposer.timing().record_progress(other);
                 }
             }
         }
-        SimRuntime::sleep(until.saturating_sub(now())).await;
+        executor::sleep(until.saturating_sub(now())).await;
     }
 
     /// Blocks exactly these links.
@@ -235,7 +235,7 @@ impl Network {
             let Some(us) = self.delivery_delay_us(from, to) else { continue };
             let (net, work, answer) = (self.clone(), work.clone(), answer.clone());
             // Not spawned in the sender's scope: a message in flight arrives even if its sender crashes.
-            drop(SimRuntime::spawn(async move {
+            drop(executor::spawn(async move {
                 sleep_us(us).await;
                 let Some(peer) = net.peer(to) else {
                     // The machine refuses the connection.
@@ -248,7 +248,7 @@ impl Network {
                     let Some(done) = work(peer).await else { return };
                     let Some(us) = net.delivery_delay_us(to, from) else { return };
                     // The response is in flight, too, and arrives even if its sender crashes.
-                    drop(SimRuntime::spawn(async move {
+                    drop(executor::spawn(async move {
                         sleep_us(us).await;
                         let sender = locked(&answer).take();
                         drop(sender.map(|sender| sender.send(Ok(done))));
@@ -341,7 +341,8 @@ impl Link {
     async fn append(
         &mut self,
         rpc: AppendEntriesRequest<SimConfig>,
-    ) -> Result<AppendEntriesResponse<SimConfig>, RPCError<SimConfig>> {
+    ) -> Result<AppendResult<SimConfig>, RPCError<SimConfig>> {
+        let last = rpc.last_log_id();
         let bytes = rpc.entries.iter().map(weight).sum();
         self.net.transfer((self.from, self.to), bytes).await;
         let work = move |peer: Peer| -> BoxFuture<'static, _> {
@@ -357,7 +358,9 @@ impl Link {
         };
         let done = self.net.call((self.from, self.to), CALL_TIMEOUT, work).await;
         match done {
-            Err(_) if mutants::is_on(Mutant::AckBeforeQuorum) => Ok(AppendEntriesResponse::Success),
+            Err(_) if mutants::is_on(Mutant::AckBeforeQuorum) => Ok(Ok(last)),
+            // As in the product, a conflict carries no hint.
+            Ok(Err(AppendError::Conflict { log_id, .. })) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
             done => done.map_err(|error| self.error(RPCTypes::AppendEntries, error)),
         }
     }
@@ -370,17 +373,11 @@ impl RaftNetworkV2<SimConfig> for Link {
         &mut self,
         rpc: AppendEntriesRequest<SimConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<SimConfig>, RPCError<SimConfig>> {
-        while let Some(guess) = self.shortcut.replace(&rpc) {
-            let guessed = guess.prev_log_id;
-            let response = self.append(guess).await?;
-            self.shortcut.record(&response);
-            if matches!(response, AppendEntriesResponse::Success) {
-                return Ok(AppendEntriesResponse::PartialSuccess(guessed));
-            }
-        }
-        self.shortcut = Shortcut::Done;
-        self.append(rpc).await
+    ) -> Result<AppendResult<SimConfig>, RPCError<SimConfig>> {
+        let rpc = self.shortcut.replace(&rpc).unwrap_or(rpc);
+        let result = self.append(rpc).await?;
+        self.shortcut.record(&result);
+        Ok(result)
     }
 
     async fn vote(

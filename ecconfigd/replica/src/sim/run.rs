@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_api::sync::locked;
 use lab::linear;
 use openraft::AsyncRuntime as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft_rt_sim::SimRuntime;
 
 use super::clients::{Client, first_state};
 use super::cluster::Simulation;
 use super::damage::{self, Damage};
+use super::executor::Executor;
 use super::faults::Counts;
 use super::invariants::{
     Violation, acknowledged_commits_stay, keys_are_idempotent, objects_are_complete, push_results_match_log,
@@ -58,26 +58,29 @@ pub(super) fn run(plan: Plan, mutant: Option<Mutant>) -> Report {
     let seed = plan.seed;
     let net = Network::new(Rng::new(seed).fork(2), plan.network.clone());
     let sim = Simulation::new(plan, net, dir.path());
-    let mut runtime = SimRuntime::with_seed(seed);
-    // The runtime panics if a run deadlocks or loops without progress.
-    let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(run_cluster(&sim, dir.path()))));
+    let mut executor = Executor::new(seed);
+    let cluster = run_cluster(sim.clone(), dir.path().to_owned());
+    // The executor panics if a run deadlocks or loops without progress.
+    let result = catch_unwind(AssertUnwindSafe(|| executor.block_on(cluster)));
     let virtual_ms = result.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         sim.fail_outside_runtime(text.unwrap_or_else(|| "the run panicked".into()));
         0
     });
-    // Tasks must be dropped while the runtime exists.
+    // Tasks must be dropped while the executor exists.
     for id in sim.machines() {
-        runtime.block_on(async { sim.remove_machine(id) });
+        sim.remove_machine(id);
     }
-    drop(runtime);
+    drop(executor);
     let (acks, reads, events) = sim.history(|history| (history.acks.len(), history.reads, history.events));
     let (failure, digest, lines) = (sim.failure(), sim.digest(), sim.lines());
     Report { seed, failure, digest, lines, acks, reads, events, virtual_ms, faults: sim.faults() }
 }
 
 /// Returns the elapsed virtual time in milliseconds.
-async fn run_cluster(sim: &Simulation, dir: &Path) -> u64 {
+async fn run_cluster(sim: Simulation, dir: PathBuf) -> u64 {
+    let sim = &sim;
+    let dir = dir.as_path();
     let members: BTreeMap<u64, RaftNode> = (1..=sim.plan.voters)
         .map(|id| (id, RaftNode { name: format!("n{id}"), address: format!("n{id}:1") }))
         .collect();

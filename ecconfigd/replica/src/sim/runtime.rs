@@ -1,4 +1,4 @@
-//! openraft's simulated runtime, with tasks that belong to a node and end with it.
+//! The simulated runtime that openraft runs on, with tasks that belong to a node and end with it.
 //!
 //! A crash destroys everything that a node has in memory: its [`Scope`] drops all its tasks at once, in the
 //! order in which they were started. A paused node keeps its tasks, but none is polled, like after SIGSTOP.
@@ -14,9 +14,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use cluster_api::sync::locked;
-use openraft::{AsyncRuntime, Instant as _, OptionalSend};
-use openraft_rt_sim::{SimInstant, SimRuntime};
+use openraft::{AsyncRuntime, Instant as _, OptionalSend, TokioRuntime};
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
+use tokio::sync::oneshot;
 
+use super::channel::OrderedWatch;
+use super::executor::{self, SimInstant, Sleep, TimedOut, Timeout};
 use crate::entry::{Applied, Command};
 use crate::raft::{RaftNode, RaftTypes};
 
@@ -40,11 +44,11 @@ thread_local! {
 
 /// The virtual time since the run began.
 pub(super) fn now() -> Duration {
-    SimInstant::now().elapsed_since_start()
+    SimInstant::now() - SimInstant::START
 }
 
 pub(super) async fn sleep_us(us: u64) {
-    SimRuntime::sleep(Duration::from_micros(us)).await;
+    executor::sleep(Duration::from_micros(us)).await;
 }
 
 /// The tasks of one incarnation of a node.
@@ -89,7 +93,7 @@ impl Scope {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        drop(SimRuntime::spawn(self.wrap(future)));
+        drop(executor::spawn(self.wrap(future)));
     }
 
     fn wrap<F: Future + Send + 'static>(self: &Arc<Self>, future: F) -> ScopedTask<F> {
@@ -189,7 +193,7 @@ fn drifted_deadline(deadline: SimInstant) -> SimInstant {
     if deadline <= now { deadline } else { now + drifted(deadline - now) }
 }
 
-/// [`SimRuntime`] with scopes: a spawned task belongs to the scope of the task that spawns it.
+/// The [`executor`] with scopes: a spawned task belongs to the scope of the task that spawns it.
 pub struct Scheduler;
 
 impl fmt::Debug for Scheduler {
@@ -199,17 +203,18 @@ impl fmt::Debug for Scheduler {
 }
 
 impl AsyncRuntime for Scheduler {
-    type JoinError = <SimRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = <SimRuntime as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <SimRuntime as AsyncRuntime>::Sleep;
+    type JoinError = oneshot::error::RecvError;
+    type JoinHandle<T: OptionalSend + 'static> = oneshot::Receiver<T>;
+    type Sleep = Sleep;
     type Instant = SimInstant;
-    type TimeoutError = <SimRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = <SimRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = <SimRuntime as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = <SimRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <SimRuntime as AsyncRuntime>::Watch;
-    type Oneshot = <SimRuntime as AsyncRuntime>::Oneshot;
-    type Mutex<T: OptionalSend + 'static> = <SimRuntime as AsyncRuntime>::Mutex<T>;
+    type TimeoutError = TimedOut;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type ThreadLocalRng = SmallRng;
+    type Watch = OrderedWatch;
+    // These need no runtime of tokio, and wake their waiters in a fixed order.
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -217,33 +222,34 @@ impl AsyncRuntime for Scheduler {
         T::Output: OptionalSend + 'static,
     {
         match CURRENT.with_borrow(Clone::clone) {
-            Some(scope) => SimRuntime::spawn(scope.wrap(future)),
-            None => SimRuntime::spawn(future),
+            Some(scope) => executor::spawn(scope.wrap(future)),
+            None => executor::spawn(future),
         }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        SimRuntime::sleep(drifted(duration))
+        executor::sleep(drifted(duration))
     }
 
     fn sleep_until(deadline: SimInstant) -> Self::Sleep {
-        SimRuntime::sleep_until(drifted_deadline(deadline))
+        executor::sleep_until(drifted_deadline(deadline))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        SimRuntime::timeout(drifted(duration), future)
+        Timeout::new(Self::sleep(duration), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: SimInstant, future: F) -> Self::Timeout<R, F> {
-        SimRuntime::timeout_at(drifted_deadline(deadline), future)
+        Timeout::new(Self::sleep_until(deadline), future)
     }
 
-    fn is_panic(error: &Self::JoinError) -> bool {
-        SimRuntime::is_panic(error)
+    /// A task of a killed scope never ends, so only a panic leaves a task without a result.
+    fn is_panic(_error: &Self::JoinError) -> bool {
+        true
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        SimRuntime::thread_rng()
+        SmallRng::seed_from_u64(executor::random())
     }
 
     fn new(_threads: usize) -> Self {
@@ -251,6 +257,6 @@ impl AsyncRuntime for Scheduler {
     }
 
     fn block_on<F: Future<Output = T>, T>(&mut self, _future: F) -> T {
-        unreachable!("a run begins in SimRuntime::block_on")
+        unreachable!("a run begins in Executor::block_on")
     }
 }

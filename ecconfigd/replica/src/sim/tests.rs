@@ -18,7 +18,7 @@ const SEEDS: u64 = 500;
 fn describe(report: &Report) -> String {
     let what = report.failure.as_deref().unwrap_or("nothing");
     format!(
-        "\n{}\n\nseed {}: {what}\nreplay it with ECC_SIM_SEED={} cargo test -p ecconfigd --lib sim::tests::one_seed -- --ignored --nocapture\n",
+        "\n{}\n\nseed {}: {what}\nreplay it with ECC_SIM_SEED={} cargo test -p ecconfigd-replica --lib sim::tests::one_seed -- --ignored --nocapture\n",
         report.lines.join("\n"),
         report.seed,
         report.seed

@@ -291,11 +291,13 @@ async fn crash_in_joint_consensus(group: &mut Group, leader: &str, removes_itsel
         group.member_mut(other).kill().await;
     }
     let removed = group.member(if removes_itself { leader } else { &follower }).raft_id;
-    let change = openraft::ChangeMembers::RemoveVoters(std::collections::BTreeSet::from([removed]));
     let raft = group.member(leader).core().inner.proposer.raft.clone();
+    let present = raft.metrics().borrow_watched().membership_config.clone();
+    let remaining = present.voter_ids().filter(|id| *id != removed).collect();
+    let joint = crate::raft::joint_consensus(present.membership(), remaining);
     let has_begun = tokio::select! {
         () = group.wait("the follower has both voter sets", |group| voter_sets(group.member(&follower)) == 2) => true,
-        _ = raft.change_membership(change, true) => false,
+        _ = raft.append_membership(joint, openraft::EntryPayload::Blank, []) => false,
     };
     drop(raft);
     group.member_mut(leader).kill().await;
