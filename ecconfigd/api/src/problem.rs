@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
+use cluster_api::error::Chain;
 use cluster_api::{ConflictPath, Finding, PROBLEM_JSON, Problem};
 use http::{HeaderValue, StatusCode, header};
 
@@ -128,8 +129,13 @@ impl ApiError {
         Self::new(Code::BadRequest, detail)
     }
 
-    /// A failure of this server: logs the cause, and tells the client only that there was one.
-    pub fn internal(cause: &dyn std::fmt::Display) -> Self {
+    /// A failure of this server: logs it with all its causes, and tells the client only that there was one.
+    pub fn internal(error: &dyn std::error::Error) -> Self {
+        Self::internal_text(&Chain(error).to_string())
+    }
+
+    /// Like [`Self::internal`], for a failure that is only a text.
+    pub fn internal_text(cause: &str) -> Self {
         tracing::error!(%cause, "a request failed inside the server");
         Self::new(Code::Internal, "the server's log has the cause under this request id")
     }
@@ -255,7 +261,7 @@ impl From<ecconfigd_replica::error::Error> for ApiError {
             Error::Overloaded { .. } => Self::new(Code::Overloaded, message).not_done(),
             Error::Unavailable(_) => Self::new(Code::Unavailable, message),
             Error::NotDone(_) => Self::new(Code::Unavailable, message).not_done(),
-            Error::Internal(cause) => Self::internal(&cause),
+            Error::Internal(cause) => Self::internal_text(&cause),
         }
     }
 }
@@ -264,7 +270,16 @@ impl From<repos::Error> for ApiError {
     fn from(error: repos::Error) -> Self {
         match error {
             repos::Error::TooLarge { .. } => Self::new(Code::TooLarge, error.to_string()),
-            other => Self::internal(&cluster_api::error::Chain(&other)),
+            other => Self::internal(&other),
+        }
+    }
+}
+
+impl From<repos::ApplyError> for ApiError {
+    fn from(error: repos::ApplyError) -> Self {
+        match error {
+            repos::ApplyError::Change { .. } => Self::new(Code::Invalid, error.to_string()),
+            repos::ApplyError::Store(error) => error.into(),
         }
     }
 }
@@ -276,7 +291,36 @@ pub struct ProblemBody(pub Problem);
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use ecconfigd_replica::error::Error;
+
     use super::*;
+
+    /// Returns an error, and what was logged while it was made.
+    fn with_log(make: impl FnOnce() -> ApiError) -> (ApiError, String) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();
+        let error = tracing::subscriber::with_default(subscriber, make);
+        (error, std::fs::read_to_string(file.path()).unwrap())
+    }
+
+    #[test]
+    fn causes_reach_the_log_and_no_client() {
+        let failed = || repos::Error::Io {
+            action: "read",
+            path: "/data/a.pack".into(),
+            source: std::io::Error::other("no medium"),
+        };
+        for (error, log) in [
+            with_log(|| ApiError::internal(&failed())),
+            with_log(|| Error::internal(failed()).into()),
+            with_log(|| repos::ApplyError::Store(failed()).into()),
+        ] {
+            assert_eq!(log.lines().count(), 1, "{log}");
+            assert!(log.ends_with(" cause=could not read /data/a.pack: no medium\n"), "{log}");
+            assert_eq!(error.code(), Code::Internal);
+            assert_eq!(error.lines(), ["the server's log has the cause under this request id"]);
+        }
+    }
 
     #[test]
     fn codes_are_unique_lower_case_words() {

@@ -123,7 +123,7 @@ impl Web {
 }
 
 fn panicked() -> Response<Body> {
-    ApiError::internal(&"a handler panicked").into_response()
+    ApiError::internal_text("a handler panicked").into_response()
 }
 
 /// A response's body that keeps its request in flight until it is sent or dropped.

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use cluster_api::error::Chain;
 use cluster_api::units::HumanSize;
 use cluster_api::{ConflictPath, Finding};
 use serde::{Deserialize, Serialize};
@@ -84,8 +85,26 @@ impl Error {
         Self::NotFound { kind: "node".into(), name: node.to_string() }
     }
 
-    /// For a failure that no request should be able to cause.
-    pub fn internal(error: impl std::fmt::Display) -> Self {
-        Self::Internal(error.to_string())
+    /// For a failure that no request should be able to cause. The text has all its causes.
+    pub fn internal(error: impl Into<Box<dyn std::error::Error>>) -> Self {
+        Self::Internal(Chain(&*error.into()).to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+    use crate::state::StateError;
+
+    #[test]
+    fn internal_error_names_each_cause_once() {
+        let failed =
+            || repos::Error::Io { action: "read", path: "/data/a.pack".into(), source: io::Error::other("no medium") };
+        assert_eq!(Error::internal(failed()).to_string(), "internal error: could not read /data/a.pack: no medium");
+        let of_state = StateError::Repo { repo: RepoName::global(), source: failed() };
+        let expected = "internal error: repository global: could not read /data/a.pack: no medium";
+        assert_eq!(Error::from(of_state).to_string(), expected);
     }
 }

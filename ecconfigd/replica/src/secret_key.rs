@@ -26,17 +26,17 @@ impl Key {
         let material: Zeroizing<String> =
             Zeroizing::new(ca.key_pem().lines().filter(|line| !line.starts_with('-')).collect());
         let extracted = Salt::new(HKDF_SHA256, PURPOSE).extract(material.as_bytes());
-        let key = extracted.expand(&[], &CHACHA20_POLY1305).map_err(Error::internal)?;
+        let key = extracted.expand(&[], &CHACHA20_POLY1305).map_err(|error| Error::Internal(error.to_string()))?;
         Ok(Self(LessSafeKey::new(UnboundKey::from(key))))
     }
 
     pub(crate) fn seal(&self, id: &SecretId, value: &SecretBytes) -> Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
-        getrandom::fill(&mut nonce).map_err(Error::internal)?;
+        getrandom::fill(&mut nonce).map_err(|error| Error::Internal(error.to_string()))?;
         let mut data = value.0.clone();
         self.0
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(id.to_string()), &mut data)
-            .map_err(Error::internal)?;
+            .map_err(|error| Error::Internal(error.to_string()))?;
         Ok([&nonce[..], &data[..]].concat())
     }
 

@@ -233,7 +233,7 @@ impl Accounts {
         generation: u64,
         ttl: Duration,
     ) -> Result<(TokenRecord, Secret), ApiError> {
-        let fresh = token::new().map_err(|error| ApiError::internal(&error))?;
+        let fresh = token::new().map_err(|error| ApiError::internal_text(&error.to_string()))?;
         let (id, secret) = token::split(fresh.text.expose()).expect("a new token has the form of one");
         let id = format!("{}{}", purpose.letter(), &id[1..]);
         let text = Secret::new(format!("{id}_{secret}"));

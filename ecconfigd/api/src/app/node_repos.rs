@@ -20,7 +20,7 @@ impl NodeRepos {
         let global = RepoName::global();
         let heads = app.core.repos().heads(&[subcluster, &global])?;
         let [subcluster_head, global_head] = heads[..] else {
-            return Err(ApiError::internal(&"two heads were asked for"));
+            return Err(ApiError::internal_text("two heads were asked for"));
         };
         Ok(Self {
             subcluster: (

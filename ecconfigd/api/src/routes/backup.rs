@@ -148,7 +148,7 @@ fn failure(error: io::Error) -> ApiError {
         Some(
             error @ (WriteError::NoCaKey | WriteError::Ca(_) | WriteError::CaChanged | WriteError::MissingObjects(_)),
         ) => ApiError::new(Code::Unavailable, error.to_string()).hint("send the request to a voting server").not_done(),
-        Some(error) => ApiError::internal(&Chain(error)),
+        Some(error) => ApiError::internal(error),
         None => ApiError::internal(&error),
     }
 }

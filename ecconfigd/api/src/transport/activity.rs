@@ -103,5 +103,5 @@ impl Drop for InFlight {
 /// The connection that a request came over.
 pub fn connection(extensions: &http::Extensions) -> Result<Arc<ConnectionInfo>, ApiError> {
     let info = extensions.get::<Arc<ConnectionInfo>>().cloned();
-    info.ok_or_else(|| ApiError::internal(&"a request without connection info"))
+    info.ok_or_else(|| ApiError::internal_text("a request without connection info"))
 }

@@ -156,7 +156,7 @@ impl Authority<'_> {
     async fn successor(self) -> Result<(Ca, Ca)> {
         let core = self.core.clone();
         let current = blocking(move || core.authority().required_keys()).await.map_err(Error::internal)??.current;
-        let next = current.successor().map_err(|error| Error::internal(Chain(&error)))?;
+        let next = current.successor().map_err(Error::internal)?;
         Ok((current, next))
     }
 
@@ -164,7 +164,7 @@ impl Authority<'_> {
     async fn store_next(self, next: Ca) -> Result<()> {
         let data = self.core.data_dir().to_owned();
         let stored = blocking(move || ca_keys::store_next(&data, &next)).await.map_err(Error::internal)?;
-        stored.map_err(|error| Error::internal(Chain(&error)))
+        stored.map_err(Error::internal)
     }
 
     /// Encrypts all values with the new key. No value gets the old one meanwhile: see [`AuthorityChange::StoreSecret`].

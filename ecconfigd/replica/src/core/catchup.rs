@@ -244,7 +244,7 @@ async fn receive_resuming(
         if Instant::now() + RESUME_INTERVAL > deadline || !client.timing().has_had_pulses() {
             return Err(error);
         }
-        tracing::info!(repo = request.repo, %error, "resuming a transfer of objects");
+        tracing::info!(repo = request.repo, error = %Chain(&error), "resuming a transfer of objects");
         tokio::time::sleep(RESUME_INTERVAL).await;
     }
 }

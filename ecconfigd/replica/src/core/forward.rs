@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use repos::PackLimits;
+use repos::{PackError, PackLimits};
 use serde::{Deserialize, Serialize};
 
 use super::{Core, peers};
@@ -249,7 +249,7 @@ impl ForwardedPush {
         let receive = |pack: &mut dyn std::io::Read| -> Result<_> {
             let mut quarantine = store.quarantine().map_err(Error::internal)?;
             // The server that received it has applied its limits.
-            quarantine.receive(pack, &PackLimits::unlimited()).map_err(|error| Error::Invalid(error.to_string()))?;
+            quarantine.receive(pack, &PackLimits::unlimited()).map_err(pack_error)?;
             Ok(quarantine)
         };
         let (quarantine, pack) = match self.pack {
@@ -262,6 +262,14 @@ impl ForwardedPush {
         };
         let (repo, author, commands, atomic) = (self.repo, self.author, self.commands, self.atomic);
         Ok(PushJob { request: PushRequest { repo, author, commands, atomic, quarantine }, pack, verdict: None })
+    }
+}
+
+/// A pack that cannot be stored is a failure of this node. Any other failure is the sender's.
+fn pack_error(error: PackError) -> Error {
+    match error {
+        PackError::Io { .. } => Error::internal(error),
+        error => Error::Invalid(error.to_string()),
     }
 }
 
@@ -667,6 +675,17 @@ mod tests {
 
     use super::*;
     use crate::commit::RepoChange;
+
+    #[test]
+    fn failed_disk_is_not_the_senders_fault() {
+        let failed = pack_error(PackError::Io { action: "store", source: std::io::Error::other("no medium") });
+        assert!(matches!(&failed, Error::Internal(why) if why == "could not store the pack: no medium"), "{failed:?}");
+        let truncated = pack_error(PackError::Truncated { received_bytes: 7 });
+        assert!(
+            matches!(&truncated, Error::Invalid(why) if why == "the pack ends early, after 7 bytes"),
+            "{truncated:?}"
+        );
+    }
 
     /// A node that believes to be the leader, and finds nothing to do in the state that it has applied.
     /// `quorum` is the index that it has applied after a quorum confirmed its leadership; `None` if no quorum

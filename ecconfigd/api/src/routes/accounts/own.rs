@@ -91,7 +91,7 @@ async fn create(
         (limit, _) => limit,
     };
     let ttl = ttl(request.ttl.as_deref(), TOKEN_TTL, TOKEN_TTL_MAX)?;
-    let fresh = token::new().map_err(|error| ApiError::internal(&error))?;
+    let fresh = token::new().map_err(|error| ApiError::internal_text(&error.to_string()))?;
     let ttl_ms = ttl.as_millis() as u64;
     let record = TokenRecord {
         id: fresh.id.clone(),

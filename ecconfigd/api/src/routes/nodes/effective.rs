@@ -185,6 +185,6 @@ pub(crate) fn document_error(error: ConfError) -> ApiError {
     match error {
         ConfError::Refused(found) => ApiError::refused(findings(found)),
         ConfError::SearchPath(error) => ApiError::new(Code::Invalid, error.to_string()),
-        ConfError::Files(error) => ApiError::internal(&cluster_api::error::Chain(&error)),
+        ConfError::Files(error) => ApiError::internal(&error),
     }
 }

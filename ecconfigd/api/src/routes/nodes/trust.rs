@@ -360,7 +360,7 @@ impl App {
 }
 
 fn unexpected_certificate() -> ApiError {
-    ApiError::internal(&"another certificate than the one asked for was issued")
+    ApiError::internal_text("another certificate than the one asked for was issued")
 }
 
 /// Returns the CA's certificate, and during a rotation those of both CAs. Needs no credentials; a client that has no other proof of it must compare

@@ -86,7 +86,8 @@ async fn commit_one(
 ) -> Result<Response, ApiError> {
     let repos = [(repo.clone(), (request.base, request.changes))].into();
     let result = commit(&app, &caller, &headers, &delivery, request.message, repos).await?;
-    let committed = result.repos.get(&repo).ok_or_else(|| ApiError::internal(&"a commit without its repository"))?;
+    let committed =
+        result.repos.get(&repo).ok_or_else(|| ApiError::internal_text("a commit without its repository"))?;
     let status = if committed.changed { StatusCode::CREATED } else { StatusCode::OK };
     let body = response(&repo, *committed, &result.notes);
     Ok(with_revision(committed.head, (status, JsonBody(body)).into_response()))

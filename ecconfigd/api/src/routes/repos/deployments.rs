@@ -86,7 +86,8 @@ async fn deploy(
     app.core.sources().check(&repo).await?;
     let answer = deliver(&app, &caller, request, query.confirm).await;
     let answer = answer.inspect_err(|error| record_refusal(&app, &caller, &repo, &source, error))?;
-    let committed = answer.repos.get(&repo).ok_or_else(|| ApiError::internal(&"a commit without its repository"))?;
+    let committed =
+        answer.repos.get(&repo).ok_or_else(|| ApiError::internal_text("a commit without its repository"))?;
     let status = if committed.changed { StatusCode::CREATED } else { StatusCode::OK };
     let body = response(&repo, *committed, &answer.notes);
     Ok(with_revision(committed.head, (status, JsonBody(body)).into_response()))

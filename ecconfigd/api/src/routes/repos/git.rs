@@ -371,7 +371,7 @@ async fn receive(
     let mut push = match push {
         Ok(push) => push,
         Err(error) => {
-            tracing::info!(%error, "a push could not be read");
+            tracing::info!(error = %Chain(&error), "a push could not be read");
             let mut out = Vec::new();
             receive_pack::refuse(&error, &mut out).map_err(|error| ApiError::internal(&error))?;
             return Ok(git_response(result_type, out.into()));
@@ -476,6 +476,9 @@ fn pack_refusal(repo: &RepoName, error: &PackError) -> (String, Option<String>) 
 /// What a push asks the core for. An error is the outcome without that.
 fn request_of(app: &App, caller: &Caller, repo: RepoName, push: &mut Push) -> Result<PushRequest, Outcome> {
     if let Err(error) = &push.received {
+        if matches!(error, PackError::Io { .. }) {
+            tracing::warn!(%repo, error = %Chain(error), "the pack of a push was not received");
+        }
         let (reason, message) = pack_refusal(&repo, error);
         let outcome = Outcome::unpack_failed(push, reason);
         return Err(message.into_iter().fold(outcome, Outcome::with_message));

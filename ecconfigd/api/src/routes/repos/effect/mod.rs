@@ -100,8 +100,7 @@ async fn of_change(
         let mut draft = Draft::new(&shared.core.repos().store(&repo)?)?;
         let base = draft.tree_of(base)?;
         let head = draft.tree_of(head)?;
-        let edited =
-            draft.apply(base, &change.changes).map_err(|error| ApiError::new(Code::Invalid, error.to_string()))?;
+        let edited = draft.apply(base, &change.changes)?;
         let merged = draft.merge(Some(base), head, edited, &MergeMode::Refuse)?.tree;
         let merged =
             merged.ok_or_else(|| ApiError::new(Code::Conflict, "later commits have changed the same lines"))?;
@@ -176,7 +175,7 @@ pub(super) fn compare(
                     }
                     groups.add(groups::of_node(&node.name, preview));
                 }
-                Some(Err(error)) => return Err(ApiError::internal(&cluster_api::error::Chain(&error))),
+                Some(Err(error)) => return Err(ApiError::internal(&error)),
                 None => unknown.push(node.name.clone()),
             }
         }
