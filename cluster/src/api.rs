@@ -21,4 +21,12 @@ pub use cluster_api::{
     Timers, TokenCreated, TokenInfo, TokenRequest, TreeEntry, TrialRequest, Unconfirmed, UserInfo, UserRequest,
     WENT_BACK_STEP, WatchEvent, Whoami, X_BACKUP, X_REQUEST_ID, X_REVISION, X_SERVERS, missing_entries,
 };
-pub use cluster_api::{continuity, daemons, diagnosis, epoch, managed, released_texts, symptoms};
+pub use cluster_api::{continuity, daemons, diagnosis, epoch, managed, symptoms};
+
+/// Texts that released servers send to clients without a code, and what they mean.
+pub mod released_texts {
+    pub use cluster_api::released_texts::{
+        ATOMIC_PUSH_FAILED, NO_ROUTE, NOTE, PUSH_OVER_LIMIT, PushMessage, ServerTrouble, UNFOLLOWED_BRANCH,
+        Unsupported, is_refused_with_others,
+    };
+}

@@ -1,7 +1,7 @@
 //! The errors of this crate. Each names the object or file concerned.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use crate::Oid;
 use crate::reader::ObjectKind;
@@ -76,12 +76,7 @@ pub enum PackError {
     Damaged { reason: String },
     /// The pack, or something in it, exceeds a limit.
     #[error("the pack is refused: {what} {value} exceeds the limit of {limit}")]
-    Limit {
-        /// The limited quantity, for messages.
-        what: &'static str,
-        value: u64,
-        limit: u64,
-    },
+    Limit { what: PackMeasure, value: u64, limit: u64 },
     /// A file in the pack is larger than an object may be.
     #[error("{path} has {size_bytes} bytes; at most {limit_bytes} are allowed")]
     LargeFile {
@@ -93,6 +88,33 @@ pub enum PackError {
     /// The base of a delta is neither in the pack nor in the store.
     #[error("the pack needs object {base}, which is missing")]
     MissingBase { base: Oid },
+}
+
+/// A quantity of a pack that has a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PackMeasure {
+    Size,
+    UnpackedSize,
+    Objects,
+    ObjectSize,
+    DeltaDepth,
+    /// Of the deltas below one object.
+    DeltaSize,
+    DeltaMemory,
+}
+
+impl fmt::Display for PackMeasure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Size => "size of the pack",
+            Self::UnpackedSize => "unpacked size",
+            Self::Objects => "number of objects",
+            Self::ObjectSize => "size of an object",
+            Self::DeltaDepth => "depth of deltas",
+            Self::DeltaSize => "size of the deltas below an object",
+            Self::DeltaMemory => "memory for its deltas",
+        })
+    }
 }
 
 impl PackError {

@@ -57,7 +57,7 @@ pub use blame::BlamedLine;
 pub use check::{CheckError, Problem, ProblemKind, TreeRules, VerifyProgress, Violation};
 pub use diff::{Change, Patch, PatchOptions};
 pub use draft::{ApplyError, ApplyProblem, Content, Draft, NewCommit, TreeChange};
-pub use error::{Error, PackError, Result};
+pub use error::{Error, PackError, PackMeasure, Result};
 pub use fsck::{DamagedPack, PackDamage};
 pub use log::LogOptions;
 pub use memtable::DecodedPack;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
 use cluster_api::error::Chain;
+use cluster_api::released_texts::WriteRefusal;
 use cluster_api::{ConflictPath, Finding, PROBLEM_JSON, Problem};
 use http::{HeaderValue, StatusCode, header};
 
@@ -234,7 +235,7 @@ impl IntoResponse for ApiError {
 
 impl From<ecconfigd_replica::error::Error> for ApiError {
     fn from(error: ecconfigd_replica::error::Error) -> Self {
-        use ecconfigd_replica::error::{Error, KEY_REUSED, OLDER_COMMIT, OLDER_THAN_REVERTED, USE_THE_SOURCE};
+        use ecconfigd_replica::error::Error;
         let message = error.to_string();
         match error {
             Error::Conflict { paths } => {
@@ -243,18 +244,16 @@ impl From<ecconfigd_replica::error::Error> for ApiError {
             Error::Refused { findings } => Self::refused(findings),
             Error::NotFound { .. } => Self::new(Code::NotFound, message),
             Error::Exists { .. } => Self::new(Code::Exists, message),
-            Error::Invalid(text) | Error::NotPossible(text) if text == KEY_REUSED => Self::new(Code::KeyReused, text),
+            Error::KeyReused => Self::new(Code::KeyReused, message),
             Error::Invalid(_) => Self::new(Code::BadRequest, message),
-            Error::NotPossible(text) if text.ends_with(OLDER_COMMIT) => Self::new(Code::NotPossible, message).hint(
+            Error::OlderCommit(_) => Self::new(Code::NotPossible, message).hint(
                 "a late job needs no action; to go back, push a `git revert`, or a new commit after a reset of the branch",
             ),
-            Error::NotPossible(text) if text.ends_with(OLDER_THAN_REVERTED) => Self::new(Code::NotPossible, message)
+            Error::OlderThanReverted(_) => Self::new(Code::NotPossible, message)
                 .hint("correct or revert the newer commit in the source; the next job then deploys this change too"),
             Error::NotPossible(_) => Self::new(Code::NotPossible, message),
-            Error::Forbidden(_) => match message.strip_suffix(USE_THE_SOURCE) {
-                Some(refusal) => Self::new(Code::Forbidden, refusal.trim_end_matches([';', ' '])).hint(USE_THE_SOURCE),
-                None => Self::new(Code::Forbidden, message),
-            },
+            Error::UseTheSource(facts) => Self::new(Code::Forbidden, facts).hint(WriteRefusal::UseTheSource.text()),
+            Error::Forbidden(_) => Self::new(Code::Forbidden, message),
             Error::TooLarge { .. } => Self::new(Code::TooLarge, message).hint(
                 "split it into several commits, or raise commit_size under [limits] in ecconfigd.toml on the servers",
             ),
@@ -319,6 +318,34 @@ mod tests {
             assert!(log.ends_with(" cause=could not read /data/a.pack: no medium\n"), "{log}");
             assert_eq!(error.code(), Code::Internal);
             assert_eq!(error.lines(), ["the server's log has the cause under this request id"]);
+        }
+    }
+
+    #[test]
+    fn variants_choose_code_and_hint() {
+        let older = "a; it is older, so nothing was changed";
+        let reverted = "a; the cluster has reverted that commit, and this older one has changed nothing";
+        for (error, code, detail, hint) in [
+            (Error::KeyReused, "idempotency_key_reused", "this idempotency key was used for another request", None),
+            (Error::OlderCommit("a".into()), "not_possible", older, Some("a late job needs no action")),
+            (
+                Error::OlderThanReverted("a".into()),
+                "not_possible",
+                reverted,
+                Some("correct or revert the newer commit in the source"),
+            ),
+            (
+                Error::UseTheSource("a".into()),
+                "forbidden",
+                "a",
+                Some("make the change there, or use `eccfg commit --emergency REASON`"),
+            ),
+            (Error::NotPossible(older.into()), "not_possible", older, None),
+        ] {
+            let problem = ApiError::from(error).problem().clone();
+            assert_eq!(problem.code, code);
+            assert_eq!(problem.detail, detail);
+            assert_eq!(problem.hint.as_deref().and_then(|hint| hint.split(';').next()), hint);
         }
     }
 

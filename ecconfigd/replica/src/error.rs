@@ -7,15 +7,17 @@
 use std::borrow::Cow;
 
 use cluster_api::error::Chain;
+use cluster_api::released_texts::WriteRefusal;
 use cluster_api::units::HumanSize;
 use cluster_api::{ConflictPath, Finding};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entry::{NodeName, RepoName};
 
 /// Why the core refused or failed a request. Members send it to each other as JSON, so that a client gets the
-/// same answer from each of them.
+/// same answer from each of them. The variants that released servers lack travel as a [`WriteRefusal`].
 #[derive(Debug, Clone, Serialize, Deserialize, thiserror::Error)]
+#[serde(remote = "Self")]
 pub enum Error {
     /// Other changes since the base touched the same paths (409).
     #[error("{} path(s) have conflicting changes since the base", paths.len())]
@@ -33,8 +35,7 @@ pub enum Error {
     /// The thing to create exists (409).
     #[error("{kind} exists already: {name}")]
     Exists { kind: Cow<'static, str>, name: String },
-    /// The request cannot be valid here (400): a bad path, a base that is no ancestor. With the text [`KEY_REUSED`]: an
-    /// idempotency key that was used for another request (422).
+    /// The request cannot be valid here (400): a bad path, a base that is no ancestor.
     #[error("{0}")]
     Invalid(String),
     /// Over a fixed limit (413).
@@ -60,19 +61,23 @@ pub enum Error {
     /// The client lacks a right (403). Servers of the first release never see it: they know no limits.
     #[error("{0}")]
     Forbidden(String),
+    /// The idempotency key was used for another request (422).
+    #[error("{}", WriteRefusal::KeyReused.text())]
+    #[serde(skip)]
+    KeyReused,
+    /// The commit to deploy is an ancestor of the deployed one (409).
+    #[error("{}", WriteRefusal::OlderCommit.after(.0))]
+    #[serde(skip)]
+    OlderCommit(String),
+    /// The same, and the cluster has reverted the deployed commit (409).
+    #[error("{}", WriteRefusal::OlderThanReverted.after(.0))]
+    #[serde(skip)]
+    OlderThanReverted(String),
+    /// A direct commit to a repository that only its source may change (403).
+    #[error("{}", WriteRefusal::UseTheSource.after(.0))]
+    #[serde(skip)]
+    UseTheSource(String),
 }
-
-/// Recognised by its text, because errors travel between servers of different releases.
-pub const KEY_REUSED: &str = "this idempotency key was used for another request";
-
-/// Ends the text of an [`Error::NotPossible`] for an ancestor of the deployed commit. The API adds a hint.
-pub const OLDER_COMMIT: &str = "it is older, so nothing was changed";
-
-/// Takes the place of [`OLDER_COMMIT`] if the cluster has reverted the deployed commit.
-pub const OLDER_THAN_REVERTED: &str = "the cluster has reverted that commit, and this older one has changed nothing";
-
-/// Ends the text of an [`Error::Forbidden`] for a direct commit to a repository with a source. The API makes it the hint.
-pub const USE_THE_SOURCE: &str = "make the change there, or use `eccfg commit --emergency REASON`";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -91,12 +96,70 @@ impl Error {
     }
 }
 
+// `remote = "Self"` makes the derived code inherent functions, which these implementations wrap.
+impl Serialize for Error {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let released = match self {
+            Self::KeyReused => &Self::Invalid(self.to_string()),
+            Self::OlderCommit(_) | Self::OlderThanReverted(_) => &Self::NotPossible(self.to_string()),
+            Self::UseTheSource(_) => &Self::Forbidden(self.to_string()),
+            other => other,
+        };
+        Self::serialize(released, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Error {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let released = Self::deserialize(deserializer)?;
+        let (Self::Invalid(text) | Self::NotPossible(text) | Self::Forbidden(text)) = &released else {
+            return Ok(released);
+        };
+        Ok(match (&released, WriteRefusal::of(text)) {
+            (Self::Invalid(_) | Self::NotPossible(_), Some((WriteRefusal::KeyReused, _))) => Self::KeyReused,
+            (Self::NotPossible(_), Some((WriteRefusal::OlderCommit, facts))) => Self::OlderCommit(facts.into()),
+            (Self::NotPossible(_), Some((WriteRefusal::OlderThanReverted, facts))) => {
+                Self::OlderThanReverted(facts.into())
+            }
+            (Self::Forbidden(_), Some((WriteRefusal::UseTheSource, facts))) => Self::UseTheSource(facts.into()),
+            _ => released,
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use std::io;
 
     use super::*;
     use crate::state::StateError;
+
+    #[test]
+    fn errors_travel_in_their_released_form() {
+        for (error, released) in [
+            (Error::KeyReused, r#"{"Invalid":"this idempotency key was used for another request"}"#),
+            (Error::OlderCommit("a; b".into()), r#"{"NotPossible":"a; b; it is older, so nothing was changed"}"#),
+            (
+                Error::OlderThanReverted("a".into()),
+                r#"{"NotPossible":"a; the cluster has reverted that commit, and this older one has changed nothing"}"#,
+            ),
+            (
+                Error::UseTheSource("a".into()),
+                r#"{"Forbidden":"a; make the change there, or use `eccfg commit --emergency REASON`"}"#,
+            ),
+            (Error::Forbidden("a".into()), r#"{"Forbidden":"a"}"#),
+            (
+                Error::Invalid("a; it is older, so nothing was changed".into()),
+                r#"{"Invalid":"a; it is older, so nothing was changed"}"#,
+            ),
+            (Error::no_repo(&RepoName::global()), r#"{"NotFound":{"kind":"repository","name":"global"}}"#),
+        ] {
+            assert_eq!(serde_json::to_string(&error).unwrap(), released);
+            let received: Error = serde_json::from_str(released).unwrap();
+            assert_eq!(format!("{received:?}"), format!("{error:?}"));
+        }
+    }
 
     #[test]
     fn internal_error_names_each_cause_once() {

@@ -27,7 +27,7 @@ pub(crate) use file::{create_pack_file, index_is_valid, same_bytes, trailer_id, 
 pub(crate) use index::{IndexEntry, write_index};
 pub(crate) use index_pack::{Staged, index_pack};
 pub(crate) use open::{Location, OpenPacks, Prefix, StoredEntry};
-pub(crate) use scan::{EntryType, OBJECT_SIZE, Oversized, Scanned, ScannedEntry, scan, scan_in_memory};
+pub(crate) use scan::{EntryType, Oversized, Scanned, ScannedEntry, scan, scan_in_memory};
 pub(crate) use write::{PackWriter, deflate};
 
 use crate::reader::ObjectKind;

@@ -19,7 +19,7 @@ use crate::pack::{TRAILER_BYTES, delta, entry};
 use crate::quarantine::PackLimits;
 use crate::reader::{ObjectKind, Reader};
 use crate::sync::locked;
-use crate::{Oid, PackError};
+use crate::{Oid, PackError, PackMeasure};
 
 /// With fewer objects, threads cost more than they save.
 const THREADS_FROM_OBJECTS: usize = 10_000;
@@ -273,8 +273,8 @@ impl<'a> Walker<'a> {
             let (kind, depth) = (base.kind, base.depth + 1);
             let delta_bytes = base.delta_bytes.saturating_add(delta.len() as u64);
             let max_delta_bytes = self.limits.max_object_bytes.saturating_mul(MAX_LARGE_OBJECTS);
-            check_limit("depth of deltas", u64::from(depth), u64::from(self.limits.max_delta_depth))?;
-            check_limit("size of the deltas below an object", delta_bytes, max_delta_bytes)?;
+            check_limit(PackMeasure::DeltaDepth, u64::from(depth), u64::from(self.limits.max_delta_depth))?;
+            check_limit(PackMeasure::DeltaSize, delta_bytes, max_delta_bytes)?;
             let data = delta::apply(&base.data, &delta).ok_or_else(cannot_resolve)?;
             drop(delta);
             if base.is_done() {
@@ -298,7 +298,7 @@ impl<'a> Walker<'a> {
     /// Called before an object of this size gets into memory.
     fn reserve(&mut self, bytes: u64) -> Result<(), PackError> {
         let held_bytes = self.held_bytes.saturating_add(bytes);
-        check_limit("memory for its deltas", held_bytes, self.max_held_bytes)?;
+        check_limit(PackMeasure::DeltaMemory, held_bytes, self.max_held_bytes)?;
         if held_bytes > SMALL_BYTES && self.turn.is_none() {
             self.turn = Some(locked(&LARGE_PACK));
         }

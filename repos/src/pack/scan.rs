@@ -17,7 +17,7 @@ use crate::oid::PackId;
 use crate::pack::{HEADER_BYTES, OFS_DELTA, REF_DELTA, TRAILER_BYTES, kind_of_number};
 use crate::quarantine::PackLimits;
 use crate::reader::ObjectKind;
-use crate::{Oid, PackError};
+use crate::{Oid, PackError, PackMeasure};
 
 /// The result of a scan.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ fn scan_with(
 ) -> Result<Scanned, PackError> {
     let mut input = Input::new(pack, copy, limits);
     let count = read_pack_header(&mut input)?;
-    check_limit("number of objects", u64::from(count), u64::from(limits.max_objects))?;
+    check_limit(PackMeasure::Objects, u64::from(count), u64::from(limits.max_objects))?;
     let mut scanner = Scanner {
         limits,
         decompress: Decompress::new(true),
@@ -112,12 +112,11 @@ fn scan_with(
     Ok(Scanned { entries, id, bytes, objects, oversized: scanner.oversized })
 }
 
-pub(crate) const OBJECT_SIZE: &str = "size of an object";
 /// How many oversized files are read to the end, and how often over the limit they may be: deltas are resolved
 /// in memory.
 const MAX_OVERSIZED: usize = 4;
 
-pub(crate) fn check_limit(what: &'static str, value: u64, limit: u64) -> Result<(), PackError> {
+pub(crate) fn check_limit(what: PackMeasure, value: u64, limit: u64) -> Result<(), PackError> {
     if value > limit { Err(PackError::Limit { what, value, limit }) } else { Ok(()) }
 }
 
@@ -153,7 +152,11 @@ impl Scanner<'_> {
     fn check_size(&self, size: u64) -> Result<(), PackError> {
         let limit = self.limits.max_object_bytes;
         let is_named = self.objects.is_none() && self.oversized.len() < MAX_OVERSIZED;
-        if is_named && size / MAX_OVERSIZED as u64 <= limit { Ok(()) } else { check_limit(OBJECT_SIZE, size, limit) }
+        if is_named && size / MAX_OVERSIZED as u64 <= limit {
+            Ok(())
+        } else {
+            check_limit(PackMeasure::ObjectSize, size, limit)
+        }
     }
 
     fn entry(&mut self, input: &mut Input<'_>) -> Result<ScannedEntry, PackError> {
@@ -162,7 +165,7 @@ impl Scanner<'_> {
         let is_oversized = size > self.limits.max_object_bytes;
         match kind_of_number(type_number) {
             Some(ObjectKind::Blob) => self.check_size(size)?,
-            _ => check_limit(OBJECT_SIZE, size, self.limits.max_object_bytes)?,
+            _ => check_limit(PackMeasure::ObjectSize, size, self.limits.max_object_bytes)?,
         }
         let (entry_type, size) = match type_number {
             OFS_DELTA => {
@@ -205,7 +208,7 @@ impl Scanner<'_> {
     }
 
     fn add_delta(&mut self, offset: u64, below: u32) -> Result<(), PackError> {
-        check_limit("depth of deltas", u64::from(below) + 1, u64::from(self.limits.max_delta_depth))?;
+        check_limit(PackMeasure::DeltaDepth, u64::from(below) + 1, u64::from(self.limits.max_delta_depth))?;
         self.depths.insert(offset, below + 1);
         Ok(())
     }
@@ -248,7 +251,7 @@ impl Scanner<'_> {
 
     fn add_unpacked(&mut self, bytes: u64) -> Result<(), PackError> {
         self.unpacked_bytes = self.unpacked_bytes.saturating_add(bytes);
-        check_limit("unpacked size", self.unpacked_bytes, self.limits.max_unpacked_bytes)
+        check_limit(PackMeasure::UnpackedSize, self.unpacked_bytes, self.limits.max_unpacked_bytes)
     }
 
     fn inflate(&mut self, input: &mut Input<'_>, size: u64, sink: &mut dyn FnMut(&[u8])) -> Result<(), PackError> {
@@ -386,7 +389,7 @@ impl<'a> Input<'a> {
         self.before_bytes += self.used as u64;
         (self.forwarded, self.used, self.filled) = (0, 0, 0);
         self.filled = read_some(self.pack, &mut self.buffer)?;
-        check_limit("size of the pack", self.before_bytes + self.filled as u64, self.max_bytes)?;
+        check_limit(PackMeasure::Size, self.before_bytes + self.filled as u64, self.max_bytes)?;
         Ok(self.filled > 0)
     }
 

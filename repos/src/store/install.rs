@@ -14,7 +14,7 @@ use crate::quarantine::PackLimits;
 use crate::reader::Reader;
 use crate::staging::lock_quarantine;
 use crate::sync::locked;
-use crate::{Error, PackError, Result, Store};
+use crate::{Error, PackError, PackMeasure, Result, Store};
 
 /// Repacks are seconds apart and linking all packs takes milliseconds, so one retry nearly always suffices. But a prune
 /// replaces one pack after the other, and a server whose attempts all fail stops.
@@ -141,7 +141,7 @@ impl Store {
             let limit = limits.max_object_bytes;
             return Err(match id {
                 Some(id) => Error::TooLarge { id, size_bytes, limit_bytes: limit },
-                None => PackError::Limit { what: pack::OBJECT_SIZE, value: size_bytes, limit }.into(),
+                None => PackError::Limit { what: PackMeasure::ObjectSize, value: size_bytes, limit }.into(),
             });
         }
         if let Some(staged) = &staged.pack {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
-use repos::{Draft, Oid, PackError, PackLimits, RefMap, RefName, Store};
+use repos::{Draft, Oid, PackError, PackLimits, PackMeasure, RefMap, RefName, Store};
 
 use crate::core::support::{RawPack, Repo, git, git_try, git_with, path, put, raw_pack, sha1};
 
@@ -123,7 +123,7 @@ fn packs_over_limits_are_refused() {
     let refused = |limits: PackLimits| {
         let to = Repo::new();
         match to.store.quarantine().unwrap().receive(&mut pack.as_slice(), &limits) {
-            Err(PackError::Limit { what, .. }) => what,
+            Err(PackError::Limit { what, .. }) => what.to_string(),
             other => panic!("{other:?}"),
         }
     };
@@ -294,7 +294,7 @@ fn memory_for_deltas_is_bounded() {
     for number in 1..1024 {
         offsets.push(pack.add_delta(offsets[(number - 1) / 2], &renumbered(number as u32)));
     }
-    assert!(matches!(receive(pack), Err(PackError::Limit { what: "memory for its deltas", .. })));
+    assert!(matches!(receive(pack), Err(PackError::Limit { what: PackMeasure::DeltaMemory, .. })));
 
     // Reading the last object would unpack all deltas below it.
     let (mut pack, mut last) = start();
@@ -305,7 +305,7 @@ fn memory_for_deltas_is_bounded() {
     for number in 0..9 {
         last = pack.add_delta(last, &insert(number));
     }
-    assert!(matches!(receive(pack), Err(PackError::Limit { what: "size of the deltas below an object", .. })));
+    assert!(matches!(receive(pack), Err(PackError::Limit { what: PackMeasure::DeltaSize, .. })));
 }
 
 /// Clients that name bases by their ids may send a delta before its base.

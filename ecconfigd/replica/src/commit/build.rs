@@ -26,7 +26,7 @@ use crate::commit::TemplateFile;
 use crate::entry::{
     Author, ChangeSet, Head, IdempotencyKey, NewRevision, Op, PackSource, RefUpdate, RepoName, RepoUpdate,
 };
-use crate::error::{Error, KEY_REUSED, Result};
+use crate::error::{Error, Result};
 use crate::state::{State, View};
 use crate::{cluster_toml, rollout};
 
@@ -217,7 +217,7 @@ impl BatchBuilder {
             Some(known) if known.fingerprint == key.fingerprint => {
                 Ok(Some(Decision::Answered(Ok(answer(known.answer, true, Vec::new())))))
             }
-            Some(_) => Err(reused_key()),
+            Some(_) => Err(Error::KeyReused),
         }
     }
 
@@ -623,10 +623,6 @@ fn update(name: RepoName, main: RefName, candidate: &Candidate, author: &Author,
 pub(super) fn answer(heads: BTreeMap<RepoName, (Head, bool)>, replayed: bool, notes: Vec<Finding>) -> CommitAnswer {
     let repos = heads.into_iter().map(|(name, (head, changed))| (name, Committed { head, changed })).collect();
     CommitAnswer { repos, replayed, notes }
-}
-
-pub(super) fn reused_key() -> Error {
-    Error::Invalid(KEY_REUSED.into())
 }
 
 pub(super) fn apply_error(repo: &RepoName, error: ApplyError) -> Error {

@@ -13,7 +13,7 @@ use super::types::{CommitAnswer, CommitRequest, RepoChange};
 use super::verdict::Verdict;
 use crate::actor::Actor;
 use crate::entry::{Author, DeploymentRecord, IdempotencyKey, Op, RepoName, SourceChange};
-use crate::error::{Error, Result, USE_THE_SOURCE};
+use crate::error::{Error, Result};
 use crate::request::{Deployment, Purpose};
 use crate::rollout;
 use crate::source::{self, Case, Judgement, KEPT_ANCESTORS, Standing};
@@ -45,7 +45,7 @@ impl BatchBuilder {
         match purpose {
             Purpose::Emergency { .. } => Ok(()),
             Purpose::Direct if !changes.is_empty() && changes.iter().all(is_owned) => Ok(()),
-            Purpose::Direct => Err(Error::Forbidden(format!("{refusal}; {USE_THE_SOURCE}"))),
+            Purpose::Direct => Err(Error::UseTheSource(refusal)),
             Purpose::Deployment(_) => Err(Error::Forbidden(refusal)),
         }
     }

@@ -65,7 +65,9 @@ pub(crate) fn try_deployment(
     match builder.try_deployment(request, deployment, global, reader, &mut tried) {
         Ok(()) => {}
         Err(Error::Refused { findings }) => tried.findings.extend(findings),
-        Err(Error::Forbidden(why)) => tried.findings.push(file_finding(repo, String::new(), why)),
+        Err(error @ (Error::Forbidden(_) | Error::UseTheSource(_))) => {
+            tried.findings.push(file_finding(repo, String::new(), error.to_string()))
+        }
         Err(error) => return Err(error),
     }
     Ok(tried)

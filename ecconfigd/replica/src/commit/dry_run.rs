@@ -72,7 +72,8 @@ fn refusal(repo: &RepoName, error: Error, result: DryRun) -> Result<(DryRun, Opt
             let denial = findings.iter().find(|finding| finding.repo.is_empty()).map(|finding| finding.message.clone());
             Ok((DryRun { findings, ..result }, denial))
         }
-        Error::Forbidden(why) => {
+        Error::Forbidden(_) | Error::UseTheSource(_) => {
+            let why = error.to_string();
             Ok((DryRun { findings: vec![file_finding(repo, String::new(), why.clone())], ..result }, Some(why)))
         }
         error => Err(error),

@@ -44,7 +44,6 @@ pub(crate) use dry_run::dry_run;
 #[cfg(test)]
 pub(crate) use proposer::ChunkSource;
 pub(crate) use proposer::{Propose, Proposer};
-pub use push::NO_RIGHT;
 pub(crate) use push::{PushPack, needs_upload, open_pack};
 pub(crate) use queue::{CommitQueue, CommitterStats, Job, PushJob};
 pub use trial::Trial;

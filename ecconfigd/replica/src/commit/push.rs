@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster_api::released_texts::{ATOMIC_PUSH_FAILED, NOTE, UNFOLLOWED_BRANCH};
+use cluster_api::released_texts::{ATOMIC_PUSH_FAILED, NO_RIGHT, NOTE, UNFOLLOWED_BRANCH};
 use repos::{CheckError, ObjectKind, Oid, Reader, RefName, TreeRules};
 
 use super::build::{BatchBuilder, Decision};
@@ -26,9 +26,6 @@ use crate::state::RepoView;
 
 /// The namespaces in which refs are accepted.
 const NAMESPACES: [&str; 3] = ["refs/heads/", "refs/tags/", "refs/notes/"];
-
-/// The reason for a reference whose client lacks a right. The details are lines of their own.
-pub const NO_RIGHT: &str = "not allowed";
 
 /// The reason if another reference is in the way that the client may not see.
 const NAME_TAKEN: &str = "its name is taken";
@@ -217,7 +214,7 @@ impl BatchBuilder {
         // Otherwise each accepted command was checked alone.
         validated.is_checked = is_checked || validated.outcome.refs.iter().all(|(_, result)| result.is_ok());
         // A push with a file that its client may not write is refused as a whole, branches and tags included.
-        if validated.outcome.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| why == NO_RIGHT)) {
+        if validated.outcome.lacks_right() {
             validated.refuse_all("another reference of the push was refused");
         }
         if request.atomic && validated.outcome.refs.iter().any(|(_, result)| result.is_err()) {
@@ -398,8 +395,8 @@ fn access_refusal(allowed: Result<()>) -> Result<Option<Refused>> {
 /// A refusal for a missing right; other errors are passed on.
 fn forbidden(error: Error) -> Result<Refused> {
     match error {
-        Error::Forbidden(why) => {
-            Ok(Refused { reason: NO_RIGHT.into(), lines: why.split("; ").map(str::to_owned).collect() })
+        Error::Forbidden(_) | Error::UseTheSource(_) => {
+            Ok(Refused { reason: NO_RIGHT.into(), lines: error.to_string().split("; ").map(str::to_owned).collect() })
         }
         error => Err(error),
     }

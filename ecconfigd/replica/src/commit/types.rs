@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_api::Finding;
+use cluster_api::released_texts::is_refused_for_rights;
 use repos::{Oid, Quarantine, RefName};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +65,13 @@ pub struct PushOutcome {
     pub lines: Vec<String>,
     /// The head of `main`, if this push moved it.
     pub head: Option<Head>,
+}
+
+impl PushOutcome {
+    /// Whether a reference was refused because the client lacks a right.
+    pub fn lacks_right(&self) -> bool {
+        self.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| is_refused_for_rights(why)))
+    }
 }
 
 /// A file of a repository's first commit.

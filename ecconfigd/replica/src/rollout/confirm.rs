@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_api::released_texts::RevertReason;
 use cluster_api::units::HumanDuration;
 use repos::{Change, Oid};
 
@@ -173,8 +174,8 @@ pub(super) fn expire(view: &View, clock_ms: u64, spared: &[&ConfirmationRecord])
     let (due, left): (Vec<_>, Vec<_>) = record.confirmations.into_iter().partition(is_due);
     record.confirmations = left;
     for confirmation in due.into_iter().filter(|confirmation| !confirmation.revisions.is_empty()) {
-        let within = HumanDuration::from_millis(confirmation.within_ms);
-        let late = || format!("{}{within}.", super::history::UNCONFIRMED);
+        let within = HumanDuration::from_millis(confirmation.within_ms).to_string();
+        let late = || RevertReason::Unconfirmed { within: &within }.to_string();
         record.reverts.push(as_revert(&confirmation, cut_off(view, &confirmation).map_or_else(late, why_cut_off)));
     }
     Some(vec![set_reverts(view, record)])

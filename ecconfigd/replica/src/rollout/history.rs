@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use cluster_api::released_texts::RevertReason;
 use cluster_api::{REVERTS_TRAILER, Stop};
 
 use crate::entry::{Author, RepoName, RevisionRecord};
@@ -15,15 +16,9 @@ use crate::state::{State, StateError, View};
 /// A revert is looked for in so many revisions after a change.
 const SEARCHED: u64 = 1000;
 
-/// How the reason of a revert begins whose rollout has stopped. The subcluster's name follows.
-pub(super) const STOPPED: &str = "The rollout stopped in ";
-
-/// How the reason begins if a confirmation has expired. The time follows.
-pub(super) const UNCONFIRMED: &str = "It was not confirmed within ";
-
 /// Whether the cluster has reverted a revision because its confirmation expired.
 pub fn was_unconfirmed(stop: &Stop) -> bool {
-    stop.reason.starts_with(UNCONFIRMED)
+    matches!(RevertReason::of(&stop.reason), RevertReason::Unconfirmed { .. })
 }
 
 /// Revisions of a repository, the last one included.
@@ -163,9 +158,11 @@ pub(super) fn why_reverted(
 
 /// The paragraph between a revert's title and its trailers, without the words before the reason of a rollout.
 fn reason_in(message: &str) -> &str {
-    let why = message.split("\n\n").nth(1).unwrap_or_default().trim();
-    let of_rollout = why.strip_prefix(STOPPED).and_then(|rest| rest.split_once(": "));
-    of_rollout.map_or(why, |(_, why)| why)
+    let paragraph = message.split("\n\n").nth(1).unwrap_or_default().trim();
+    match RevertReason::of(paragraph) {
+        RevertReason::RolloutStopped { why, .. } => why,
+        RevertReason::Unconfirmed { .. } | RevertReason::Other(_) => paragraph,
+    }
 }
 
 /// The other parts of commits to several repositories: revisions of repositories that `changes` lack. Blocks.

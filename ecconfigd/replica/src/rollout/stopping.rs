@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_api::released_texts::RevertReason;
+
 use super::assessment::Halt;
-use super::history::{STOPPED, open_changes, other_parts};
+use super::history::{open_changes, other_parts};
 use super::step::{Ranges, overlaps, running, set, set_reverts};
 use super::verdict::{Case, Parts, ToRevert};
 use super::{corrections, stop_reasons};
@@ -28,7 +30,7 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
     let mut ops = Vec::new();
     // First: if it is refused, the rollouts go on until the next decision, and none stops without its revert.
     if !reverts.is_empty() {
-        let why = format!("{STOPPED}{name}: {}", halt.summary);
+        let why = RevertReason::RolloutStopped { subcluster: name.as_str(), why: &halt.summary }.to_string();
         ops.push(set_reverts(view, owing(view.reverts.as_ref().clone(), &reverts, &why)));
     }
     for (other, record) in view.rollouts.iter() {
@@ -47,10 +49,10 @@ pub(super) fn stop(state: &State, view: &View, name: &RepoName, halt: &Halt) -> 
 /// Replaces a partial revert that cannot be committed by the revert of its whole rollout. Returns `None` if that is
 /// what it is already.
 pub(super) fn widen(state: &State, view: &View, revert: &RevertRecord) -> Result<Option<Op>> {
-    let Some((name, _)) = revert.why.strip_prefix(STOPPED).and_then(|rest| rest.split_once(": ")) else {
+    let RevertReason::RolloutStopped { subcluster, .. } = RevertReason::of(&revert.why) else {
         return Ok(None);
     };
-    let record = name.parse::<RepoName>().ok().and_then(|name| view.rollouts.get(&name));
+    let record = subcluster.parse::<RepoName>().ok().and_then(|name| view.rollouts.get(&name));
     let newest = record.and_then(|record| record.newest.as_ref());
     let Some(rollout) = newest.filter(|rollout| matches!(rollout.phase, Phase::Stopped { .. })) else {
         return Ok(None);

@@ -12,7 +12,7 @@ use super::lineage::Lineage;
 use super::owned::{differences, is_owned};
 use super::standing::{Standing, deployed_commit};
 use crate::entry::{DeploymentRecord, RepoName, RevisionRecord};
-use crate::error::{Error, OLDER_COMMIT, OLDER_THAN_REVERTED, Result};
+use crate::error::{Error, Result};
 use crate::request::Deployment;
 use crate::state::{State, View};
 use crate::{cluster_toml, rollout};
@@ -83,9 +83,9 @@ impl Case<'_> {
         match lineage {
             Lineage::Contains => {}
             Lineage::Ancestor => {
-                let result = if self.standing.reverted.is_empty() { OLDER_COMMIT } else { OLDER_THAN_REVERTED };
-                let why = format!("{commit} is an ancestor of the deployed commit {deployed}; {result}");
-                return Err(Error::NotPossible(why));
+                let facts = format!("{commit} is an ancestor of the deployed commit {deployed}");
+                let is_reverted = !self.standing.reverted.is_empty();
+                return Err(if is_reverted { Error::OlderThanReverted(facts) } else { Error::OlderCommit(facts) });
             }
             Lineage::Diverged => {
                 judgement

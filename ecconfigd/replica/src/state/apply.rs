@@ -33,6 +33,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use cluster_api::released_texts::WriteRefusal;
 use openraft::EntryPayload;
 use redb::{ReadableTable, Table, WriteTransaction};
 use repos::{Oid, RefName};
@@ -49,7 +50,6 @@ use crate::entry::{
     ActorRecord, Applied, ChangeSet, Head, IdempotencyKey, NodeTokenRecord, Op, Outcome, PackSource, Proposal,
     RepoName, RepoRecord, RepoUpdate, RevisionRecord, TokenRecord, UploadId,
 };
-use crate::error::KEY_REUSED;
 use crate::raft::Entry;
 #[cfg(test)]
 use crate::sim::mutants::{self, Mutant};
@@ -468,7 +468,7 @@ impl Applying<'_, '_> {
             return Ok(if known.fingerprint == key.fingerprint {
                 Outcome::Replayed(known.answer)
             } else {
-                Outcome::Refused(KEY_REUSED.into())
+                Outcome::Refused(WriteRefusal::KeyReused.text().into())
             });
         }
         if let Some(refused) = self.check_change(change) {

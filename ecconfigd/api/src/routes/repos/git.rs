@@ -21,14 +21,14 @@ use cluster_api::released_texts::PUSH_OVER_LIMIT;
 use cluster_api::sync::blocking;
 use cluster_api::units::HumanSize;
 use cluster_plan::gate::{self, GateLimits};
-use ecconfigd_replica::commit::{NO_RIGHT, PushCommand, PushOutcome, PushRequest};
+use ecconfigd_replica::commit::{PushCommand, PushOutcome, PushRequest};
 use ecconfigd_replica::core::Core;
 use ecconfigd_replica::entry::RepoName;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use repos::protocol::push::TOO_LARGE;
 use repos::protocol::receive_pack::{Outcome, Push, RefOutcome};
 use repos::protocol::{AdvertisedRefs, Error, Service, Version, decode_body, receive_pack, upload_pack};
-use repos::{PackError, RefMap, RefName, Store};
+use repos::{PackError, PackMeasure, RefMap, RefName, Store};
 use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -437,7 +437,7 @@ fn pack_refusal(repo: &RepoName, error: &PackError) -> (String, Option<String>) 
             let finding = finding.map(|finding| gate::Finding { repo: repo.to_string(), ..finding }.to_string());
             ("a file is too large".into(), finding)
         }
-        PackError::Limit { what: "size of the pack", limit, .. } => {
+        PackError::Limit { what: PackMeasure::Size, limit, .. } => {
             let message = format!(
                 "{PUSH_OVER_LIMIT}{}; push an older commit first, then the rest, or {}",
                 HumanSize::approximate(*limit),
@@ -445,7 +445,7 @@ fn pack_refusal(repo: &RepoName, error: &PackError) -> (String, Option<String>) 
             );
             (TOO_LARGE.into(), Some(message))
         }
-        PackError::Limit { what: "size of an object", value, limit } => {
+        PackError::Limit { what: PackMeasure::ObjectSize, value, limit } => {
             let message = format!(
                 "a file in the push has {}; at most {} are allowed; hint: `git ls-tree -r --long HEAD | sort -nk4 | tail \
                  -n3` shows the largest files; keep it outside the repository, or {}",
@@ -455,7 +455,7 @@ fn pack_refusal(repo: &RepoName, error: &PackError) -> (String, Option<String>) 
             );
             ("a file is too large".into(), Some(message))
         }
-        PackError::Limit { what: "number of objects", value, limit } => {
+        PackError::Limit { what: PackMeasure::Objects, value, limit } => {
             let message = format!(
                 "the push has {value} objects; at most {limit} are allowed; push an older commit first, then the \
                  rest, or {}",
@@ -520,7 +520,7 @@ async fn execute(
     };
     drop(permit);
     if let Ok(outcome) = &pushed
-        && outcome.refs.iter().any(|(_, result)| result.as_ref().is_err_and(|why| why == NO_RIGHT))
+        && outcome.lacks_right()
     {
         app.events.denied(&caller.actor().record(), "request", format!("push {name}"), outcome.lines.join("; "));
     }

@@ -1,5 +1,6 @@
 //! Alerts that the leader raises, delivers and ends.
 
+use cluster_api::released_texts::StoppedRollout;
 use cluster_documents::schema::outbound::AlertEvent;
 
 use super::Applying;
@@ -7,22 +8,12 @@ use crate::entry::{AlertChanges, AlertRecord, Outcome, Phase, RepoName, Rollout,
 use crate::state::db::StateError;
 use crate::state::keys;
 
-/// Begins the message about a stopped rollout. All replicas compute that message, so its wording is a stored format.
-const STOPPED_ROLLOUT: &str = "the rollout of ";
-
 impl AlertRecord {
     /// For the alert of a stopped rollout, the newest revision of each repository that the rollout has brought.
     pub fn stopped_revisions(&self) -> Vec<(RepoName, u64)> {
-        let listed = self.message.strip_prefix(STOPPED_ROLLOUT).and_then(|rest| rest.split_once(" in "));
-        let Some((revisions, _)) = listed else { return Vec::new() };
-        revisions.split(", ").filter_map(parse_revision).collect()
+        let Some(stopped) = StoppedRollout::of(&self.message) else { return Vec::new() };
+        stopped.revisions.into_iter().filter_map(|(repo, revision)| Some((repo.parse().ok()?, revision))).collect()
     }
-}
-
-/// Reads `r47 of default`.
-fn parse_revision(text: &str) -> Option<(RepoName, u64)> {
-    let (number, repo) = text.strip_prefix('r')?.split_once(" of ")?;
-    Some((repo.parse().ok()?, number.parse().ok()?))
 }
 
 impl Applying<'_, '_> {
@@ -57,13 +48,13 @@ impl Applying<'_, '_> {
             return Ok(());
         }
         let bringing = rollout.target.repos.iter().filter(|(repo, head)| rollout.brings(repo, head.revision));
-        let revisions: Vec<String> = bringing.map(|(repo, head)| format!("r{} of {repo}", head.revision)).collect();
+        let revisions = bringing.map(|(repo, head)| (repo.as_str(), head.revision)).collect();
         let event = AlertEvent::RolloutStopped.as_str();
         let alert = AlertRecord {
             key: format!("{event}/{subcluster}/{}", rollout.target.serial),
             event: event.to_owned(),
             subject: subcluster.to_string(),
-            message: format!("{STOPPED_ROLLOUT}{} in {subcluster} has stopped: {why}", revisions.join(", ")),
+            message: StoppedRollout { revisions, subcluster: subcluster.as_str(), why }.to_string(),
             time_ms: self.proposal.time_ms,
             is_delivered: false,
         };
