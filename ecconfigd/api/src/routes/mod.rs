@@ -7,7 +7,6 @@ mod alerts;
 mod backup;
 mod continuity;
 mod doctor;
-mod erased;
 mod findings;
 mod nodes;
 mod openapi;
