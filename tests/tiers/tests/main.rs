@@ -18,9 +18,12 @@ impl Suite {
         let compiled = rustc.args(["--test", "--edition=2024", "suite.rs"]).current_dir(&dir).output().unwrap();
         assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
         let path = |name: &str| dir.path().join(name);
-        let message =
-            json!({"executable": path("suite"), "manifest_path": path("Cargo.toml"), "profile": {"test": true}});
-        std::fs::write(path("built"), format!("{message}\n{{\"reason\":\"build-finished\"}}\n")).unwrap();
+        let message = json!({
+            "executable": path("suite"), "manifest_path": path("Cargo.toml"), "profile": {"test": true},
+            "target": {"name": "the_suite"},
+        });
+        // Two builds name the program, and each of its tests runs once all the same.
+        std::fs::write(path("built"), format!("{message}\n{message}\n{{\"reason\":\"build-finished\"}}\n")).unwrap();
         Suite(dir)
     }
 
@@ -62,6 +65,15 @@ fn each_tier_runs_its_tests_and_names_others() {
     assert!(!passed && printed.contains("the cause") && printed.contains("0 passed; 1 failed"), "{printed}");
     let (passed, printed) = suite.run(&["--tier=quick", "large"]);
     assert!(!passed && printed.contains("has no such test; `tests/run --system`"), "{printed}");
+}
+
+#[test]
+fn late_crate_is_in_the_system_tier() {
+    let suite = Suite::compile(r#"#[test] fn small() {} #[test] #[ignore = "release tier"] fn large() { panic!() }"#);
+    let (passed, printed) = suite.run(&["--tier=system", "--late=the-suite"]);
+    assert!(passed && printed.contains("1 passed; 0 failed; 1 ignored;"), "{printed}");
+    let (passed, printed) = suite.run(&["--tier=system", "--late=another"]);
+    assert!(!passed && printed.contains("has no such test"), "{printed}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Finds all tests that Cargo has built, with the tier and the turn of each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -64,6 +64,12 @@ struct Message {
     executable: Option<PathBuf>,
     manifest_path: Option<PathBuf>,
     profile: Option<Profile>,
+    target: Option<Target>,
+}
+
+#[derive(Deserialize)]
+struct Target {
+    name: String,
 }
 
 #[derive(Deserialize)]
@@ -71,22 +77,31 @@ struct Profile {
     test: bool,
 }
 
-/// The tests of all programs that Cargo's messages name, the longest first.
-pub fn find(messages: &str) -> anyhow::Result<Vec<Test>> {
+/// The tests of all programs that Cargo's messages name, the longest first. The unit tests of the `late` crates are in the
+/// system tier, unless they name another.
+pub fn find(messages: &str, late: &[String]) -> anyhow::Result<Vec<Test>> {
     let mut tests = Vec::new();
+    let mut programs = BTreeSet::new();
     for line in messages.lines() {
         let message = serde_json::from_str(line).with_context(|| format!("not a message of Cargo: {line}"))?;
-        if let Message { executable: Some(program), manifest_path: Some(manifest), profile: Some(profile) } = message
-            && profile.test
-        {
-            tests.extend(tests_of(&program, manifest.parent().context("a manifest has a directory")?)?);
+        let Message { executable: Some(program), manifest_path: Some(manifest), profile: Some(profile), target } =
+            message
+        else {
+            continue;
+        };
+        // The messages may be those of several builds.
+        if profile.test && programs.insert(program.clone()) {
+            let is_late = target.is_some_and(|target| late.contains(&target.name.replace('_', "-")));
+            let usual = if is_late { Tier::System } else { Tier::Quick };
+            tests.extend(tests_of(&program, manifest.parent().context("a manifest has a directory")?, usual)?);
         }
     }
     tests.sort_by_key(|test| (!is_in(&test.name, &LONGEST_MODULES), test.title.clone()));
     Ok(tests)
 }
 
-fn tests_of(program: &Path, dir: &Path) -> anyhow::Result<Vec<Test>> {
+/// `usual` is the tier of the tests that name none.
+fn tests_of(program: &Path, dir: &Path, usual: Tier) -> anyhow::Result<Vec<Test>> {
     let reasons = reasons_to_ignore(program)?;
     let krate = dir.strip_prefix(tiers::checkout()).unwrap_or(dir).to_string_lossy();
     let mut tests = Vec::new();
@@ -95,7 +110,7 @@ fn tests_of(program: &Path, dir: &Path) -> anyhow::Result<Vec<Test>> {
         let is_simulation = SIMULATED_CRATES.contains(&&*krate) || is_in(&name, &SIMULATED_MODULES);
         let turn = if is_simulation { Turn::Simulations } else { Turn::RealTime };
         let (tier, turn) = match reasons.get(&name).map(String::as_str) {
-            None => (Some(Tier::Quick), turn),
+            None => (Some(usual), turn),
             Some("system tier") => (Some(Tier::System), turn),
             Some("system tier, alone") => (Some(Tier::System), Turn::Alone),
             Some("release tier") => (Some(Tier::Release), turn),

@@ -29,6 +29,9 @@ struct Options {
     /// The file with the output of `cargo test --no-run --message-format=json`
     #[arg(long)]
     built: PathBuf,
+    /// A crate whose unit tests are in the system tier
+    #[arg(long, value_name = "CRATE")]
+    late: Vec<String>,
     /// After how many seconds a test counts as hung
     #[arg(long)]
     timeout: Option<u64>,
@@ -76,7 +79,7 @@ async fn interruption() -> anyhow::Result<ExitCode> {
 
 async fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let messages = std::fs::read_to_string(&options.built).context("cannot read the messages of Cargo")?;
-    let mut all = catalog::find(&messages)?;
+    let mut all = catalog::find(&messages, &options.late)?;
     all.retain(|test| options.selects(test));
     let (chosen, others): (Vec<&Test>, Vec<&Test>) = all.iter().partition(|test| test.tier == Some(options.tier));
     ensure!(!chosen.is_empty(), "the {} tier has no such test{}", options.tier.name(), how_to_run(&others));
