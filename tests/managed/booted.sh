@@ -381,7 +381,14 @@ firewall_spares_the_tables_of_others() {
   commit
   nft add chain ip nat theirs
   file nftables/nftables.conf "$own"
-  commit | has 'the table ip nat is no longer declared, and stays because of the chain theirs'
+  commit | has 'the table ip nat is no longer declared, and stays'
+  nft list chain ip nat theirs
+  fails nft list chain ip nat ours
+
+  # The same for a chain in the table of another program.
+  file nftables/nftables.conf "$own\ntable ip nat { chain out { type filter hook output priority 0; policy drop; }; }"
+  fails commit | has 'no longer reaches'
+  fails nft list chain ip nat out
   nft list chain ip nat theirs
   nft list chain inet containers forward
 

@@ -100,7 +100,7 @@ impl FormerRules {
     }
 }
 
-pub(super) fn names() -> Result<Vec<String>, Obstacle> {
+fn names() -> Result<Vec<String>, Obstacle> {
     Ok(run_program(&["nft", "list", "tables"])?.stdout.lines().map(str::to_owned).collect())
 }
 

@@ -1,92 +1,128 @@
-//! Compares the kernel's tables before and after a reload of the firewall.
+//! Compares the kernel's tables and chains before and after a reload of the firewall.
 //!
 //! Files that replace only their own tables leave a table behind when they stop declaring it, and so a rollback could not
 //! remove a new table. Files with `flush ruleset` remove the tables of other programs.
 //!
-//! Invariant: the agent deletes only a table that one of its reloads has created, and to which no other program has added
-//! a chain.
+//! Invariant: the agent deletes only what one of its reloads has created, and no table that has another program's chain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
 use cluster_daemon::os::files;
+use serde::{Deserialize, Serialize};
 
 use super::Obstacle;
-use super::firewall::{FormerRules, OWN_PREFIX, names};
-use crate::agent::recipe_steps::{Rules, run_program};
+use super::firewall::{FormerRules, OWN_PREFIX};
+use crate::agent::recipe_steps::{Rules, run_program, run_with_input};
 
-/// In the data directory: the [`Created`] tables.
+/// In the data directory: [`FirewallReload::declared`].
 const RECORD: &str = "firewall-tables.json";
 
-/// The tables that reloads have created, each with the names of the chains that the files have declared meanwhile.
-type Created = BTreeMap<String, BTreeSet<String>>;
+/// Where a declared table or chain comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Origin {
+    /// A reload has created it.
+    Created,
+    /// It was loaded before the files declared it.
+    Found,
+}
 
 /// A reload that has begun.
 pub(crate) struct FirewallReload {
     data: PathBuf,
     rules: Rules,
-    before: Vec<String>,
-    created: Created,
+    before: Rules,
+    /// The tables and chains that these files declare, and those of earlier files that are still loaded.
+    declared: BTreeMap<String, Origin>,
 }
 
 impl FirewallReload {
-    /// Records the tables that the installed files are about to create.
+    /// Records what the installed files declare.
     pub(crate) fn begin(data: &Path) -> Result<Self, Obstacle> {
         let record = std::fs::read(data.join(RECORD)).unwrap_or_default();
-        let mut created: Created = serde_json::from_slice(&record).unwrap_or_default();
+        let mut declared: BTreeMap<String, Origin> = serde_json::from_slice(&record).unwrap_or_default();
         let rules = Rules::installed();
-        let before = names()?;
-        created.retain(|table, _| before.contains(table));
-        for table in &rules.tables {
-            if !before.contains(table) || created.contains_key(table) {
-                created.entry(table.clone()).or_default().extend(rules.chains.iter().cloned());
+        let before = loaded()?;
+        declared.retain(|object, _| before.has(object));
+        let tables = rules.tables.iter().map(|table| (table, table));
+        for (object, table) in tables.chain(&rules.chains) {
+            if !before.has(object) || rules.flushes || rules.deleted.contains(table) {
+                declared.insert(object.clone(), Origin::Created);
+            } else {
+                declared.entry(object.clone()).or_insert(Origin::Found);
             }
         }
-        let reload = Self { data: data.to_owned(), rules, before, created };
+        let reload = Self { data: data.to_owned(), rules, before, declared };
         reload.store()?;
         Ok(reload)
     }
 
-    /// After a successful reload: deletes the created tables that are no longer declared. Returns warnings.
+    /// After a successful reload: deletes what was created and is no longer declared. Returns warnings.
     pub(crate) fn finish(mut self) -> Result<Vec<String>, Obstacle> {
-        let after = names()?;
-        let returning = FormerRules::new(&self.data).returning();
+        let after = loaded()?;
         let mut warnings = Vec::new();
-        for table in &self.before {
-            if !after.contains(table) && !returning.contains(table) && self.is_foreign(table) {
+        let returning = FormerRules::new(&self.data).returning();
+        for table in self.before.tables.difference(&after.tables) {
+            if self.is_foreign(table) && !returning.contains(table) {
                 warnings.push(format!("the reload has removed the {table}, which the committed rules do not declare"));
             }
         }
-        for (table, chains) in &self.created {
-            if after.contains(table) && !self.rules.tables.contains(table) {
-                warnings.extend(delete_unless_shared(table, chains)?);
+
+        let mut due = Vec::new();
+        for object in self.declared.keys().filter(|object| after.has(object) && !self.rules.has(object)) {
+            if self.may_delete(object, &after) {
+                due.push(object);
+            } else {
+                warnings.push(format!("the {object} is no longer declared, and stays because others may use it"));
             }
         }
-        self.created.retain(|table, _| self.rules.tables.contains(table));
+        delete(&due, &after)?;
+        self.declared.retain(|object, _| self.rules.has(object));
         self.store()?;
         Ok(warnings)
     }
 
+    fn may_delete(&self, object: &str, loaded: &Rules) -> bool {
+        let is_created = |object: &str| self.declared.get(object) == Some(&Origin::Created);
+        let mut its_chains = loaded.chains.iter().filter(|(_, table)| *table == object);
+        !self.rules.is_incomplete && is_created(object) && its_chains.all(|(chain, _)| is_created(chain))
+    }
+
     fn is_foreign(&self, table: &str) -> bool {
         let name = table.rsplit(' ').next().unwrap_or_default();
-        !name.starts_with(OWN_PREFIX) && !self.created.contains_key(table) && !self.rules.deleted.contains(table)
+        let is_created = self.declared.get(table) == Some(&Origin::Created);
+        !name.starts_with(OWN_PREFIX) && !is_created && !self.rules.deleted.contains(table)
     }
 
     fn store(&self) -> Result<(), Obstacle> {
-        let text = serde_json::to_vec(&self.created).expect("its keys are strings");
+        let text = serde_json::to_vec(&self.declared).expect("its keys are strings");
         files::write_atomic(&self.data.join(RECORD), &text, 0o600)
             .map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
     }
 }
 
-/// Returns a warning if the table stays.
-fn delete_unless_shared(table: &str, own_chains: &BTreeSet<String>) -> Result<Option<String>, Obstacle> {
-    let listed = run_program(&["nft", "--terse", &format!("list {table}")])?.stdout;
-    if let Some(chain) = Rules::of(&listed).chains.difference(own_chains).next() {
-        return Ok(Some(format!("the {table} is no longer declared, and stays because of the chain {chain}")));
+/// The kernel's tables and chains, without their rules.
+fn loaded() -> Result<Rules, Obstacle> {
+    Ok(Rules::of(&run_program(&["nft", "list", "chains"])?.stdout))
+}
+
+/// Deletes tables and chains in one transaction.
+fn delete(objects: &[&String], loaded: &Rules) -> Result<(), Obstacle> {
+    // A chain cannot be deleted before the rules that jump to it.
+    let mut flushes = String::new();
+    let mut deletions = String::new();
+    for object in objects {
+        let goes_with_its_table = loaded.chains.get(*object).is_some_and(|table| objects.contains(&table));
+        if !goes_with_its_table {
+            tracing::info!(object, "deleting what the rules no longer declare");
+            flushes.push_str(&format!("flush {object}\n"));
+            deletions.push_str(&format!("delete {object}\n"));
+        }
     }
-    tracing::info!(table, "deleting a table that the rules no longer declare");
-    run_program(&["nft", &format!("delete {table}")])?;
-    Ok(None)
+    if !deletions.is_empty() {
+        run_with_input(&["nft", "--file", "-"], &(flushes + &deletions))?;
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! nftables. Its unit stays active after `nft flush ruleset`, so the kernel is asked for the declared tables.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::error::{Result, fail_on};
@@ -10,15 +10,21 @@ use super::machine::program::run;
 /// As deep as nft follows `include`.
 const DEPTH: u8 = 16;
 
-/// What the installed files say. A table is written as `nft list tables` prints it.
+/// What files of rules say. Tables and chains are written as in a command: `table ip nat`, `chain ip nat out`.
 #[derive(Default)]
 pub(crate) struct Rules {
     /// The tables that exist after the files are loaded.
     pub(crate) tables: BTreeSet<String>,
+    /// Their chains, each with its table.
+    pub(crate) chains: BTreeMap<String, String>,
     /// The tables that the files delete by name.
     pub(crate) deleted: BTreeSet<String>,
-    /// The names of the chains, of whichever table.
-    pub(crate) chains: BTreeSet<String>,
+    /// The files have `flush ruleset`.
+    pub(crate) flushes: bool,
+    /// An included file was not found, so nft may know of more.
+    pub(crate) is_incomplete: bool,
+    /// The family and the name of the last table, to which the chains of its block belong.
+    last_table: String,
 }
 
 impl Rules {
@@ -34,29 +40,47 @@ impl Rules {
         rules
     }
 
+    /// Whether it has a table or a chain.
+    pub(crate) fn has(&self, object: &str) -> bool {
+        self.tables.contains(object) || self.chains.contains_key(object)
+    }
+
     fn apply(&mut self, text: &str, depth: u8) {
         let lines = text.lines().filter_map(|line| line.split('#').next());
         for statement in lines.flat_map(|line| line.split([';', '{', '}'])) {
             let words: Vec<&str> = statement.split_whitespace().map(|word| word.trim_matches('"')).collect();
             match words.as_slice() {
-                ["include", pattern] if depth > 0 => {
-                    for included in files::matching(&Path::new("/etc").join(pattern)) {
-                        self.apply(&files::text(&included), depth - 1);
-                    }
+                ["include", path @ ..] if depth > 0 => self.include(&path.join(" "), depth - 1),
+                ["flush", "ruleset"] => {
+                    self.flushes = true;
+                    self.tables.clear();
+                    self.chains.clear();
                 }
-                ["flush", "ruleset"] => self.tables.clear(),
                 ["table", name @ ..] | ["add" | "create", "table", name @ ..] => {
-                    self.tables.insert(listed(name));
+                    self.last_table = with_family(name);
+                    self.tables.insert(format!("table {}", self.last_table));
                 }
                 ["delete" | "destroy", "table", name @ ..] => {
-                    self.tables.remove(&listed(name));
-                    self.deleted.insert(listed(name));
+                    let table = format!("table {}", with_family(name));
+                    self.tables.remove(&table);
+                    self.chains.retain(|_, its_table| *its_table != table);
+                    self.deleted.insert(table);
                 }
-                ["chain", .., name] | ["add" | "create", "chain", .., name] => {
-                    self.chains.insert((*name).to_owned());
+                ["chain", table @ .., name] | ["add" | "create", "chain", table @ .., name] => {
+                    let table = if table.is_empty() { self.last_table.clone() } else { with_family(table) };
+                    self.chains.insert(format!("chain {table} {name}"), format!("table {table}"));
                 }
                 _ => {}
             }
+        }
+    }
+
+    fn include(&mut self, pattern: &str, depth: u8) {
+        let mut found = files::matching(&Path::new("/etc").join(pattern));
+        found.retain(|file| file.is_file());
+        self.is_incomplete |= found.is_empty() && !files::is_pattern(pattern);
+        for file in found {
+            self.apply(&files::text(&file), depth);
         }
     }
 }
@@ -70,9 +94,9 @@ pub(super) fn probe() -> Result {
 }
 
 /// A table without a family is one of IPv4.
-fn listed(name: &[&str]) -> String {
+fn with_family(name: &[&str]) -> String {
     let family = if name.len() == 1 { "ip " } else { "" };
-    format!("table {family}{}", name.join(" "))
+    format!("{family}{}", name.join(" "))
 }
 
 #[cfg(test)]
@@ -87,12 +111,19 @@ mod tests {
         let rules = Rules::of(&format!("table early\nflush ruleset\ntable inet a {{ # b\n}}\n{include}"));
         assert_eq!(Vec::from_iter(rules.tables), ["table inet a", "table ip nat"]);
         assert_eq!(Vec::from_iter(rules.deleted), ["table ip old"]);
+        assert!(!rules.is_incomplete);
     }
 
     #[test]
     fn chains_are_found_in_both_notations() {
-        let rules = Rules::of("table inet a { chain in { accept; }; }; table inet b {}\nadd chain inet b out");
-        assert_eq!(Vec::from_iter(rules.tables), ["table inet a", "table inet b"]);
-        assert_eq!(Vec::from_iter(rules.chains), ["in", "out"]);
+        let rules = Rules::of("table inet a { chain in { accept; }; }; table b {}\nadd chain inet a out");
+        assert_eq!(Vec::from_iter(rules.tables), ["table inet a", "table ip b"]);
+        assert_eq!(Vec::from_iter(rules.chains.into_keys()), ["chain inet a in", "chain inet a out"]);
+    }
+
+    #[test]
+    fn missing_include_makes_the_rules_incomplete() {
+        assert!(Rules::of("include \"/nonexistent/my rules.nft\"").is_incomplete);
+        assert!(!Rules::of("include \"/nonexistent/*.nft\"").is_incomplete);
     }
 }
