@@ -274,14 +274,13 @@ impl Core {
     pub async fn hand_over(&self) {
         self.set_stopping();
         // A change of the voters that has begun is completed first, see the reconciler.
-        let is_joint = |now: &Metrics| now.membership_config.membership().get_joint_config().len() > 1;
-        let complete = |now: &Metrics| !now.state.is_leader() || !is_joint(now);
+        let complete = |now: &Metrics| !now.state.is_leader() || !is_changing_members(now);
         drop(
             self.inner
                 .proposer
                 .raft
                 .wait(Some(self.timing().stretch(TRANSFER_TIMEOUT)))
-                .metrics(complete, "no joint consensus")
+                .metrics(complete, "no change of the members")
                 .await,
         );
         if self.transfer_before_shutdown().await {
@@ -431,4 +430,10 @@ fn author_of(first: &Bootstrap) -> Author {
     let name = if admin.full_name.is_empty() { &admin.name } else { &admin.full_name };
     let email = if admin.email.is_empty() { format!("{}@{}", admin.name, first.cluster) } else { admin.email.clone() };
     Author { user: admin.name.clone(), name: name.clone(), email }
+}
+
+/// True during a joint consensus, and while a change without one is not committed.
+fn is_changing_members(metrics: &Metrics) -> bool {
+    let newest = &metrics.membership_config;
+    newest.membership().get_joint_config().len() > 1 || newest.log_id() != metrics.committed_membership_config.log_id()
 }
