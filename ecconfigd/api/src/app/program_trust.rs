@@ -10,7 +10,7 @@ use cluster_api::authority::{MAX_PROGRAMS, ProgramBehind, ProgramTrust};
 use cluster_api::sync::blocking;
 use cluster_api::version::{self, Feature};
 use cluster_daemon::identity::Fingerprint;
-use ecconfigd_replica::applied::parse_reports;
+use ecconfigd_replica::applied::{AGENT, parse_reports};
 use ecconfigd_replica::entry::{NodeName, NodeRecord};
 use ecconfigd_replica::error::{Error, Result};
 use ecconfigd_replica::state::View;
@@ -54,7 +54,7 @@ impl App {
             let entry = |program| ProgramBehind { node: node.name.to_string(), program };
             if verdict.cas == present {
                 behind.extend(verdict.behind.into_iter().map(Some).map(entry));
-            } else if !verdict.cas.is_empty() && self.owes_report(view, node)? {
+            } else if self.owes_report(view, node, !verdict.cas.is_empty())? {
                 behind.push(entry(None));
             }
         }
@@ -94,8 +94,11 @@ impl App {
         Fingerprint::of_pem_bundle(&pem).iter().map(ToString::to_string).collect()
     }
 
-    /// Whether the servers wait for a node that has reported before. Blocks.
-    fn owes_report(&self, view: &View, node: &NodeRecord) -> Result<bool> {
+    /// Whether the servers wait for a node's report on the present CAs. Blocks.
+    fn owes_report(&self, view: &View, node: &NodeRecord, has_reported: bool) -> Result<bool> {
+        if !self.core.supports(Feature::ProgramTrust) {
+            return Ok(false);
+        }
         // Such a node is listed as lacking the new CA.
         if view.rotation().is_some_and(|rotation| !view.has_new_ca(node, rotation)) {
             return Ok(false);
@@ -103,8 +106,10 @@ impl App {
         if view.members.contains_key(&node.name) {
             return Ok(true);
         }
+        let mut reports = parse_reports(&self.core.reports().of_node(&node.name)?);
+        // Every agent reports its programs. Of other programs, that is known only once they have done it.
+        reports.retain(|report| has_reported || report.progress.program == AGENT);
         // A client may have been installed again with a former release.
-        let reports = parse_reports(&self.core.reports().of_node(&node.name)?);
         let can_report = |program: &str| version::known_by(program) >= Feature::ProgramTrust.version();
         Ok(reports.iter().any(|report| can_report(&report.progress.version)))
     }
