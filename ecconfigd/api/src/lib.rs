@@ -13,7 +13,6 @@ pub mod app;
 pub mod audit;
 pub mod backup;
 pub mod diagnosis;
-pub mod erased;
 pub mod extract;
 pub mod findings;
 pub mod limits;

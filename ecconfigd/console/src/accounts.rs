@@ -14,7 +14,6 @@ use cluster_api::{AccountRights, GroupInfo, PasswordRequest, TokenCreated, Token
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::password::Secret;
 use ecconfigd_api::accounts::{Action, authorize};
-use ecconfigd_api::erased;
 use ecconfigd_api::extract::Path;
 use ecconfigd_api::problem::{ApiError, Code};
 use http::Method;
@@ -31,14 +30,14 @@ use super::visit::Visit;
 
 pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
-        .route("/accounts", get(erased!(page)))
-        .route("/accounts/password", post(erased!(change_password)))
-        .route("/accounts/tokens", get(erased!(page)).post(erased!(create_token)))
-        .route("/accounts/tokens/{id}/revoke", post(erased!(revoke_token)))
-        .route("/accounts/users", get(erased!(user::new)).post(erased!(user::submit)))
-        .route("/accounts/users/{name}", get(erased!(user::page)))
-        .route("/accounts/groups", get(erased!(group::new)).post(erased!(group::submit)))
-        .route("/accounts/groups/{name}", get(erased!(group::page)))
+        .route("/accounts", get(page))
+        .route("/accounts/password", post(change_password))
+        .route("/accounts/tokens", get(page).post(create_token))
+        .route("/accounts/tokens/{id}/revoke", post(revoke_token))
+        .route("/accounts/users", get(user::new).post(user::submit))
+        .route("/accounts/users/{name}", get(user::page))
+        .route("/accounts/groups", get(group::new).post(group::submit))
+        .route("/accounts/groups/{name}", get(group::page))
 }
 
 #[derive(Serialize)]

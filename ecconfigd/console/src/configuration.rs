@@ -25,7 +25,6 @@ use axum::routing::get;
 use cluster_api::{Head, LogEntry, RepoInfo};
 use cluster_daemon::client::escape;
 use ecconfigd_api::accounts::Action;
-use ecconfigd_api::erased;
 use ecconfigd_api::problem::ApiError;
 use ecconfigd_api::terms::RepoName;
 use futures::future::join_all;
@@ -40,20 +39,20 @@ pub(super) use editors::Editors;
 
 pub(super) fn routes() -> Router<Arc<Console>> {
     Router::new()
-        .route("/configuration", get(erased!(page)))
-        .route("/configuration/{repo}", get(erased!(tree::root)))
-        .route("/configuration/{repo}/tree/{*path}", get(erased!(tree::page)))
-        .route("/configuration/{repo}/blame/{*path}", get(erased!(blame::page)))
-        .route("/configuration/{repo}/file/{*path}", get(erased!(file::page)))
-        .route("/configuration/{repo}/edit/{*path}", get(erased!(edit::page)))
-        .route("/configuration/{repo}/edit", get(erased!(edit::new_file)).post(erased!(edit::submit)))
-        .route("/configuration/{repo}/history", get(erased!(history::page)))
-        .route("/configuration/{repo}/compare", get(erased!(history::compare)))
-        .route("/configuration/{repo}/commit/{revision}", get(erased!(commit::page)))
-        .route("/configuration/{repo}/rollback", get(erased!(rollback::page)).post(erased!(rollback::submit)))
-        .route("/configuration/{repo}/change", get(erased!(change::page)))
-        .route("/configuration/{repo}/delete/{*path}", get(erased!(change::delete)))
-        .route("/configuration/{repo}/rename/{*path}", get(erased!(change::rename)))
+        .route("/configuration", get(page))
+        .route("/configuration/{repo}", get(tree::root))
+        .route("/configuration/{repo}/tree/{*path}", get(tree::page))
+        .route("/configuration/{repo}/blame/{*path}", get(blame::page))
+        .route("/configuration/{repo}/file/{*path}", get(file::page))
+        .route("/configuration/{repo}/edit/{*path}", get(edit::page))
+        .route("/configuration/{repo}/edit", get(edit::new_file).post(edit::submit))
+        .route("/configuration/{repo}/history", get(history::page))
+        .route("/configuration/{repo}/compare", get(history::compare))
+        .route("/configuration/{repo}/commit/{revision}", get(commit::page))
+        .route("/configuration/{repo}/rollback", get(rollback::page).post(rollback::submit))
+        .route("/configuration/{repo}/change", get(change::page))
+        .route("/configuration/{repo}/delete/{*path}", get(change::delete))
+        .route("/configuration/{repo}/rename/{*path}", get(change::rename))
 }
 
 /// Which revision to look at.

@@ -11,8 +11,8 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::{Action, Caller, authorize};
 use crate::alerts::test_alert;
 use crate::app::App;
-use crate::erased::routes;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(send_test))

@@ -22,9 +22,9 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::backup::write::{self, WriteError};
-use crate::erased::routes;
 use crate::extract::{Json, Payload, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::transport::bridge::{BodyWriter, TransferLimits};
 
 impl Payload for BackupRequest {}

@@ -15,9 +15,9 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::diagnosis::{forgotten, moved};
-use crate::erased::routes;
 use crate::extract::{self, Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for FollowedTarget {}
 

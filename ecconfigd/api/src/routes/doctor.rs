@@ -17,9 +17,9 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::Caller;
 use crate::app::App;
 use crate::diagnosis;
-use crate::erased::routes;
 use crate::extract::Query;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 /// Parameters of an examination.
 #[derive(Debug, Clone, Copy, Default, Deserialize, IntoParams)]

@@ -18,10 +18,10 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::diagnosis::{self, conditions};
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload, Query};
 use crate::findings::{self, codes, one_line};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for Condition {}
 impl Payload for SilenceRequest {}

@@ -7,6 +7,7 @@ mod alerts;
 mod backup;
 mod continuity;
 mod doctor;
+mod erased;
 mod findings;
 mod nodes;
 mod openapi;

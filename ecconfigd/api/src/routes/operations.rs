@@ -15,8 +15,8 @@ use http::{HeaderMap, HeaderValue, header};
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::app::App;
-use crate::erased::routes;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()

@@ -16,9 +16,9 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for SecretBytes {}
 impl Payload for LostSecretsRequest {}

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_api::sync::blocking;
 use cluster_api::version::Feature;
-use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use repos::{PackError, PackLimits};
 use serde::{Deserialize, Serialize};
@@ -575,15 +574,11 @@ impl Core {
     }
 
     /// Executes a write through the leader. Returns after its result is applied on this node.
-    ///
-    /// The future is boxed, because that of an `async fn` is compiled again in each crate that awaits it.
-    pub(super) fn write<'a>(&'a self, actor: &'a Actor, write: Write) -> BoxFuture<'a, Result<WriteResponse>> {
-        Box::pin(async move {
-            // A read-only node would not apply the result, so its client could not read it here.
-            self.ensure_writable()?;
-            let client = actor.client().filter(|_| self.supports(Feature::Accounts));
-            submit(self, write.on_behalf_of(client)).await
-        })
+    pub(super) async fn write(&self, actor: &Actor, write: Write) -> Result<WriteResponse> {
+        // A read-only node would not apply the result, so its client could not read it here.
+        self.ensure_writable()?;
+        let client = actor.client().filter(|_| self.supports(Feature::Accounts));
+        submit(self, write.on_behalf_of(client)).await
     }
 
     async fn forward_to(&self, leader: &Target, body: Bytes, timeout: Duration) -> Result<WriteResponse, Failure> {

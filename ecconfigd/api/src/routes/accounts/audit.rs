@@ -20,10 +20,10 @@ use super::auditors::HiddenLogins;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::audit::Sender;
-use crate::erased::routes;
 use crate::extract;
 use crate::extract::{Query, number};
 use crate::problem::{ApiError, ProblemBody};
+use crate::routes::erased::routes;
 
 /// Entries of a list unless the request names a limit.
 const LIST_DEFAULT: u64 = 50;

@@ -9,9 +9,9 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, NO_ACCOUNT, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::Path;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Entries that are read together.
 const PAGE: u64 = 10_000;

@@ -12,9 +12,9 @@ use utoipa_axum::router::OpenApiRouter;
 use super::find_user;
 use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::Path;
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(account_rights))

@@ -21,9 +21,9 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::password::Secret;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Patterns in one list. More belong into groups.
 const MAX_PATTERNS: usize = 10_000;

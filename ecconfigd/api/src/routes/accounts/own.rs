@@ -16,9 +16,9 @@ use utoipa_axum::router::OpenApiRouter;
 use super::{check_grant, grant, set_password, stored_role};
 use crate::accounts::{Action, Authentication, Caller, Principal, authorize, token};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::routes::nodes::trust::ttl;
 
 /// Lifetime of an API token unless the request names one.

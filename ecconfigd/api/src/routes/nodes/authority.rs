@@ -15,9 +15,9 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Authentication, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for FinishRotationRequest {}
 

@@ -31,10 +31,10 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload, Query, accepts, number, preferred_wait_s};
 use crate::limits::Limits;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::routes::repos::watch::{EVENT_STREAM, event_stream, last_event_id};
 
 /// How long nodes may take unless the request says otherwise.

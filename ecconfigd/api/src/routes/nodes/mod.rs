@@ -37,9 +37,9 @@ use super::repos::read::with_revision;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::app::required_daemons::RequiredDaemons;
-use crate::erased::routes;
 use crate::extract::{Path, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new()

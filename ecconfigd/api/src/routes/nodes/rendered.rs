@@ -16,9 +16,9 @@ use super::effective::document_error;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::app::node_repos::NodeRepos;
-use crate::erased::routes;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 use crate::routes::repos::MinRevision;
 use crate::routes::repos::read::with_revision;
 

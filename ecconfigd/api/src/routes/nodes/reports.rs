@@ -16,9 +16,9 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
 use crate::diagnosis::moved;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Bytes that are kept of a command's output: its end, where errors are.
 const OUTPUT_MAX_BYTES: usize = 16 << 10;

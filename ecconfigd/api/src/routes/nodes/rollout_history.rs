@@ -11,9 +11,9 @@ use utoipa_axum::router::OpenApiRouter;
 use super::undo::Range;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 const MAX_REVISIONS: usize = 100;
 

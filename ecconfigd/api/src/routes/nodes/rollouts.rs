@@ -28,9 +28,9 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload, accepts};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::routes::repos::watch::{EVENT_STREAM, event_stream};
 
 /// The shortest time between two events of a stream.

@@ -30,10 +30,10 @@ use utoipa_axum::router::OpenApiRouter;
 use crate::accounts::{Action, Authentication, Caller, ENROL_AGAIN, Principal, authorize};
 use crate::app::App;
 use crate::app::certify::{CertificateRequest, Issued};
-use crate::erased::routes;
 use crate::extract;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Lifetime of a node token unless the request names one: a day of installing machines.
 const NODE_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);

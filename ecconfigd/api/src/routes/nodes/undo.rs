@@ -18,9 +18,9 @@ use utoipa_axum::router::OpenApiRouter;
 
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{self, Json, Path, Payload, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// For a connection to another member. A dropped packet is sent again after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -26,10 +26,10 @@ use utoipa_axum::router::OpenApiRouter;
 use super::read::with_revision;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload, Query, work_on};
 use crate::limits::Limits;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(crate) const MESSAGE_MAX_BYTES: usize = 64 << 10;
 pub(crate) const REPOS_MAX: usize = 64;

@@ -23,10 +23,10 @@ use super::effect::{Trees, compare};
 use super::read::with_revision;
 use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload, Query};
 use crate::limits::Limits;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Of the title, the author and the directory. Further characters are left out.
 pub(crate) const TEXT_MAX_CHARS: usize = 500;

@@ -14,9 +14,9 @@ use utoipa_axum::router::OpenApiRouter;
 use super::commits::repo_change;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(dry_run))

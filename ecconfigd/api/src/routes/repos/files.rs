@@ -21,10 +21,9 @@ use super::read::{ReadQuery, with_revision};
 use super::visible::Visible;
 use crate::accounts::Caller;
 use crate::app::App;
-use crate::erased;
-use crate::erased::routes;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::{erased, routes};
 
 const X_MODE: HeaderName = HeaderName::from_static("x-mode");
 

@@ -35,9 +35,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::push_options::PushOptions;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased;
 use crate::extract::{Path, Query};
 use crate::problem::{ApiError, Code, ProblemBody};
+use crate::routes::erased::erased;
 use crate::transport::bridge::{BodyReader, BodyWriter, TransferLimits};
 use crate::transport::connection::PausingClient;
 

@@ -24,9 +24,9 @@ use super::read::{ReadQuery, with_revision};
 use super::visible::Visible;
 use crate::accounts::Caller;
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Path, Query, accepts, number, revision_number};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// Entries of a log unless the request names a limit.
 const LOG_DEFAULT: usize = 50;

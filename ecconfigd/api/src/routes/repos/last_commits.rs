@@ -20,9 +20,9 @@ use super::read::{ReadQuery, with_revision};
 use super::visible::Visible;
 use crate::accounts::Caller;
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Path, Query, number};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 /// An entry that never changed must not cost a history of any length.
 const DEPTH_MAX: usize = 100_000;

@@ -36,9 +36,9 @@ use super::repos::commits::idempotency_key;
 use super::repos::read::with_revision;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload, Query, revision_number};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for CreateRepo {}
 

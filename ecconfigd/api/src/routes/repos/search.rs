@@ -19,9 +19,9 @@ use super::read::{ReadQuery, with_revision};
 use super::visible::Visible;
 use crate::accounts::Caller;
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Path, Query};
 use crate::problem::ApiError;
+use crate::routes::erased::routes;
 
 /// Bounds of one response. Further files follow with `after`.
 const FILES: usize = 50;

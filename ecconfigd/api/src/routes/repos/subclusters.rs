@@ -15,9 +15,9 @@ use super::commits::idempotency_key;
 use super::read::with_revision;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Payload};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 impl Payload for CopyRepo {}
 impl Payload for PinRequest {}

@@ -27,10 +27,10 @@ use super::commits::{changes_of, commit_request};
 use super::git::{outcome_of, refusal};
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Payload};
 use crate::limits::Limits;
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 /// How long the nodes may take unless the request says otherwise.
 const TIMEOUT: Duration = Duration::from_secs(60);

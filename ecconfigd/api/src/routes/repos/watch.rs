@@ -36,10 +36,10 @@ use utoipa_axum::router::OpenApiRouter;
 use super::visible::VisibleEvents;
 use crate::accounts::{Action, Caller, Principal, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract;
 use crate::extract::{Path, Query, accepts, preferred_wait_s, revision_number};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 use crate::transport::connection::FinalResponse;
 use crate::transport::liveness::FollowAnswers;
 

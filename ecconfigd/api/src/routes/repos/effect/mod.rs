@@ -27,9 +27,9 @@ use super::commits::repo_change;
 use super::read::ReadQuery;
 use crate::accounts::{Action, Caller, authorize};
 use crate::app::App;
-use crate::erased::routes;
 use crate::extract::{Json, Path, Query};
 use crate::problem::{ApiError, Code};
+use crate::routes::erased::routes;
 
 pub(crate) fn routes() -> OpenApiRouter<Arc<App>> {
     OpenApiRouter::new().routes(routes!(of_revisions, of_change))
