@@ -1,7 +1,7 @@
 //! Gives all handlers one type.
 //!
 //! axum compiles its routing code once for each type of handler. For each function of that code, the compiler proves
-//! again that the handler's whole future is `Send`. With a type for each handler, that took half of this crate's build.
+//! again that the handler's whole future is `Send`. With a type for each handler, that was 40 % of this crate's build.
 
 use std::sync::Arc;
 
