@@ -5,7 +5,7 @@
 //!
 //! Invariant: the agent deletes only what one of its reloads has created, and no table that has another program's chain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use cluster_api::error::Chain;
@@ -18,6 +18,8 @@ use crate::agent::recipe_steps::{Rules, run_program, run_with_input};
 
 /// In the data directory: [`FirewallReload::declared`].
 const RECORD: &str = "firewall-tables.json";
+/// The tables in which Docker, ufw and all other users of iptables keep their chains, after `table ip` or `table ip6`.
+const OF_IPTABLES: [&str; 4] = ["filter", "nat", "mangle", "raw"];
 
 /// Where a declared table or chain comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +50,7 @@ impl FirewallReload {
         declared.retain(|object, _| before.has(object));
         let tables = rules.tables.iter().map(|table| (table, table));
         for (object, table) in tables.chain(&rules.chains) {
-            if !before.has(object) || rules.flushes || rules.deleted.contains(table) {
+            if !before.has(object) || rules.replaces(table) {
                 declared.insert(object.clone(), Origin::Created);
             } else {
                 declared.entry(object.clone()).or_insert(Origin::Found);
@@ -62,12 +64,12 @@ impl FirewallReload {
     /// After a successful reload: deletes what was created and is no longer declared. Returns warnings.
     pub(crate) fn finish(mut self) -> Result<Vec<String>, Obstacle> {
         let after = loaded()?;
-        let mut warnings = Vec::new();
-        let returning = FormerRules::new(&self.data).returning();
-        for table in self.before.tables.difference(&after.tables) {
-            if self.is_foreign(table) && !returning.contains(table) {
-                warnings.push(format!("the reload has removed the {table}, which the committed rules do not declare"));
-            }
+        let mut warnings = self.losses(&after);
+        for table in self.rules.growing_tables() {
+            warnings.push(format!(
+                "the rules do not empty the {table} first, so a rule that you remove or roll back stays in force; \
+                 begin with `{table}` and `delete {table}`"
+            ));
         }
 
         let mut due = Vec::new();
@@ -82,6 +84,29 @@ impl FirewallReload {
         self.declared.retain(|object, _| self.rules.has(object));
         self.store()?;
         Ok(warnings)
+    }
+
+    /// Returns a warning for each table that the reload has taken from other programs, or in which it has taken chains.
+    fn losses(&self, after: &Rules) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let returning = FormerRules::new(&self.data).returning();
+        for table in self.before.tables.difference(&after.tables) {
+            if self.is_foreign(table) && !returning.contains(table) {
+                warnings.push(format!("the reload has removed the {table}, which the committed rules do not declare"));
+            }
+        }
+        let mut shared = BTreeSet::new();
+        for (chain, table) in &self.before.chains {
+            if !after.has(chain) && !self.declared.contains_key(chain) && after.has(table) && is_of_iptables(table) {
+                shared.insert(table);
+            }
+        }
+        for table in shared {
+            warnings.push(format!(
+                "the reload has removed chains of the {table}, which the committed rules do not declare"
+            ));
+        }
+        warnings
     }
 
     fn may_delete(&self, object: &str, loaded: &Rules) -> bool {
@@ -101,6 +126,11 @@ impl FirewallReload {
         files::write_atomic(&self.data.join(RECORD), &text, 0o600)
             .map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
     }
+}
+
+fn is_of_iptables(table: &str) -> bool {
+    let name = table.strip_prefix("table ip ").or_else(|| table.strip_prefix("table ip6 "));
+    name.is_some_and(|name| OF_IPTABLES.contains(&name))
 }
 
 /// The kernel's tables and chains, without their rules.

@@ -19,8 +19,10 @@ pub(crate) struct Rules {
     pub(crate) chains: BTreeMap<String, String>,
     /// The tables that the files delete by name.
     pub(crate) deleted: BTreeSet<String>,
+    /// The tables and chains whose rules the files remove by name.
+    emptied: BTreeSet<String>,
     /// The files have `flush ruleset`.
-    pub(crate) flushes: bool,
+    flushes: bool,
     /// An included file was not found, so nft may know of more.
     pub(crate) is_incomplete: bool,
     /// The family and the name of the last table, to which the chains of its block belong.
@@ -45,6 +47,22 @@ impl Rules {
         self.tables.contains(object) || self.chains.contains_key(object)
     }
 
+    /// Whether loading the files makes a table anew.
+    pub(crate) fn replaces(&self, table: &str) -> bool {
+        self.flushes || self.deleted.contains(table)
+    }
+
+    /// Returns the tables with a chain that keeps its former rules when the files are loaded.
+    pub(crate) fn growing_tables(&self) -> BTreeSet<&String> {
+        let mut tables = BTreeSet::new();
+        for (chain, table) in &self.chains {
+            if !self.replaces(table) && !self.emptied.contains(table) && !self.emptied.contains(chain) {
+                tables.insert(table);
+            }
+        }
+        tables
+    }
+
     fn apply(&mut self, text: &str, depth: u8) {
         let lines = text.lines().filter_map(|line| line.split('#').next());
         for statement in lines.flat_map(|line| line.split([';', '{', '}'])) {
@@ -65,6 +83,12 @@ impl Rules {
                     self.tables.remove(&table);
                     self.chains.retain(|_, its_table| *its_table != table);
                     self.deleted.insert(table);
+                }
+                ["flush", "table", name @ ..] => {
+                    self.emptied.insert(format!("table {}", with_family(name)));
+                }
+                ["flush" | "delete" | "destroy", "chain", table @ .., name] => {
+                    self.emptied.insert(format!("chain {} {name}", with_family(table)));
                 }
                 ["chain", table @ .., name] | ["add" | "create", "chain", table @ .., name] => {
                     let table = if table.is_empty() { self.last_table.clone() } else { with_family(table) };
@@ -119,6 +143,17 @@ mod tests {
         let rules = Rules::of("table inet a { chain in { accept; }; }; table b {}\nadd chain inet a out");
         assert_eq!(Vec::from_iter(rules.tables), ["table inet a", "table ip b"]);
         assert_eq!(Vec::from_iter(rules.chains.into_keys()), ["chain inet a in", "chain inet a out"]);
+    }
+
+    #[test]
+    fn table_grows_unless_its_chains_are_emptied() {
+        let rules = Rules::of(
+            "delete table inet a; flush table inet b; flush chain inet c in; flush chain inet d in\n\
+             table inet a { chain in {} }\ntable inet b { chain in {} }\ntable inet c { chain in {} }\n\
+             table inet d { chain in {}; chain out {} }",
+        );
+        assert_eq!(Vec::from_iter(rules.growing_tables()), ["table inet d"]);
+        assert!(Rules::of("flush ruleset; table inet a { chain in {} }").growing_tables().is_empty());
     }
 
     #[test]
