@@ -72,8 +72,8 @@ fn patch_day_fails_without_its_mirror() {
 
 #[test]
 #[ignore = "system tier"]
-fn maintenance_command_ends_only_when_killed() {
-    play("maintenance_command_ends_only_when_killed", PACKAGES);
+fn maintenance_spares_itself_and_other_tables() {
+    play("maintenance_spares_itself_and_other_tables", PACKAGES);
 }
 
 #[test]

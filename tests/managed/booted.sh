@@ -293,6 +293,8 @@ named_versions_are_held_during_a_maintenance() {
   local upgrade='apt-get --yes upgrade && touch /root/upgraded; until test -e /root/go; do sleep 0.1; done'
   shop 1 "[maintenance]\nrun = ['sh', '-c', '$upgrade']"
   commit
+  # Holding a package needs the lock too, so the agent is asked a second time.
+  hold_lock /var/lib/dpkg/lock-frontend 'test $(journalctl --unit eccfg-agent | grep -c command=.maintain) -ge 2'
   eccfg node maintain n1 & local driver=$!
   eventually 'test -e /root/upgraded'
   kill -9 $driver
@@ -309,13 +311,14 @@ declare_patch_day() {
   commit
 }
 
-# hold_lock FILE: locks it as apt does, until the maintenance's output has a line about it.
+# hold_lock FILE [SCRIPT]: locks it as apt does, until the script succeeds, or the maintenance's output has a line about it.
 hold_lock() {
+  local condition=${2:-grep -qs $1 /var/lib/eccluster/agent/n1/maintenance/output}
   perl -MFcntl -e '
     open my $file, ">", $ARGV[0] or die;
     my $whole = pack "s x30", F_WRLCK;
     fcntl $file, F_SETLK, $whole or die;
-    system "touch $ARGV[0].held; until grep -qs $ARGV[0] /var/lib/eccluster/agent/n1/maintenance/output; do sleep 0.1; done"' "$1" &
+    system "touch $ARGV[0].held; until $ARGV[1]; do sleep 0.1; done"' "$1" "$condition" &
   eventually "test -e $1.held"
 }
 
@@ -350,9 +353,14 @@ patch_day_fails_without_its_mirror() {
   fails eccfg node maintain n1 | has 'Failed to fetch http://127.0.0.1:9/'
 }
 
-maintenance_command_ends_only_when_killed() {
+maintenance_spares_itself_and_other_tables() {
   start
-  file services.toml "[maintenance]\nrun = ['sh', '-c', 'echo begun >> /root/runs; sleep infinity']"
+  # As an upgrade of its package, the command restarts the firewall.
+  echo 'table inet filter {}' > /etc/nftables.conf
+  systemctl start nftables
+  nft add table inet containers
+  local run='systemctl try-restart nftables; echo begun >> /root/runs; sleep infinity'
+  file services.toml "[maintenance]\nrun = ['sh', '-c', '$run']"
   commit
   fails eccfg node maintain n1 > said & local driver=$!
   eventually 'test -s /root/runs'
@@ -361,6 +369,8 @@ maintenance_command_ends_only_when_killed() {
   wait $driver
   has 'its command was interrupted' < said
   test "$(cat /root/runs)" = begun
+  nft list table inet containers
+  eventually 'systemctl show --property ExecStop nftables | grep flush'
 }
 
 firewall_spares_the_tables_of_others() {
@@ -378,7 +388,7 @@ firewall_spares_the_tables_of_others() {
   fails nft list table inet out
 
   file nftables/nftables.conf "$own\ntable ip nat { chain ours {}; }"
-  commit
+  commit | has 'the rules do not empty the table ip nat first'
   nft add chain ip nat theirs
   file nftables/nftables.conf "$own"
   commit | has 'the table ip nat is no longer declared, and stays'
@@ -392,6 +402,8 @@ firewall_spares_the_tables_of_others() {
   nft list chain ip nat theirs
   nft list chain inet containers forward
 
+  file nftables/nftables.conf "$own\ndelete table ip nat; table ip nat {}"
+  commit | has 'the reload has removed chains of the table ip nat'
   file nftables/nftables.conf "flush ruleset\n$own"
   commit | has 'warning: n1: nftables: the reload has removed the table inet containers'
   file nftables/nftables.conf "$own"

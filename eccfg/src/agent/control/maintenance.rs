@@ -31,6 +31,8 @@ use crate::agent::services::step::shown_output;
 const DIRECTORY: &str = "maintenance";
 const RECORD: &str = "run.json";
 const SCRIPT: &str = "run.sh";
+/// Exists while the command runs. See [`keep_tables_loaded`].
+const FIREWALL_DROP_IN: &str = "/run/systemd/system/nftables.service.d/eccluster-maintenance.conf";
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 /// The answer has to leave the machine first.
 const REBOOT_DELAY: Duration = Duration::from_secs(1);
@@ -187,9 +189,12 @@ impl Runs {
         }
         let script = self.script(command);
         files::write_atomic(&self.0.join(SCRIPT), script.as_bytes(), 0o600).map_err(|error| Failure::of(&error))?;
-        let record = Record { id: id.to_owned(), boot: boot_id(), held: pinned };
+        // The run gets its name only once it can begin, so that a repeated request tries again.
+        let mut record = Record { id: String::new(), boot: boot_id(), held: pinned };
         self.store(&record)?;
         set_held(&record.held, true)?;
+        id.clone_into(&mut record.id);
+        self.store(&record)?;
         self.launch(id)
     }
 
@@ -216,12 +221,15 @@ impl Runs {
     fn launch(&self, id: &str) -> Result<(), Failure> {
         let unit = format!("--unit=eccluster-maintenance-{id}");
         let has_units = os::has_systemd() && nix::unistd::geteuid().is_root();
-        let starter = if has_units {
+        let clean_up = format!("--property=ExecStopPost=/bin/sh -c 'rm {FIREWALL_DROP_IN} && systemctl daemon-reload'");
+        let mut starter = vec!["setsid", "--fork"];
+        if has_units {
             // After an upgrade of a library, needrestart restarts every unit that uses it. This unit must be spared.
-            vec!["systemd-run", "--quiet", "--collect", "--property=RefuseManualStop=yes", &unit]
-        } else {
-            vec!["setsid", "--fork"]
-        };
+            starter = vec!["systemd-run", "--quiet", "--collect", "--property=RefuseManualStop=yes", &unit];
+            if keep_tables_loaded()? {
+                starter.push(&clean_up);
+            }
+        }
         let mut command = std::process::Command::new(starter[0]);
         command.args(&starter[1..]).arg("sh").arg(self.0.join(SCRIPT));
         for private in ["ECCFG_PASSWORD", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
@@ -255,14 +263,30 @@ impl Runs {
     }
 }
 
+/// An upgrade of nftables restarts its unit, whose stop removes the tables of all programs. This takes that command from
+/// the unit. Returns false if the unit does not run.
+fn keep_tables_loaded() -> Result<bool, Failure> {
+    if run_program(&["systemctl", "is-active", "nftables"]).is_err() {
+        return Ok(false);
+    }
+    let path = Path::new(FIREWALL_DROP_IN);
+    let directory = path.parent().expect("the path has a directory");
+    files::create_dirs(directory, 0o755).map_err(|error| Failure::of(&error))?;
+    files::write_atomic(path, b"[Service]\nExecStop=\n", 0o644).map_err(|error| Failure::of(&error))?;
+    run_program(&["systemctl", "daemon-reload"]).map_err(|error| Failure::of(&error))?;
+    Ok(true)
+}
+
 fn set_held(names: &[String], is_held: bool) -> Result<(), Failure> {
     if names.is_empty() {
         return Ok(());
     }
     let mut command: Vec<&str> = packages::manager().holding(is_held).split(' ').collect();
     command.extend(names.iter().map(String::as_str));
-    let failed = |error| Failure::new(format!("`{}` has failed: {error}", command.join(" ")));
-    run_program(&command).map(drop).map_err(failed)
+    let Err(error) = run_program(&command) else { return Ok(()) };
+    let why = error.to_string();
+    let failure = Failure::new(format!("`{}` has failed: {}", command.join(" "), why.replace('\n', "; ")));
+    Err(if packages::manager().is_busy(&why) { failure.code("busy") } else { failure })
 }
 
 fn text(arguments: &Value, name: &str) -> String {
