@@ -475,6 +475,7 @@ fn one_node_runs_with_current_privileges() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn cluster_can_grow_but_not_shrink() {
     let user = User::new(Privileges::Current);
     let (up, summary) = user.first_up(&["--nodes", "2"]);

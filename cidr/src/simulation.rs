@@ -154,6 +154,7 @@ fn query(store: &Store, query: &str) -> String {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn servers_agree_with_the_model_after_an_outage() {
     let seed = 0x5eed_0006;
     println!("seed {seed:#x}");

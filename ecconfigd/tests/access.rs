@@ -80,6 +80,7 @@ impl Caller<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier"]
 async fn rights_hold_on_every_way_in() {
     let server = TestServer::start().await;
     let group = json!({"role": "committer", "paths": ["default:default/web"], "read": ["default:default/web"]});

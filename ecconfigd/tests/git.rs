@@ -279,6 +279,7 @@ async fn wrong_password_and_missing_repository_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier"]
 async fn large_push_and_clone_are_streamed() {
     let server = TestServer::start().await;
     let git = Git::new(&server);

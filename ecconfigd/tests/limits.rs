@@ -97,6 +97,7 @@ const LARGE_BYTES: usize = 1 << 20;
 
 /// The timeouts are long enough for a busy machine to complete a handshake, so all clients stall concurrently.
 #[tokio::test]
+#[ignore = "system tier"]
 async fn stalled_clients_time_out() {
     let settings = Settings {
         header_timeout: HumanDuration::from_secs(3),

@@ -76,6 +76,7 @@ fn failing_service_degrades_its_node_quietly() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn hanging_probe_ends_before_a_reload() {
     let health = "echo $$ >> probes; exec sleep 600";
     let reload = "for pid in $(cat probes); do ! grep -qs sleep /proc/$pid/cmdline || exit 1; done";
@@ -235,6 +236,7 @@ fn refused_settings_are_a_symptom() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn stream_of_commits_hides_no_hanging_service() {
     let mut node = node_with(&[("health", "test ! -e hung || sleep 600"), ("reload", "true")]);
     let file = node.agent.config.join("agent.toml");

@@ -170,6 +170,7 @@ fn agent_killed_during_rollback_completes_it() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn agent_killed_at_first_start_completes_the_checkout() {
     let mut node = Node::new(&["web"]);
     commit(&node, "0");

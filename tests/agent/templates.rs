@@ -53,6 +53,7 @@ fn assert_serves(service: &Service) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn templates_over_stack_or_memory_are_refused() {
     let service = started("template_memory = \"128MiB\"\ntemplate_time = \"10m\"");
     let chain = format!("{{% if false %}}{}{{% endif %}}", "{% elif false %}".repeat(100_000));
@@ -81,6 +82,7 @@ fn endless_template_is_refused_and_ended() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn workers_are_reused_and_replaced() {
     let service = started("");
     let (server, agent) = (service.node.server.pid(), service.node.agent.pid());
@@ -108,6 +110,7 @@ fn no_worker_outlives_its_agent() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn agent_tries_again_after_running_out_of_time() {
     let service = started("");
     append(&service.node.agent.config.join("boot.toml"), "template_time = \"2s\"\n");
@@ -121,6 +124,7 @@ fn agent_tries_again_after_running_out_of_time() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn node_refuses_more_text_than_its_limit() {
     let service = started("");
     append(&service.node.agent.config.join("boot.toml"), "template_memory = \"32MiB\"\n");
@@ -133,6 +137,7 @@ fn node_refuses_more_text_than_its_limit() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn includes_nest_forty_levels() {
     let service = started("");
     let part = |level: usize| (format!("default/parts/{level}.j2"), format!("{{% include '{}.j2' %}}", level + 1));
@@ -144,6 +149,7 @@ fn includes_nest_forty_levels() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn inputs_over_the_limit_are_refused() {
     let service = started("");
     let large = "# a comment that fills the file\n".repeat(300_000);
@@ -159,6 +165,7 @@ fn inputs_over_the_limit_are_refused() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn recursion_is_refused_with_its_limit() {
     let refusal = refusal(&started(""), &[(TEMPLATE, "{% include 'main.conf.j2' %}")]);
     assert!(refusal.contains("40 includes"), "{refusal}");

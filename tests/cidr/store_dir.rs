@@ -90,6 +90,7 @@ fn query_names_windows_that_a_full_store_refuses() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn unmounted_store_is_awaited_not_replaced() {
     let top = tempfile::tempdir().unwrap();
     let (san, elsewhere) = (top.path().join("san"), top.path().join("elsewhere"));

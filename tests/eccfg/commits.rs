@@ -308,6 +308,7 @@ fn large_file_is_committed_and_pulled() {
 
 /// Commands that need no server still work, and the others name the one that they cannot reach.
 #[test]
+#[ignore = "system tier"]
 fn unreachable_server_is_named_in_errors() {
     let server = Server::start();
     let mut session = two_working_copies(&server);

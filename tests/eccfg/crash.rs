@@ -55,6 +55,7 @@ fn dies_at(mut command: Command, point: &str) -> bool {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn killed_pull_leaves_one_whole_tree() {
     let server = Server::start();
     let session = Session::new(&server);
@@ -131,6 +132,7 @@ fn killed_commit_is_committed_once() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn killed_bootstrap_can_be_completed() {
     let server = Server::start();
     let session = Session::new(&server);

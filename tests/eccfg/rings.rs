@@ -42,6 +42,7 @@ fn ring_without_a_witness_gets_one() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn service_that_fails_during_the_hold_stops_the_rollout() {
     let node = node_with_ring("n1", "1h");
     let revision = node.commit(&[("web", "second")]);

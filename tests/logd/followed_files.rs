@@ -382,6 +382,7 @@ fn a_copy_that_is_being_made_is_no_missed_file() {
 
 /// A service that begins a file every day.
 #[test]
+#[ignore = "system tier"]
 fn dates_in_patterns_follow_the_day() {
     let mut lab = Lab::new(&["n1"], &conf(&[("days", "app-%Y-%m-%d.log", "")]));
     fs::create_dir(lab.path("days")).unwrap();

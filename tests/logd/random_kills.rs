@@ -32,6 +32,7 @@ fn seed() -> u64 {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn random_kills_lose_and_repeat_no_line() {
     let (seed, kills) = (seed(), kills());
     eprintln!("EC_LOGD_SEED={seed} EC_LOGD_KILLS={kills}");

@@ -39,6 +39,7 @@ stories! {
     trial_checks_new_services_and_installs_nothing,
     declarations_and_their_inputs_need_control,
     planted_files_wait_for_acceptance,
+    #[ignore = "system tier"]
     acceptance_covers_later_rings,
     ring_gets_a_witness_for_a_declaration,
     enrolment_commits_only_harmless_facts,
@@ -55,12 +56,17 @@ stories! {
     existing_repository_keeps_its_services_together,
     revert_changes_only_its_own_service,
     #[cfg(debug_assertions)] // a release has no fault points
+    #[ignore = "system tier"]
     killed_agent_finishes_a_partial_update,
     stopped_rollout_reverts_only_the_failed_service,
     waiting_correction_gets_its_own_try,
+    #[ignore = "system tier"]
     blocked_canary_is_replaced_as_a_witness,
+    #[ignore = "system tier"]
     canary_that_had_failed_is_no_witness,
+    #[ignore = "system tier"]
     unproven_service_loses_only_its_commits,
+    #[ignore = "system tier"]
     canary_keeps_its_dependants_healthy,
     reverted_revision_is_never_healthy,
     each_failed_service_has_its_remedy,
@@ -84,6 +90,7 @@ stories! {
     #[cfg(debug_assertions)] // a release cannot act as an older one
     prerequisites_wait_for_their_version,
     maintenance_stops_at_a_failure_and_resumes,
+    #[ignore = "system tier"]
     maintenance_runs_once_although_its_drivers_die,
     #[ignore = "system tier"]
     moved_node_follows_and_retires_nothing,

@@ -24,11 +24,13 @@ fn managed_node_gets_what_previews_show() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn unmanaged_node_gets_what_previews_show() {
     Site::new(2, false, true).walk();
 }
 
 #[test]
+#[ignore = "system tier"]
 fn basic_templates_give_what_previews_show() {
     Site::new(3, true, false).walk();
 }

@@ -35,6 +35,7 @@ fn play_guide(host: &str) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn guide_works_with_a_bare_repository() {
     play_guide("bare");
 }

@@ -251,6 +251,7 @@ fn interrupted_commits_are_atomic() {
 
 /// So many windows are packed into one file per day, which replaces others.
 #[test]
+#[ignore = "system tier"]
 fn interrupted_imports_are_atomic() {
     let (cuts, survived, absent) = interrupt_commits(3, 10, 7);
     assert!(cuts > 300 && survived > 0 && absent > 300, "{cuts} cuts, {survived} survived");
@@ -327,6 +328,7 @@ fn import_into_a_damaged_day_is_stored() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn interrupted_maintenance_preserves_all_sums() {
     let mut random = Random(2);
     let dir = tempfile::tempdir().unwrap();

@@ -87,6 +87,7 @@ fn controlled(files: &MemoryFiles, declared: &[Vec<ServiceDeclaration>]) -> BTre
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "system tier"]
 async fn commits_without_control_change_and_reveal_nothing() {
     let site = Site::start(json!({})).await;
     site.0.enroll("n2").await;

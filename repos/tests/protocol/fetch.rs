@@ -475,6 +475,7 @@ fn exceeded_limits_are_reported() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_large_repository() {
     let sandbox = Sandbox::new();
     let source = large(&sandbox, 200, 4000);

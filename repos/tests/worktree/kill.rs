@@ -213,6 +213,7 @@ const REINSTATING: [&str; 14] = [
 ];
 
 #[test]
+#[ignore = "system tier"]
 fn kill_during_reinstating_is_recovered() {
     let (_, new) = expected(true, false);
     for point in REINSTATING {
@@ -255,6 +256,7 @@ fn open_file_survives_a_kill_during_its_replacement() {
 /// An update that changes contents only, after a comparison of both trees: it handles only paths
 /// that differ.
 #[test]
+#[ignore = "system tier"]
 fn kill_during_partial_update_is_recovered() {
     let prepared = || {
         let mut fixture = Fixture::filled();

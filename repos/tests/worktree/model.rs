@@ -321,6 +321,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: std::env::var("WORKTREE_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(24), max_shrink_iters: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "system tier"]
     fn updates_match_a_naive_model(steps in proptest::collection::vec(step(), 1..24)) {
         let mut model = Model::new();
         for step in &steps {
@@ -333,6 +334,7 @@ proptest! {
 /// Editors write, rename and append while updates run. The last text that an editor wrote to each file is in
 /// the live tree or among the saved edits at the end.
 #[test]
+#[ignore = "system tier"]
 fn concurrent_editors_lose_nothing() {
     let mut fixture = Fixture::new();
     let files: Vec<String> = (0..8).map(|i| format!("default/f{i}")).collect();

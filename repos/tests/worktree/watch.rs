@@ -337,6 +337,7 @@ fn late_writes_through_old_handles_are_reported() {
 /// Edits that happen exactly when an update passes a fault point; for each pass of each point.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "system tier"]
 fn edits_at_every_fault_point_survive() {
     for pass in 0.. {
         let mut fixture = fixture();

@@ -150,6 +150,7 @@ fn one_seed() {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn a_seed_replays() {
     for seed in 0..16 {
         let (first, second) = (run(Plan::new(seed), None), run(Plan::new(seed), None));

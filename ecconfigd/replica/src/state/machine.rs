@@ -146,6 +146,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "system tier"]
     fn openrafts_test_suite_passes() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(Suite::test_all(Builder)).unwrap();

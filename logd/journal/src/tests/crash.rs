@@ -257,6 +257,7 @@ fn stopped_run(seed: u64, call: usize, bytes: usize) -> (SimulatedFs, History) {
 }
 
 #[test]
+#[ignore = "system tier"]
 fn records_survive_a_kill_at_every_byte() {
     for seed in SEED..SEED + 6 {
         for (number, call) in complete_run(seed).into_iter().enumerate() {
