@@ -263,8 +263,8 @@ impl Runs {
     }
 }
 
-/// An upgrade of nftables restarts its unit, whose stop removes the tables of all programs. This takes that command from
-/// the unit. Returns false if the unit does not run.
+/// An upgrade of nftables restarts its unit, whose stop removes the tables of all programs, as may its start. This
+/// takes both commands from the unit. Returns false if the unit does not run.
 fn keep_tables_loaded() -> Result<bool, Failure> {
     if run_program(&["systemctl", "is-active", "nftables"]).is_err() {
         return Ok(false);
@@ -272,7 +272,8 @@ fn keep_tables_loaded() -> Result<bool, Failure> {
     let path = Path::new(FIREWALL_DROP_IN);
     let directory = path.parent().expect("the path has a directory");
     files::create_dirs(directory, 0o755).map_err(|error| Failure::of(&error))?;
-    files::write_atomic(path, b"[Service]\nExecStop=\n", 0o644).map_err(|error| Failure::of(&error))?;
+    files::write_atomic(path, b"[Service]\nExecStart=\nExecStart=/bin/true\nExecStop=\n", 0o644)
+        .map_err(|error| Failure::of(&error))?;
     run_program(&["systemctl", "daemon-reload"]).map_err(|error| Failure::of(&error))?;
     Ok(true)
 }
