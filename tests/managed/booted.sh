@@ -356,7 +356,7 @@ patch_day_fails_without_its_mirror() {
 maintenance_spares_itself_and_other_tables() {
   start
   # As an upgrade of its package, the command restarts the firewall.
-  echo 'table inet filter {}' > /etc/nftables.conf
+  echo 'flush ruleset' > /etc/nftables.conf
   systemctl start nftables
   nft add table inet containers
   local run='systemctl try-restart nftables; echo begun >> /root/runs; sleep infinity'
@@ -375,12 +375,20 @@ maintenance_spares_itself_and_other_tables() {
 
 firewall_spares_the_tables_of_others() {
   local own='table inet filter; delete table inet filter; table inet filter { chain input { accept; }; }'
+  echo 'table inet former {}; table inet filter { chain output {}; }' > /etc/nftables.conf
+  systemctl enable --now nftables
   nft 'add table inet containers; add chain inet containers forward'
   start
   file services.toml "[service.nftables]\nuse = 'nftables'"
   file nftables/nftables.conf "$own"
   commit > said
-  fails grep warning said
+  has 'the table inet former is no longer declared, and stays' < said
+  fails grep removed said
+  nft delete table inet former
+
+  nft add chain inet filter bans
+  file nftables/nftables.conf "$own # again"
+  commit | has 'the reload has removed chains of the table inet filter'
 
   # The rollback removes the table that has cut the node off.
   file nftables/nftables.conf "$own\ntable inet out { chain out { type filter hook output priority 0; policy drop; }; }"

@@ -18,8 +18,6 @@ use crate::agent::recipe_steps::{Rules, run_program, run_with_input};
 
 /// In the data directory: [`FirewallReload::declared`].
 const RECORD: &str = "firewall-tables.json";
-/// The tables in which Docker, ufw and all other users of iptables keep their chains, after `table ip` or `table ip6`.
-const OF_IPTABLES: [&str; 4] = ["filter", "nat", "mangle", "raw"];
 
 /// Where a declared table or chain comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,11 +38,20 @@ pub(crate) struct FirewallReload {
     declared: BTreeMap<String, Origin>,
 }
 
+/// Records what the installed files declare, before an update replaces them. The agent may never have loaded them.
+pub(crate) fn note_former_rules(data: &Path) -> Result<(), Obstacle> {
+    let mut declared = read(data);
+    let rules = Rules::installed();
+    for object in rules.tables.into_iter().chain(rules.chains.into_keys()) {
+        declared.entry(object).or_insert(Origin::Found);
+    }
+    store(data, &declared)
+}
+
 impl FirewallReload {
     /// Records what the installed files declare.
     pub(crate) fn begin(data: &Path) -> Result<Self, Obstacle> {
-        let record = std::fs::read(data.join(RECORD)).unwrap_or_default();
-        let mut declared: BTreeMap<String, Origin> = serde_json::from_slice(&record).unwrap_or_default();
+        let mut declared = read(data);
         let rules = Rules::installed();
         let before = loaded()?;
         declared.retain(|object, _| before.has(object));
@@ -56,9 +63,8 @@ impl FirewallReload {
                 declared.entry(object.clone()).or_insert(Origin::Found);
             }
         }
-        let reload = Self { data: data.to_owned(), rules, before, declared };
-        reload.store()?;
-        Ok(reload)
+        store(data, &declared)?;
+        Ok(Self { data: data.to_owned(), rules, before, declared })
     }
 
     /// After a successful reload: deletes what was created and is no longer declared. Returns warnings.
@@ -82,7 +88,7 @@ impl FirewallReload {
         }
         delete(&due, &after)?;
         self.declared.retain(|object, _| self.rules.has(object));
-        self.store()?;
+        store(&self.data, &self.declared)?;
         Ok(warnings)
     }
 
@@ -97,7 +103,7 @@ impl FirewallReload {
         }
         let mut shared = BTreeSet::new();
         for (chain, table) in &self.before.chains {
-            if !after.has(chain) && !self.declared.contains_key(chain) && after.has(table) && is_of_iptables(table) {
+            if !after.has(chain) && !self.declared.contains_key(chain) && after.has(table) {
                 shared.insert(table);
             }
         }
@@ -120,17 +126,16 @@ impl FirewallReload {
         let is_created = self.declared.get(table) == Some(&Origin::Created);
         !name.starts_with(OWN_PREFIX) && !is_created && !self.rules.deleted.contains(table)
     }
-
-    fn store(&self) -> Result<(), Obstacle> {
-        let text = serde_json::to_vec(&self.declared).expect("its keys are strings");
-        files::write_atomic(&self.data.join(RECORD), &text, 0o600)
-            .map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
-    }
 }
 
-fn is_of_iptables(table: &str) -> bool {
-    let name = table.strip_prefix("table ip ").or_else(|| table.strip_prefix("table ip6 "));
-    name.is_some_and(|name| OF_IPTABLES.contains(&name))
+fn read(data: &Path) -> BTreeMap<String, Origin> {
+    serde_json::from_slice(&std::fs::read(data.join(RECORD)).unwrap_or_default()).unwrap_or_default()
+}
+
+fn store(data: &Path, declared: &BTreeMap<String, Origin>) -> Result<(), Obstacle> {
+    let text = serde_json::to_vec(declared).expect("its keys are strings");
+    files::write_atomic(&data.join(RECORD), &text, 0o600)
+        .map_err(|error| Obstacle::Temporary(Chain(&error).to_string()))
 }
 
 /// The kernel's tables and chains, without their rules.

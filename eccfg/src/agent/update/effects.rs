@@ -355,6 +355,7 @@ impl Effects {
         if can_fail {
             fault::point("agent.begun");
         }
+        self.commands.note_former_firewall(&self.work.affected).await;
         self.managed.note_abandoned(|service| locked(&self.installer).has_secrets(&service.install));
         self.with_installer(Installer::begin).await??;
         if can_fail {

@@ -6,7 +6,7 @@ use cluster_api::{ServiceState, StepReport};
 use super::activation::{Activation, Commands, Interrupted, is_reload};
 use super::managed::Managed;
 use crate::agent::fault;
-use crate::agent::os::firewall_reload::FirewallReload;
+use crate::agent::os::firewall_reload::{FirewallReload, note_former_rules};
 use crate::agent::os::{self, firewall};
 use crate::agent::services::Service;
 use crate::agent::services::running::Units;
@@ -148,6 +148,18 @@ impl Commands {
                 .await;
         }
         Ok(if plan.commands.is_empty() { Loaded::LeftAlone } else { Loaded::Done(Units::new(plan.acted_on)) })
+    }
+
+    /// Before the files of these services are replaced: notes the rules of the firewall, if it is among them.
+    pub(super) async fn note_former_firewall(&self, services: &[Service]) {
+        let commands = services.iter().filter_map(|service| UnitCommand::for_watching(&service.reload));
+        if !commands.flat_map(|command| command.units).any(|unit| firewall::is_its_unit(&unit)) {
+            return;
+        }
+        let data = self.data.clone();
+        if let Err(error) = os::perform(move || note_former_rules(&data)).await {
+            tracing::warn!(%error, "the firewall's former tables are not noted");
+        }
     }
 
     /// `None` if the commands do not load the firewall, or the agent may not read its tables.
