@@ -216,7 +216,7 @@ pub enum ServerTrouble {
 
 impl ServerTrouble {
     /// The text for this trouble with its cause.
-    pub fn text(self, cause: impl fmt::Display) -> String {
+    pub fn text(self, cause: impl std::fmt::Display) -> String {
         format!("{}{cause}", self.prefix())
     }
 
