@@ -78,6 +78,25 @@ fn servers_are_upgraded_from_fourth_release_and_back() {
     upgrade(&Former::Program(released::FOURTH.program()), released::FOURTH.cluster_version);
 }
 
+/// This build changes one voter in a single step, and the releases do it by a joint consensus.
+#[test]
+#[ignore = "release tier"]
+fn voters_change_under_leaders_of_both_releases() {
+    let mut lab = Lab::former_cluster(3, &Former::Program(released::FOURTH.program()));
+    lab.install("n1", None);
+    let load = Load::start(&lab, 2);
+    for (leader, changed) in [("n1", "n3"), ("n2", "n1"), ("n2", "n3")] {
+        lab.eccfg_ok(&["subcluster", "override", "default", leader]);
+        eventually("the pinned leader", || (lab.leader() == leader).then_some(()));
+        lab.eccfg_ok(&["node", "demote", changed]);
+        lab.wait_voters(2);
+        lab.eccfg_ok(&["node", "promote", changed]);
+        lab.wait_voters(3);
+        lab.eccfg_ok(&["subcluster", "resume", "default", leader]);
+    }
+    load.verify(&lab);
+}
+
 /// Version 2 has no records of enrolments and addresses.
 #[test]
 #[ignore = "system tier"]
