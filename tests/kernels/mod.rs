@@ -13,7 +13,7 @@ const STORY: [&str; 6] =
 
 /// The server asks the kernel about a connection whose request has lasted five seconds.
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn server_holds_a_watch_on_debian_12() {
     let script = script("watch.sh");
     let files = [("eccluster", Path::new(binary())), ("watch.sh", &script)];

@@ -110,7 +110,7 @@ fn slow_hardware_makes_progress() {
 }
 
 #[test]
-#[ignore = "system tier"]
+#[ignore = "release tier"]
 fn slow_hardware_makes_progress_with_more_seeds() {
     progresses(3..30);
 }
