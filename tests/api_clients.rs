@@ -187,7 +187,7 @@ fn manual_lists_every_metric() {
     for (source, program) in [
         ("ecconfigd/api/src/app/metrics.rs", "ecconfigd_"),
         ("ecconfigd/replica/src/core/metrics.rs", "ecconfigd_"),
-        ("eccfg/src/agent/control/metrics.rs", "eccfg_agent_"),
+        ("eccfg/agent/src/control/metrics.rs", "eccfg_agent_"),
         ("duravip/src/daemon/status/metrics.rs", "duravip_"),
         ("logd/src/control/metrics.rs", "logd_"),
         ("cidr/src/metrics.rs", "cidr_"),

@@ -179,6 +179,6 @@ fn plans_and_templates_have_only_these_importers() {
     };
     assert_eq!(importers("cluster-templates"), ["cluster", "cluster-plan"]);
     assert_eq!(importers("cluster"), ["compat"]);
-    let planners = ["eccfg", "eccluster", "ecconfigd", "ecconfigd-api", "ecconfigd-replica"];
+    let planners = ["eccfg", "eccfg-agent", "eccluster", "ecconfigd", "ecconfigd-api", "ecconfigd-replica"];
     assert_eq!(importers("cluster-plan"), [&["cluster"][..], &planners].concat());
 }

@@ -14,6 +14,9 @@ use cluster_api::{ApiError, ClientError};
 use cluster_documents::{Finding, Findings, LocalError};
 use repos::worktree::WorktreeError;
 
+use eccfg_base::metadata::MetadataError;
+pub use eccfg_base::update::UpdateError;
+
 use crate::output::{OutputError, Style, Ui};
 use crate::settings::SettingsError;
 
@@ -87,32 +90,18 @@ pub enum CommandError {
     Update(UpdateError),
 }
 
-/// Why an update failed. The working copy is unchanged, unless settling failed: the next operation repairs
-/// that.
-#[derive(Debug, thiserror::Error)]
-pub enum UpdateError {
-    #[error(transparent)]
-    Server(#[from] ClientError),
-    /// The server's answer is invalid.
-    #[error("the server's answer about {repo} cannot be used: {reason}")]
-    Answer { repo: String, reason: String },
-    #[error("{repo} cannot be fetched")]
-    Fetch {
-        repo: String,
-        #[source]
-        source: repos::protocol::client::ClientError,
-    },
-    #[error(transparent)]
-    Worktree(#[from] WorktreeError),
-    #[error(transparent)]
-    Store(#[from] repos::Error),
-    #[error("a step of the update crashed")]
-    Died(#[source] std::io::Error),
-}
-
 impl From<ClientError> for CommandError {
     fn from(error: ClientError) -> CommandError {
         CommandError::from_client_error(error, |repo, path| format!("{repo}:{path}"))
+    }
+}
+
+impl From<MetadataError> for CommandError {
+    fn from(error: MetadataError) -> CommandError {
+        match error {
+            MetadataError::Read { path, source } => CommandError::io("read", &path, source),
+            other => CommandError::failed(cluster_api::error::Chain(&other).to_string()),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The command line `eccfg` and the node agent.
+//! The command line `eccfg`. It also starts the node agent, which is [`eccfg_agent`].
 //!
 //! Everything that people and scripts do to the configuration goes through here. A working copy is an
 //! ordinary git working tree, which `eccfg` moves from one revision to the next atomically. Every change to
@@ -14,8 +14,6 @@
 //! The server is never imported: the only shared code is `cluster` (types, HTTP client, gate) and `repos`
 //! (git).
 
-pub mod agent;
-pub mod client;
 pub mod commands;
 pub mod connect;
 pub mod context;
@@ -28,7 +26,6 @@ mod gate;
 mod git;
 mod hand_edits;
 mod import;
-pub mod local_agent;
 mod machine;
 pub mod manual;
 mod node_specs;
@@ -36,14 +33,11 @@ mod one_hyphen;
 pub mod options;
 pub mod output;
 mod overview;
-pub mod ownership;
 mod plain_tree;
 pub mod prompt;
 mod pulled;
 mod push;
-pub mod selinux;
 pub mod settings;
-mod trees;
 pub mod update;
 mod upload;
 pub mod working_copy;
@@ -52,6 +46,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use commands::cli;
+pub use eccfg_agent as agent;
+use eccfg_base::trees;
+pub use eccfg_base::{client, local_agent, ownership, selinux};
 pub use environment::Environment;
 pub use output::Ui;
 

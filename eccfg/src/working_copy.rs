@@ -1,82 +1,20 @@
-//! Finds the working copy that a command is about, and keeps the metadata that it has about its cluster.
+//! Finds the working copy that a command is about.
 //!
 //! The working copy is the one that `--wc` or `ECCFG_WC` names; else the one around the current directory;
-//! else the one in the user's configuration file; else `/etc/eccluster/conf`. Its servers, CA, node and
-//! subcluster are stored beside the trees (`client.toml` and `ca.pem` in its state directory), but never a
-//! secret.
+//! else the one in the user's configuration file; else `/etc/eccluster/conf`.
 
 use std::path::{Path, PathBuf};
 
-use cluster_daemon::identity::are_other_cas_of_cluster;
+pub use eccfg_base::metadata::{CopyMetadata, ca_file, follow_ca};
 use repos::RepoPath;
 use repos::worktree::{WorkingCopy, WorktreeError};
-use serde::{Deserialize, Serialize};
 
 use crate::environment::Environment;
 use crate::error::CommandError;
 use crate::settings::Settings;
 
-/// What a working copy stores about its cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyMetadata {
-    /// In the order to try.
-    pub servers: Vec<String>,
-    /// The repository at the root.
-    pub subcluster: String,
-    /// The node that the working copy belongs to. A workstation's belongs to none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<String>,
-    /// The user who created it; the default for a login.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub username: Option<String>,
-}
-
-const METADATA_FILE: &str = "client.toml";
-const CA_FILE: &str = "ca.pem";
 /// Where `repos::worktree` keeps the spare tree.
 const SPARE_TREE: &str = "spare";
-
-impl CopyMetadata {
-    /// The metadata of `wc`; the default if another program made the working copy.
-    pub fn load(wc: &WorkingCopy) -> Result<CopyMetadata, CommandError> {
-        let path = wc.state_dir().join(METADATA_FILE);
-        let text = match std::fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(CopyMetadata::default()),
-            Err(error) => return Err(CommandError::io("read", &path, error)),
-        };
-        toml::from_str(&text).map_err(|error| CommandError::caused_by(format!("{} is damaged", path.display()), error))
-    }
-
-    /// Stores the metadata and the CA.
-    pub fn store(&self, wc: &WorkingCopy, ca_pem: &[u8]) -> Result<(), CommandError> {
-        let text = toml::to_string(self)
-            .map_err(|error| CommandError::caused_by("the working copy's metadata cannot be written", error))?;
-        for (name, bytes) in [(CA_FILE, ca_pem), (METADATA_FILE, text.as_bytes())] {
-            let path = wc.state_dir().join(name);
-            cluster_daemon::os::files::write_atomic(&path, bytes, 0o644)
-                .map_err(|error| CommandError::caused_by("the working copy's metadata cannot be written", error))?;
-        }
-        Ok(())
-    }
-}
-
-/// The file with the CA that `wc` trusts.
-pub fn ca_file(wc: &WorkingCopy) -> PathBuf {
-    wc.state_dir().join(CA_FILE)
-}
-
-/// Makes `wc`, and git in it, trust the CAs of `ca_pem` if its cluster has replaced the stored one by them. A failure is
-/// only logged: the user may not be allowed to write there.
-pub fn follow_ca(wc: &WorkingCopy, ca_pem: &str) {
-    let path = ca_file(wc);
-    let Ok(stored) = std::fs::read_to_string(&path) else { return };
-    if are_other_cas_of_cluster(&stored, ca_pem)
-        && let Err(error) = cluster_daemon::os::files::write_atomic(&path, ca_pem.as_bytes(), 0o644)
-    {
-        tracing::debug!(%error, "the working copy keeps its former CA");
-    }
-}
 
 /// The root of a working copy that is about to be created.
 pub fn root_for_new(settings: &Settings, environment: &Environment) -> PathBuf {

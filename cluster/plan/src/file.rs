@@ -24,6 +24,15 @@ pub enum Usage {
     Read,
 }
 
+/// A file of an installed directory, in whichever layer has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LayerPath {
+    /// The directory, such as `nginx`.
+    pub from: String,
+    /// Below that directory, and without `.j2`.
+    pub name: String,
+}
+
 /// Identifies a file among those of its service, in all trees.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileKey {

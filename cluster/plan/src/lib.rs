@@ -44,7 +44,7 @@ pub use cluster_api::spec::NodeSpec;
 pub use conflicts::stays_inside;
 pub use diff::{DaemonDiff, FileDiff, PlanDiff, ServiceDiff};
 pub use error::PlanError;
-pub use file::{FileKey, PlannedFile, Usage, executable_mode};
+pub use file::{FileKey, LayerPath, PlannedFile, Usage, executable_mode};
 pub use patterns::Patterns;
 pub use plan::{DaemonPlan, Files as PlannedFiles, Plan, ServicePlan, Settings};
 pub use planner::Planner;

@@ -7,7 +7,7 @@ use cluster_documents::services::{MaintenanceCommand, Metrics};
 use cluster_documents::{DocumentKind, Effective, SearchPath};
 
 use crate::tree::NodeTree;
-use crate::{FileKey, Patterns, PlanError, PlannedFile, Service, Usage};
+use crate::{FileKey, LayerPath, Patterns, PlanError, PlannedFile, Service, Usage};
 
 /// What a node gets from a tree. A plan inside a [`PlanDiff`](crate::PlanDiff) has only the files and documents that the
 /// change can touch.
@@ -48,21 +48,28 @@ impl<'a> ServicePlan<'a> {
         self.files.iter().flat_map(BTreeMap::values).filter(move |file| file.key.usage == usage)
     }
 
-    /// Whether it installs directories, and none of them has a file for it. That includes the files which a limited plan
-    /// leaves out, so it may list the directories.
+    /// Whether it installs directories, and none of them has a file for it.
     pub(crate) fn lacks_all_files(&self) -> Result<bool, PlanError> {
-        let directories = &self.service.declared.directories;
-        if directories.is_empty() || self.service.is_sources() || self.with_usage(Usage::Installed).next().is_some() {
-            return Ok(false);
+        let installs = !self.service.declared.directories.is_empty() && !self.service.is_sources();
+        Ok(installs && self.any_file()?.is_none())
+    }
+
+    /// Returns one of the files that it installs. That includes the files which a limited plan leaves out, so it may list
+    /// the directories. A rule that a file must be absent is no file.
+    pub fn any_file(&self) -> Result<Option<LayerPath>, PlanError> {
+        if let Some(file) = self.with_usage(Usage::Installed).find(|file| !file.source.is_absent) {
+            return Ok(Some(LayerPath { from: file.key.from.clone(), name: file.key.name.clone() }));
         }
         let patterns = Patterns::default();
-        for directory in directories {
-            let files = self.tree.evaluate(|renderer| renderer.install_set(&directory.from))?;
-            if files.keys().any(|name| directory.files.as_ref().is_none_or(|named| patterns.any(named, name))) {
-                return Ok(false);
+        for directory in &self.service.declared.directories {
+            for (name, source) in self.tree.evaluate(|renderer| renderer.install_set(&directory.from))? {
+                let is_named = directory.files.as_ref().is_none_or(|named| patterns.any(named, &name));
+                if is_named && !source.is_absent {
+                    return Ok(Some(LayerPath { from: directory.from.clone(), name }));
+                }
             }
         }
-        Ok(true)
+        Ok(None)
     }
 }
 

@@ -15,8 +15,8 @@ use crate::scope::Touched;
 use crate::services::Catalog;
 use crate::tree::NodeTree;
 use crate::{
-    DaemonPlan, FileKey, Names, NodeSpec, Patterns, Plan, PlanError, PlannedFile, PlannedFiles, Scope, Service,
-    ServicePlan, Settings, Usage, conflicts,
+    DaemonPlan, FileKey, LayerPath, Names, NodeSpec, Patterns, Plan, PlanError, PlannedFile, PlannedFiles, Scope,
+    Service, ServicePlan, Settings, Usage, conflicts,
 };
 
 /// A tree that is laid out like a working copy.
@@ -95,6 +95,15 @@ impl<'a> Planner<'a> {
             }
         }
         plan
+    }
+
+    /// Returns the plan of a node with only these files, and without the daemons' documents.
+    pub fn plan_only(&self, spec: &NodeSpec, files: &[LayerPath]) -> Plan<'a> {
+        let mut scope = Scope::default();
+        for file in files {
+            scope.add(&file.from, Rc::new(Names::Only([file.name.clone()].into())));
+        }
+        self.plan_part(self.node(spec), &Part { scope: &scope, readable: &BTreeSet::new(), daemons: &[] })
     }
 
     /// Returns the services of a node, without their files.

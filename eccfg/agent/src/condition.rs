@@ -1,0 +1,94 @@
+//! Sends the condition of this machine to the servers' diagnosis.
+//!
+//! An unchanged condition is repeated, too. The servers write nothing for it, but a restored cluster learns it again,
+//! and two machines with one identity become visible. Each response has the server's time, with which the agent
+//! compares its clock.
+
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use cluster_api::ClientError;
+use cluster_api::backoff::Backoff;
+use cluster_api::clock::{self, X_CLOCK};
+use cluster_api::diagnosis::Condition;
+use cluster_api::symptoms::Symptom;
+use cluster_api::sync::{blocking, locked};
+use cluster_daemon::client::{ApiClient, Call, escape};
+use cluster_daemon::control::probe::Probe;
+use tokio::time::{Instant, sleep};
+
+use super::address::AddressCheck;
+use super::rescued::Rescued;
+use eccfg_base::client::random_key;
+
+const PROGRAMS: [&str; 4] = [super::PROGRAM, "duravip", "logd", "cidr"];
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(8);
+
+/// Runs until it is dropped. The agent writes to its data directory and its working copy.
+pub(super) async fn report(
+    client: ApiClient,
+    node: String,
+    data: PathBuf,
+    wc: PathBuf,
+    drifts: Arc<Mutex<Vec<Symptom>>>,
+) {
+    let path = format!("/api/v1/nodes/{}/condition", escape(&node));
+    let instance = random_key();
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let rescued = Rescued::new(&data);
+    let mut address = AddressCheck::new(&node, &wc);
+    let mut probe = Probe::new(vec![data, wc]);
+    let mut backoff = Backoff::new(Duration::from_millis(500), REPEAT_INTERVAL);
+    let mut sent: Option<(Condition, Instant)> = None;
+    let mut wrong_clock: Option<Symptom> = None;
+    loop {
+        let rescued = rescued.clone();
+        let mut symptoms = blocking(move || rescued.symptoms()).await.unwrap_or_default();
+        symptoms.extend(locked(&drifts).clone());
+        symptoms.extend(wrong_clock.clone());
+        symptoms.extend(address.symptom().await);
+        let observed = probe.observe(&PROGRAMS, symptoms).await;
+        let condition = Condition { instance: instance.clone(), host: host.clone(), ..observed };
+        if sent.as_ref().is_none_or(|(last, when)| *last != condition || when.elapsed() >= REPEAT_INTERVAL) {
+            // Below cluster version 3 the servers refuse it.
+            let compared = match send(&client, &path, &condition).await {
+                Ok(compared) => compared,
+                Err(error) => {
+                    tracing::debug!(%error, "the condition of this node is sent again");
+                    sent = None;
+                    sleep(backoff.next_delay()).await;
+                    continue;
+                }
+            };
+            if let (None, Some(symptom)) = (&wrong_clock, &compared) {
+                tracing::warn!("this machine or its server has a wrong clock: {}", symptom.message);
+            }
+            wrong_clock = compared;
+            backoff.reset();
+            sent = Some((condition, Instant::now()));
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Returns a symptom if the response shows that this machine or the server has a wrong clock.
+async fn send(client: &ApiClient, path: &str, condition: &Condition) -> Result<Option<Symptom>, ClientError> {
+    let asked_ms = now_ms();
+    let reply = client.send(Call::put(path).json(condition)?.idempotency_key(&random_key())).await?;
+    Ok(reply.header(X_CLOCK).and_then(|header| compare_clocks(header, asked_ms..=now_ms())))
+}
+
+fn compare_clocks(header: &str, during_ms: RangeInclusive<u64>) -> Option<Symptom> {
+    let (server, time_ms) = header.split_once(' ')?;
+    let own_lead_ms = -clock::lead_ms(time_ms.parse().ok()?, during_ms);
+    let is_wrong = own_lead_ms.unsigned_abs() >= clock::WRONG_MS;
+    is_wrong.then(|| Symptom::new(clock::WRONG_CODE, server, clock::describe_lead(own_lead_ms, server)))
+}
+
+fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,295 @@
+//! The agent's part of `eccfg node maintain`: it runs the accepted maintenance command, reboots, and probes.
+//!
+//! Invariants: a request only names a run or a boot, so it is idempotent and brings no command. The command has a unit
+//! of its own and leaves its result in files, because it may upgrade and restart the agent.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use cluster_api::backoff::Backoff;
+use cluster_api::error::Failure;
+use cluster_api::maintenance::{MachineState, MaintenanceRun, RunState};
+use cluster_api::sync::{blocking, locked};
+use cluster_api::text::shell_word;
+use cluster_daemon::control::{Router, programs};
+use cluster_daemon::os::files;
+use cluster_documents::schema::prerequisites::Package;
+use cluster_documents::services::MaintenanceCommand;
+use dir_lock::boot_id;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::drift::{Expectations, Expected};
+use crate::os::{self, packages};
+use crate::recipe_steps::run_program;
+use crate::services::health::Prober;
+use crate::services::step::shown_output;
+
+/// In the data directory. Beside the record and the script it has the script's `pid`, `output` and `status`.
+const DIRECTORY: &str = "maintenance";
+const RECORD: &str = "run.json";
+const SCRIPT: &str = "run.sh";
+/// Exists while the command runs. See [`keep_tables_loaded`].
+const FIREWALL_DROP_IN: &str = "/run/systemd/system/nftables.service.d/eccluster-maintenance.conf";
+const START_TIMEOUT: Duration = Duration::from_secs(8);
+/// The answer has to leave the machine first.
+const REBOOT_DELAY: Duration = Duration::from_secs(1);
+/// Between two checks whether a run has ended. Each check may then run the package manager.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+/// The last run.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    id: String,
+    boot: String,
+    /// The packages that were held for it, until they are known to be released.
+    held: Vec<String>,
+}
+
+/// The files of the last run. Its calls block.
+struct Runs(PathBuf);
+
+#[derive(Clone)]
+struct Machine {
+    runs: Arc<Mutex<Runs>>,
+    expectations: Expectations,
+}
+
+/// Adds the commands.
+pub(crate) fn add_commands(router: Router, data: &Path, expectations: Expectations, prober: Prober) -> Router {
+    let machine = Machine { runs: Arc::new(Mutex::new(Runs(data.join(DIRECTORY)))), expectations };
+    // The last run may have outlived the last agent, or have been cut off with packages held.
+    tokio::spawn(follow_run(Arc::clone(&machine.runs)));
+
+    let [shown, started, rebooted, probed] = std::array::from_fn(|_| machine.clone());
+    router
+        .declare(&programs::agent::MACHINE, move |_, _| shown.clone().state())
+        .declare(&programs::agent::MAINTAIN, move |arguments, _| started.clone().start(text(&arguments, "run")))
+        .declare(&programs::agent::REBOOT, move |arguments, _| rebooted.clone().reboot(text(&arguments, "boot")))
+        .declare(&programs::agent::PROBE, move |_, _| probed.clone().probe(prober.clone()))
+}
+
+/// Waits for the end of the last run, so that its packages are released even if no client asks for it.
+async fn follow_run(runs: Arc<Mutex<Runs>>) {
+    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+    loop {
+        let runs = Arc::clone(&runs);
+        if !blocking(move || locked(&runs).holds_packages()).await.unwrap_or(false) {
+            return;
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+impl Machine {
+    async fn state(self) -> Result<Value, Failure> {
+        let Expected { is_managed, maintenance, .. } = self.expected()?;
+        let run = blocking(move || locked(&self.runs).last()).await.map_err(|error| Failure::of(&error))?;
+        Ok(json!(MachineState { is_managed, has_command: maintenance.is_some(), boot: boot_id(), run }))
+    }
+
+    async fn start(self, id: String) -> Result<Value, Failure> {
+        let Expected { maintenance, versions, .. } = self.expected()?;
+        let command = maintenance.ok_or_else(|| Failure::new("the accepted services.toml has no [maintenance]"))?;
+        if id.is_empty() || !id.chars().all(|c| c.is_ascii_alphanumeric()) {
+            return Err(Failure::new("the name of a run has only letters and digits").code("usage"));
+        }
+        let pinned: Vec<String> = versions.iter().map(|entry| Package::of(entry).name.to_owned()).collect();
+        let start = move || {
+            let started = locked(&self.runs).start(&id, &command, pinned);
+            // On this thread, because the request may be dropped meanwhile.
+            tokio::spawn(follow_run(self.runs));
+            started
+        };
+        let started = blocking(start).await;
+        started.map_err(|error| Failure::of(&error))?.map(|()| Value::Null)
+    }
+
+    async fn reboot(self, boot: String) -> Result<Value, Failure> {
+        if !self.expected()?.is_managed || !os::has_systemd() {
+            return Err(Failure::new("only a managed machine with systemd is rebooted"));
+        }
+        let last = blocking(move || locked(&self.runs).last()).await.map_err(|error| Failure::of(&error))?;
+        if last.is_some_and(|run| run.state == RunState::Running) {
+            return Err(Failure::new("the maintenance command is still running"));
+        }
+        if boot == boot_id() {
+            tracing::info!("rebooting for a maintenance");
+            tokio::spawn(async {
+                tokio::time::sleep(REBOOT_DELAY).await;
+                if let Ok(Err(error)) = blocking(|| run_program(&["systemctl", "--no-block", "reboot"])).await {
+                    tracing::error!(%error, "the machine does not reboot");
+                }
+            });
+        }
+        Ok(Value::Null)
+    }
+
+    async fn probe(self, prober: Prober) -> Result<Value, Failure> {
+        self.expected()?;
+        Ok(json!(prober.failing().await))
+    }
+
+    fn expected(&self) -> Result<Expected, Failure> {
+        self.expectations.borrow().clone().ok_or_else(|| Failure::new("the agent is starting").code("busy"))
+    }
+}
+
+impl Runs {
+    /// Releases the packages of a run that has ended. Returns true if some are still held.
+    fn holds_packages(&self) -> bool {
+        self.last();
+        self.record().is_some_and(|record| !record.held.is_empty())
+    }
+
+    fn record(&self) -> Option<Record> {
+        serde_json::from_slice(&std::fs::read(self.0.join(RECORD)).ok()?).ok()
+    }
+
+    /// Returns the last run, and releases its packages if it has ended.
+    fn last(&self) -> Option<MaintenanceRun> {
+        let mut record = self.record()?;
+        // In this order: the script writes its status before it ends.
+        let is_alive = record.boot == boot_id() && self.has_process();
+        let state = match self.read("status").trim().parse() {
+            Ok(status) => RunState::Exited(status),
+            Err(_) if is_alive => RunState::Running,
+            Err(_) => RunState::Interrupted,
+        };
+        if state != RunState::Running && !record.held.is_empty() && set_held(&record.held, false).is_ok() {
+            record.held.clear();
+            // Otherwise they are released once more.
+            let _ = self.store(&record);
+        }
+        let output = if state == RunState::Running { String::new() } else { self.read("output") };
+        Some(MaintenanceRun { id: record.id, state, output: shown_output(output.as_bytes()) })
+    }
+
+    /// `pinned` are the packages whose versions the services name.
+    fn start(&self, id: &str, command: &MaintenanceCommand, mut pinned: Vec<String>) -> Result<(), Failure> {
+        match self.last() {
+            Some(last) if last.id == id => return Ok(()),
+            Some(last) if last.state == RunState::Running => {
+                return Err(Failure::new("an earlier maintenance command is still running"));
+            }
+            _ => {}
+        }
+        if !pinned.is_empty() {
+            // What an operator holds stays held afterwards.
+            let held = packages::manager().held();
+            let installed = packages::manager().database().versions;
+            pinned.retain(|name| !held.contains(name) && installed.contains_key(name));
+        }
+        files::create_dirs(&self.0, 0o700).map_err(|error| Failure::of(&error))?;
+        for name in [RECORD, "status", "pid", "output"] {
+            files::remove(&self.0.join(name)).map_err(|error| Failure::of(&error))?;
+        }
+        let script = self.script(command);
+        files::write_atomic(&self.0.join(SCRIPT), script.as_bytes(), 0o600).map_err(|error| Failure::of(&error))?;
+        // The run gets its name only once it can begin, so that a repeated request tries again.
+        let mut record = Record { id: String::new(), boot: boot_id(), held: pinned };
+        self.store(&record)?;
+        set_held(&record.held, true)?;
+        id.clone_into(&mut record.id);
+        self.store(&record)?;
+        self.launch(id)
+    }
+
+    fn script(&self, command: &MaintenanceCommand) -> String {
+        let directory = shell_word(&self.0.to_string_lossy());
+        let words: Vec<String> = command.run.iter().map(|word| shell_word(word)).collect();
+        let timeout = format!("timeout --verbose --kill-after=60 {}", command.timeout.get().as_secs());
+        // A power cut during the last run would make each further one fail. The repairs may restart the agent, too.
+        let repairs: String =
+            packages::repairs().iter().map(|line| format!("{timeout} {line} </dev/null >/dev/null 2>&1\n")).collect();
+        format!(
+            "cd {directory} || exit\n\
+             echo $$ >pid\n\
+             export DEBIAN_FRONTEND=noninteractive\n\
+             {repairs}\
+             (cd / && exec {timeout} {}) </dev/null >output 2>&1\n\
+             echo $? >status.new\n\
+             mv status.new status\n",
+            words.join(" ")
+        )
+    }
+
+    /// Returns when the script runs.
+    fn launch(&self, id: &str) -> Result<(), Failure> {
+        let unit = format!("--unit=eccluster-maintenance-{id}");
+        let has_units = os::has_systemd() && nix::unistd::geteuid().is_root();
+        let clean_up = format!("--property=ExecStopPost=/bin/sh -c 'rm {FIREWALL_DROP_IN} && systemctl daemon-reload'");
+        let mut starter = vec!["setsid", "--fork"];
+        if has_units {
+            // After an upgrade of a library, needrestart restarts every unit that uses it. This unit must be spared.
+            starter = vec!["systemd-run", "--quiet", "--collect", "--property=RefuseManualStop=yes", &unit];
+            if keep_tables_loaded()? {
+                starter.push(&clean_up);
+            }
+        }
+        let mut command = std::process::Command::new(starter[0]);
+        command.args(&starter[1..]).arg("sh").arg(self.0.join(SCRIPT));
+        for private in ["ECCFG_PASSWORD", "ECCFG_TOKEN", "NOTIFY_SOCKET"] {
+            command.env_remove(private);
+        }
+        let status = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        let is_started = status.map_err(|error| Failure::of(&error))?.success();
+        let deadline = Instant::now() + START_TIMEOUT;
+        while self.read("pid").is_empty() {
+            if !is_started || Instant::now() >= deadline {
+                return Err(Failure::new(format!("{} has not started the maintenance command", starter[0])));
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    fn has_process(&self) -> bool {
+        let Ok(pid) = self.read("pid").trim().parse::<u32>() else { return false };
+        let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        arguments.split('\0').any(|argument| Path::new(argument) == self.0.join(SCRIPT))
+    }
+
+    fn read(&self, name: &str) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.0.join(name)).unwrap_or_default()).into_owned()
+    }
+
+    fn store(&self, record: &Record) -> Result<(), Failure> {
+        let text = serde_json::to_vec(record).expect("it has only strings");
+        files::write_atomic(&self.0.join(RECORD), &text, 0o600).map_err(|error| Failure::of(&error))
+    }
+}
+
+/// An upgrade of nftables restarts its unit, whose stop removes the tables of all programs, as may its start. This
+/// takes both commands from the unit. Returns false if the unit does not run.
+fn keep_tables_loaded() -> Result<bool, Failure> {
+    if run_program(&["systemctl", "is-active", "nftables"]).is_err() {
+        return Ok(false);
+    }
+    let path = Path::new(FIREWALL_DROP_IN);
+    let directory = path.parent().expect("the path has a directory");
+    files::create_dirs(directory, 0o755).map_err(|error| Failure::of(&error))?;
+    files::write_atomic(path, b"[Service]\nExecStart=\nExecStart=/bin/true\nExecStop=\n", 0o644)
+        .map_err(|error| Failure::of(&error))?;
+    run_program(&["systemctl", "daemon-reload"]).map_err(|error| Failure::of(&error))?;
+    Ok(true)
+}
+
+fn set_held(names: &[String], is_held: bool) -> Result<(), Failure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut command: Vec<&str> = packages::manager().holding(is_held).split(' ').collect();
+    command.extend(names.iter().map(String::as_str));
+    let Err(error) = run_program(&command) else { return Ok(()) };
+    let why = error.to_string();
+    let failure = Failure::new(format!("`{}` has failed: {}", command.join(" "), why.replace('\n', "; ")));
+    Err(if packages::manager().is_busy(&why) { failure.code("busy") } else { failure })
+}
+
+fn text(arguments: &Value, name: &str) -> String {
+    arguments[name].as_str().unwrap_or_default().to_owned()
+}

@@ -1,0 +1,105 @@
+//! Trial runs: what this node says about revisions that `main` does not have.
+//!
+//! The same steps as in an update, up to its checks: fetch, stage, plan the installed files, check. Then all of it is
+//! discarded. The checks are sealed off from the machine ([`crate::install::sealed`]).
+//!
+//! Both need the working copy, so a trial run waits for the running update, and the next update for the trial
+//! run. One that is cancelled ends its checks at once.
+
+use std::pin::pin;
+
+use cluster_api::error::Failure;
+use cluster_daemon::control::{Parts, Router, programs};
+use cluster_daemon::delegation::trial::{BadRevisions, Revisions};
+use eccfg_agent_core::Heads;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::Agent;
+use crate::stop::Stop;
+use crate::update::driver::Driver;
+use crate::update::error::UpdaterError;
+use crate::update::trial::stopping;
+use eccfg_base::update;
+use eccfg_base::update::UpdateError;
+
+/// A request that waits for the agent's loop.
+pub(crate) struct Trial {
+    revisions: Revisions,
+    /// Gets the report of each check.
+    parts: Parts,
+    answer: oneshot::Sender<Answer>,
+}
+
+pub(crate) type Trials = mpsc::Receiver<Trial>;
+type Answer = Result<Value, Failure>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Arguments {
+    revisions: String,
+}
+
+/// Adds the command.
+pub(crate) fn add_command(router: Router) -> (Router, Trials) {
+    // One at a time: the others wait here.
+    let (requests, trials) = mpsc::channel(1);
+    let router = router.declare(&programs::agent::TRY, move |arguments, parts| {
+        let requests = requests.clone();
+        async move {
+            let Arguments { revisions } = serde_json::from_value(arguments).map_err(|error| Failure::of(&error))?;
+            let revisions =
+                revisions.parse::<Revisions>().map_err(|error: BadRevisions| Failure::of(&error).code("usage"))?;
+            let (answer, answered) = oneshot::channel();
+            requests.send(Trial { revisions, parts, answer }).await.map_err(|_| stopping())?;
+            answered.await.map_err(|_| stopping())?
+        }
+    });
+    (router, trials)
+}
+
+impl Agent {
+    pub(crate) async fn try_revisions(&self, driver: &mut Driver, trial: Trial) {
+        let Trial { revisions, parts, mut answer } = trial;
+        // The time for the answers is over, as after a long update.
+        if answer.is_closed() {
+            return;
+        }
+        tracing::info!(%revisions, "a trial run");
+        let stop = driver.effects.commands.stop.child();
+        let outcome = {
+            let mut running = pin!(self.run_trial(driver, &revisions, &parts, &stop));
+            tokio::select! {
+                outcome = &mut running => outcome,
+                () = answer.closed() => {
+                    tracing::info!("the trial run was cancelled");
+                    stop.end();
+                    running.await
+                }
+            }
+        };
+        // After a cancellation nothing receives it.
+        let _ = answer.send(outcome.unwrap_or_else(|error| Err(Failure::new(error.explain()))));
+    }
+
+    async fn run_trial(
+        &self,
+        driver: &mut Driver,
+        revisions: &Revisions,
+        parts: &Parts,
+        stop: &Stop,
+    ) -> Result<Answer, UpdaterError> {
+        let mut heads = Heads::new();
+        for mount in driver.effects.tree.wc.mounts() {
+            let head = match revisions.0.get(&mount.name) {
+                Some(head) => head.clone(),
+                None => self.cluster.client.head(&mount.name).await.map_err(UpdateError::from)?,
+            };
+            heads.insert(mount.name.clone(), head);
+        }
+        let targets = update::targets_of(&driver.effects.tree.wc, &heads)?;
+        update::fetch(&self.cluster.client, &driver.effects.tree.wc, &targets).await?;
+        driver.rehearse(heads, parts, stop).await
+    }
+}

@@ -1,0 +1,446 @@
+//! Finds what was done by hand in the directories of a service: edits of installed files, and new files.
+//!
+//! A file that merely differs from the repository is no edit: it may be a package's default that was never replaced,
+//! or an older version. Only the agent knows what was installed.
+//!
+//! Everyone who may read the repository will see the files. So a new file that not every user of the machine may read
+//! is left out unless it is named. Private keys and files with the value of a secret always are. Of `/etc` itself only
+//! files that the layers give count: other nodes must not get this one's users, name and mounts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use rustix::fs::{self, FileType};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use super::access::{self, AccessError, FileState, Kind, NewDirectory, Ownership};
+use super::change::is_within;
+use super::inventory::below;
+use super::wanted::{Target, WantedFile};
+use cluster_plan::preview::Content;
+use cluster_plan::stays_inside;
+
+/// The endings of what editors, package managers and `patch` leave behind.
+const LEFTOVER_ENDINGS: [&str; 17] = [
+    "~",
+    ".bak",
+    ".old",
+    ".orig",
+    ".rej",
+    ".save",
+    ".swo",
+    ".swp",
+    ".swx",
+    ".tmp",
+    ".rpmnew",
+    ".rpmorig",
+    ".rpmsave",
+    ".pacnew",
+    ".pacsave",
+    ".apk-new",
+    ".merge-error",
+];
+
+/// What the agent knows about the files of a service.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Known {
+    pub(crate) installed: BTreeSet<String>,
+    /// Those that were edited or deleted by hand, each with the state in which it was installed.
+    pub(crate) edited: BTreeMap<String, FileState>,
+    /// Those that have a secret.
+    #[serde(default)]
+    pub(crate) secret: BTreeSet<String>,
+}
+
+/// Which files are wanted, and where new ones belong.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// `None` if the agent does not run.
+    pub known: Option<Known>,
+    /// Paths of the machine: only these files, or those below these directories. Empty for all.
+    pub named: Vec<String>,
+    pub layer: String,
+}
+
+impl Selection {
+    fn includes(&self, path: &str) -> bool {
+        self.named.is_empty() || self.named.iter().any(|named| is_within(path, named))
+    }
+
+    fn names(&self, path: &str) -> bool {
+        self.named.iter().any(|named| named == path)
+    }
+}
+
+/// A file of the machine that the repository can have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AdoptedFile {
+    /// On the machine.
+    pub path: String,
+    /// In the working copy.
+    pub layer: String,
+    pub content: Content,
+}
+
+impl AdoptedFile {
+    /// Writes the file into the working copy with this root, which may belong to any user.
+    pub fn write(&self, root: &Path) -> Result<(), AccessError> {
+        let shown = root.display().to_string();
+        let root = root.canonicalize().map_err(AccessError::io("open", &shown))?.display().to_string();
+        let owner = access::directory(&root)?.ok_or_else(|| AccessError::io("open", &root)(Errno::NOENT))?;
+        let owner = fs::fstat(&owner).map_err(AccessError::io("read", &root))?;
+        let (uid, gid) = (owner.st_uid, owner.st_gid);
+        for (end, _) in self.layer.match_indices('/') {
+            let path = format!("{root}/{}", &self.layer[..end]);
+            access::make_directory(&NewDirectory { path, uid, gid, mode: 0o755 }, Ownership::Required, None)?;
+        }
+        let (kind, data) = match &self.content {
+            Content::Link(target) => {
+                (Kind::Link { target: String::from_utf8_lossy(target).into_owned() }, b"".as_slice())
+            }
+            Content::File { data, executable } => {
+                let mode = if *executable { 0o755 } else { 0o644 };
+                (Kind::File { sha256: access::hash(data), mode }, data.as_slice())
+            }
+        };
+        access::put(&format!("{root}/{}", self.layer), &FileState { uid, gid, kind }, data, Ownership::Required, None)
+    }
+}
+
+/// An installed file that was deleted by hand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeletedFile {
+    /// On the machine.
+    pub path: String,
+    /// In the working copy.
+    pub layer: String,
+}
+
+impl DeletedFile {
+    /// Deletes the file in the working copy with this root.
+    pub fn delete(&self, root: &Path) -> Result<(), AccessError> {
+        let shown = root.display().to_string();
+        let root = root.canonicalize().map_err(AccessError::io("open", &shown))?;
+        access::remove(&format!("{}/{}", root.display(), self.layer))
+    }
+}
+
+/// The path of a file that is left out, and why.
+pub type LeftOut = (String, String);
+
+/// What is found in the directory of a target.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Found {
+    pub files: Vec<AdoptedFile>,
+    pub deleted: Vec<DeletedFile>,
+    pub left_out: Vec<LeftOut>,
+    /// One of these is, or may be, an edit that blocks updates.
+    pub misses_edit: bool,
+    /// The node's plan has secrets, so any file of the machine may contain a value.
+    pub node_has_secrets: bool,
+}
+
+impl Found {
+    /// Begins with the deleted files. A template stays: other files and other nodes are made from it, too.
+    pub fn of_deleted(deleted: Vec<DeletedFile>, wanted: &BTreeMap<String, WantedFile>) -> Found {
+        let (rendered, deleted): (Vec<DeletedFile>, Vec<DeletedFile>) =
+            deleted.into_iter().partition(|file| wanted.get(&file.path).is_some_and(|wanted| wanted.is_template));
+        let left_out = rendered.iter().map(|file| (file.path.clone(), from_template(&file.layer))).collect();
+        let node_has_secrets = wanted.values().any(|file| !file.secrets.is_empty());
+        Found { files: Vec::new(), deleted, left_out, misses_edit: !rendered.is_empty(), node_has_secrets }
+    }
+
+    /// Returns the SHA-256 of each regular file, by its path.
+    pub fn hashes(&self) -> BTreeMap<String, String> {
+        let hashed = |file: &AdoptedFile| match &file.content {
+            Content::File { data, .. } => Some((file.path.clone(), access::hash(data))),
+            Content::Link(_) => None,
+        };
+        self.files.iter().filter_map(hashed).collect()
+    }
+
+    /// Leaves out the files that may contain a value. `clean` are those that do not, or `None` if no agent has answered.
+    pub fn leave_out_secrets(&mut self, clean: Option<&BTreeSet<String>>) {
+        let why = match clean {
+            Some(_) => "it contains the value of a secret; commit a template with secret() in its place",
+            None if self.node_has_secrets => {
+                "only the agent knows whether it contains a secret, so the agent has to run"
+            }
+            None => return,
+        };
+        let is_doubtful = |file: &mut AdoptedFile| {
+            matches!(file.content, Content::File { .. }) && clean.is_none_or(|clean| !clean.contains(&file.path))
+        };
+        for file in self.files.extract_if(.., is_doubtful) {
+            self.left_out.push((file.path, why.to_owned()));
+            self.misses_edit = true;
+        }
+    }
+}
+
+fn from_template(template: &str) -> String {
+    format!("{template} is a template; change it there")
+}
+
+/// Compares the directory of a target with what the layers give, `wanted`.
+pub fn find(
+    target: &Target,
+    wanted: &BTreeMap<String, WantedFile>,
+    selection: &Selection,
+) -> Result<Option<Found>, AccessError> {
+    let to = &target.install.to;
+    if access::directory(to)?.is_none() {
+        return Ok(None);
+    }
+    let mut search = Search { target, wanted, selection, is_shared: is_shared(to), found: Found::default() };
+    let mut is_open = true;
+    for (end, _) in to.match_indices('/').skip(1) {
+        is_open &= is_enterable(&to[..end])?;
+    }
+    search.walk(to, is_open)?;
+    if search.is_shared && !search.is_given(to) {
+        let why = format!("most files there belong to other programs; name those of {}", target.service);
+        search.leave_out(to, why);
+    }
+    Ok(Some(search.found))
+}
+
+/// The installed files that were deleted by hand in the directories of these targets.
+pub fn deleted(selection: &Selection, targets: &[Target], wanted: &BTreeMap<String, WantedFile>) -> Vec<DeletedFile> {
+    let is_theirs =
+        |file: &WantedFile| targets.iter().any(|target| target.service == file.service && target.install.to == file.to);
+    let edited = selection.known.iter().flat_map(|known| known.edited.keys()).filter(|path| selection.includes(path));
+    let files = edited.filter_map(|path| wanted.get_key_value(path));
+    let missing = files.filter(|(path, file)| is_theirs(file) && matches!(access::state(path), Ok(None)));
+    missing.map(|(path, file)| DeletedFile { path: path.clone(), layer: file.layer.clone() }).collect()
+}
+
+/// True if many programs have their files in the directory.
+fn is_shared(directory: &str) -> bool {
+    directory.matches('/').count() < 2 || matches!(directory, "/etc/default" | "/etc/sysconfig")
+}
+
+/// True if every user may enter the directory.
+fn is_enterable(path: &str) -> Result<bool, AccessError> {
+    let Some(directory) = access::directory(path)? else { return Ok(false) };
+    Ok(fs::fstat(&directory).map_err(AccessError::io("read", path))?.st_mode & 0o001 != 0)
+}
+
+struct Search<'a> {
+    target: &'a Target,
+    wanted: &'a BTreeMap<String, WantedFile>,
+    selection: &'a Selection,
+    /// Files that the layers do not give are left alone.
+    is_shared: bool,
+    found: Found,
+}
+
+impl Search<'_> {
+    /// `is_open`: every user may reach the directory.
+    fn walk(&mut self, path: &str, is_open: bool) -> Result<(), AccessError> {
+        let Some(directory) = access::directory(path)? else { return Ok(()) };
+        let is_open = is_open && is_enterable(path)?;
+        let entries = match access::entries(directory) {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                self.leave_out(path, "this user may not read it");
+                return Ok(());
+            }
+            entries => entries.map_err(AccessError::io("read", path))?,
+        };
+        for (name, kind) in entries {
+            let inner = format!("{path}/{}", name.to_string_lossy());
+            let leads_to_named = self.selection.named.iter().any(|named| is_within(named, &inner));
+            if !leads_to_named && (!self.selection.includes(&inner) || (self.is_shared && !self.is_given(&inner))) {
+                continue;
+            }
+            if name.to_str().is_none() {
+                self.leave_out(&inner, "its name is not UTF-8");
+            } else if name == ".git" {
+                self.leave_out(&inner, "it belongs to git");
+            } else if kind == FileType::Directory {
+                self.walk(&inner, is_open)?;
+            } else if kind == FileType::RegularFile || kind == FileType::Symlink {
+                self.examine(&inner, is_open)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// True if the layers give the service this file, or one below this directory, or the user names one.
+    fn is_given(&self, path: &str) -> bool {
+        let mut given = self.wanted.get(path).into_iter().chain(below(self.wanted, path).map(|(_, file)| file));
+        given.any(|file| file.service == self.target.service)
+            || self.selection.named.iter().any(|named| is_within(named, path))
+    }
+
+    fn leave_out(&mut self, path: &str, why: impl Into<String>) {
+        let is_edit = self
+            .selection
+            .known
+            .as_ref()
+            .map_or(self.wanted.contains_key(path), |known| known.edited.contains_key(path));
+        self.found.misses_edit |= is_edit || self.selection.names(path);
+        self.found.left_out.push((path.to_owned(), why.into()));
+    }
+
+    fn examine(&mut self, path: &str, is_open: bool) -> Result<(), AccessError> {
+        if !self.target.install.covers(path) {
+            if self.selection.names(path) && !self.wanted.contains_key(path) {
+                self.leave_out(path, format!("`files` of {} does not name it", self.target.service));
+            }
+            return Ok(());
+        }
+        let (mut state, data) = match access::read(path) {
+            Err(AccessError::Io { source, .. }) if source.kind() == std::io::ErrorKind::PermissionDenied => {
+                self.leave_out(path, "this user may not read it");
+                return Ok(());
+            }
+            Err(AccessError::Kind { found, .. }) => {
+                self.leave_out(path, format!("it is {found}"));
+                return Ok(());
+            }
+            read => match read? {
+                Some(read) => read,
+                None => return Ok(()),
+            },
+        };
+        let (from, to) = (&self.target.install.from, &self.target.install.to);
+        let name = &path[to.len() + 1..];
+        if let Kind::Link { target } = &mut state.kind {
+            *target = relative(target, name, to);
+        }
+        let wanted = self.wanted.get(path);
+        if wanted.is_some_and(|wanted| wanted.service != self.target.service) {
+            return Ok(());
+        }
+        let template = wanted.filter(|wanted| wanted.is_template && !is_same(path, &wanted.state, &state));
+        match (self.origin(path, wanted, &state, is_open), template) {
+            (Origin::Repository, _) => return Ok(()),
+            _ if self.has_secret(path) => {
+                self.leave_out(path, "it has a secret; change its template, or run `eccfg secret set`");
+                return Ok(());
+            }
+            (_, Some(template)) => {
+                self.leave_out(path, from_template(&template.layer));
+                return Ok(());
+            }
+            (Origin::ByHand, None) => {}
+            (Origin::Doubtful(why), None) => {
+                self.leave_out(path, why);
+                return Ok(());
+            }
+        }
+        let content = match &state.kind {
+            Kind::Link { target } if !stays_inside(target, name, to) => {
+                self.leave_out(path, format!("the link to {target} leads out of {to}"));
+                return Ok(());
+            }
+            Kind::Link { target } => Content::Link(target.clone().into_bytes()),
+            Kind::File { .. } if has_private_key(&data) => {
+                self.leave_out(path, "it has a private key");
+                return Ok(());
+            }
+            Kind::File { mode, .. } => Content::File { data, executable: mode & 0o100 != 0 },
+        };
+        if name.ends_with(cluster_plan::templates::EXTENSION) {
+            self.leave_out(path, "the repository would take it for a template");
+            return Ok(());
+        }
+        // A file that was never installed here is this machine's own version, and no edit of the layer's.
+        let is_installed = self.selection.known.as_ref().is_some_and(|known| known.installed.contains(path));
+        let layer = match wanted.filter(|_| is_installed) {
+            Some(wanted) => wanted.layer.clone(),
+            None => format!("{}/{from}/{name}", self.selection.layer),
+        };
+        self.found.files.push(AdoptedFile { path: path.to_owned(), layer, content });
+        Ok(())
+    }
+
+    /// True also for what was made of a file with a secret, such as `passwords.db` of `passwords`.
+    fn has_secret(&self, path: &str) -> bool {
+        let is_secret = |path: &str| self.selection.known.as_ref().is_some_and(|known| known.secret.contains(path));
+        let source =
+            path.rsplit_once('.').filter(|(_, ending)| !ending.contains('/') && !self.wanted.contains_key(path));
+        is_secret(path) || source.is_some_and(|(source, _)| is_secret(source))
+    }
+
+    /// Where the content of a file comes from.
+    fn origin(&self, path: &str, wanted: Option<&WantedFile>, state: &FileState, is_open: bool) -> Origin {
+        let known = self.selection.known.as_ref();
+        let accepted = known.and_then(|known| known.edited.get(path));
+        let is_installed = known.is_some_and(|known| known.installed.contains(path));
+        let is_private = matches!(state.kind, Kind::File { mode, .. } if !is_open || mode & 0o004 == 0);
+        let install = &self.target.install;
+        let is_local = install.local.iter().any(|glob| glob.matches(&path[install.to.len() + 1..]));
+        let why = match (wanted, accepted) {
+            (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, state) && is_same(path, accepted, state) => {
+                "only its owner or mode was changed, and agent.toml decides those"
+            }
+            (Some(wanted), _) if is_same(path, &wanted.state, state) => return Origin::Repository,
+            (_, None) if is_installed => return Origin::Repository,
+            _ if self.selection.names(path) => return Origin::ByHand,
+            (Some(wanted), Some(accepted)) if is_same(path, &wanted.state, accepted) => return Origin::ByHand,
+            (_, Some(_)) => "the repository has changed it since it was installed; name it to replace that change",
+            (Some(_), None) if known.is_none() => {
+                "only the agent knows whether it was edited here, so the agent has to run"
+            }
+            (Some(_), None) => "the repository's version was never installed here; name it to commit this one",
+            (None, None) if is_leftover(access::split(path).1) => "an editor or a package manager has left it behind",
+            (None, None) if is_local => "it is generated, or belongs to a package or to this host",
+            (None, None) if is_private => "not every user may read it; name it to commit it",
+            (None, None) => return Origin::ByHand,
+        };
+        Origin::Doubtful(why)
+    }
+}
+
+enum Origin {
+    /// An edit, or a new file.
+    ByHand,
+    /// The present version of the repository, or an earlier one.
+    Repository,
+    /// It is left out for this reason.
+    Doubtful(&'static str),
+}
+
+fn is_leftover(name: &str) -> bool {
+    let is_of_emacs = name.starts_with(".#") || (name.starts_with('#') && name.ends_with('#'));
+    let has_suffix = |start| name.rsplit_once('.').is_some_and(|(_, suffix)| suffix.starts_with(start));
+    let is_of_agent = name.starts_with(".eccluster-");
+    is_of_emacs
+        || is_of_agent
+        || has_suffix("dpkg-")
+        || has_suffix("ucf-")
+        || LEFTOVER_ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+/// The link `name` of the directory `to` as the repository can have it: links inside the directory are
+/// relative.
+fn relative(link: &str, name: &str, to: &str) -> String {
+    match link.strip_prefix(to).and_then(|inner| inner.strip_prefix('/')) {
+        Some(inner) if !inner.is_empty() => format!("{}{inner}", "../".repeat(name.matches('/').count())),
+        _ => link.to_owned(),
+    }
+}
+
+/// True if the repository has nothing to add: it knows neither owners nor modes.
+fn is_same(path: &str, wanted: &FileState, there: &FileState) -> bool {
+    match (&wanted.kind, &there.kind) {
+        (Kind::File { sha256, mode }, Kind::File { sha256: other, mode: other_mode }) => {
+            sha256 == other && mode & 0o100 == other_mode & 0o100
+        }
+        (Kind::Link { target }, Kind::Link { target: other }) => access::leads_to_same(path, target, other),
+        _ => false,
+    }
+}
+
+/// True for keys in the PEM format, also those of OpenSSH.
+fn has_private_key(data: &[u8]) -> bool {
+    let is_begin =
+        |line: &[u8]| line.starts_with(b"-----BEGIN ") && line.windows(11).any(|part| part == b"PRIVATE KEY");
+    data.split(|byte| matches!(byte, b'\n' | b'\r')).any(is_begin)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,134 @@
+//! The files that an installation changes, with their old and new contents: what is needed to bring it to an
+//! end in either direction.
+//!
+//! ```text
+//! {"version":1,"plan":…,"contents":[["<sha256>",<length>],…]}\n
+//! the contents, one after the other
+//! ```
+//! One file, because each one that has to be durable before the first change delays the service's reload.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use cluster_daemon::os::files::FileError;
+use serde::{Deserialize, Serialize};
+
+use super::access::{self, AccessError, FileState, Kind, hash};
+use super::plan::Plan;
+use super::wanted::WantedFile;
+
+const VERSION: u32 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Journal {
+    pub(crate) plan: Plan,
+    /// By hash.
+    contents: BTreeMap<String, Vec<u8>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header<P> {
+    version: u32,
+    plan: P,
+    contents: Vec<(String, usize)>,
+}
+
+/// What every version of the header has.
+#[derive(Deserialize)]
+struct Versioned {
+    version: Option<u64>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum JournalError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("cannot read {path}", path = .0.display())]
+    Read(PathBuf, #[source] std::io::Error),
+    #[error("{path} is damaged", path = .0.display())]
+    Damaged(PathBuf),
+    #[error("{path} has version {version}, and this agent knows version {VERSION}", path = .0.display(), version = .1)]
+    Version(PathBuf, u32),
+    #[error("{0} has changed while the update was prepared")]
+    Changed(String),
+    #[error(transparent)]
+    Access(#[from] AccessError),
+}
+
+impl Journal {
+    /// Collects the contents: the new ones from the layers or from `restored` files, the old ones from the machine.
+    pub(crate) fn new(
+        plan: Plan,
+        mut wanted: BTreeMap<String, WantedFile>,
+        restored: Vec<Vec<u8>>,
+    ) -> Result<Journal, JournalError> {
+        let mut contents: BTreeMap<_, _> = restored.into_iter().map(|data| (hash(&data), data)).collect();
+        for change in &plan.changes {
+            if let Some(file) = wanted.remove(&change.path) {
+                contents.insert(hash(&file.data), file.data);
+            }
+            if change.before.is_some() {
+                let (state, data) =
+                    access::read(&change.path)?.ok_or_else(|| JournalError::Changed(change.path.clone()))?;
+                if Some(&state) != change.before.as_ref() {
+                    return Err(JournalError::Changed(change.path.clone()));
+                }
+                contents.insert(hash(&data), data);
+            }
+        }
+        Ok(Journal { plan, contents })
+    }
+
+    /// The content of a file; empty for a link.
+    pub(super) fn content(&self, state: &FileState) -> &[u8] {
+        match &state.kind {
+            Kind::File { sha256, .. } => self.contents.get(sha256).map(Vec::as_slice).unwrap_or_default(),
+            Kind::Link { .. } => &[],
+        }
+    }
+
+    /// Whether the journal has the content of a file.
+    pub(super) fn has(&self, state: &FileState) -> bool {
+        match &state.kind {
+            Kind::File { sha256, .. } => self.contents.contains_key(sha256),
+            Kind::Link { .. } => true,
+        }
+    }
+
+    pub(super) fn store(&self, path: &Path) -> Result<(), FileError> {
+        let contents = self.contents.iter().map(|(hash, data)| (hash.clone(), data.len())).collect();
+        let header = Header { version: VERSION, plan: &self.plan, contents };
+        let mut bytes = serde_json::to_vec(&header).expect("names, numbers and texts are valid JSON");
+        bytes.push(b'\n');
+        self.contents.values().for_each(|data| bytes.extend_from_slice(data));
+        cluster_daemon::os::files::write_atomic(path, &bytes, 0o600)
+    }
+
+    /// Reads a stored journal; `None` if there is none.
+    pub(super) fn load(path: &Path) -> Result<Option<Journal>, JournalError> {
+        let bytes = match std::fs::read(path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(JournalError::Read(path.to_owned(), error)),
+        };
+        let damaged = || JournalError::Damaged(path.to_owned());
+        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or_else(damaged)?;
+        let (header, mut rest) = (&bytes[..end], &bytes[end + 1..]);
+        let version = serde_json::from_slice::<Versioned>(header).map_err(|_| damaged())?.version;
+        if version != Some(VERSION.into()) {
+            let version = version.and_then(|version| u32::try_from(version).ok()).unwrap_or(0);
+            return Err(JournalError::Version(path.to_owned(), version));
+        }
+        let header: Header<Plan> = serde_json::from_slice(header).map_err(|_| damaged())?;
+        let mut contents = BTreeMap::new();
+        for (sha256, length) in header.contents {
+            let (data, more) = rest.split_at_checked(length).ok_or_else(damaged)?;
+            if hash(data) != sha256 {
+                return Err(damaged());
+            }
+            contents.insert(sha256, data.to_vec());
+            rest = more;
+        }
+        Ok(Some(Journal { plan: header.plan, contents }))
+    }
+}

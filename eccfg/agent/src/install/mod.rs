@@ -1,0 +1,480 @@
+//! Installs files of the layers where services read them, as `install` in `agent.toml` says.
+//!
+//! A committer decides contents; the machine's own file decides places, owners and modes. In the order of an
+//! update:
+//! 1. [`wanted`] takes the node's plan, and [`decide`] compares it with the machine.
+//! 2. A check sees the result at its real place ([`preview`]).
+//! 3. The [`journal`] is written, then the files are changed ([`change`], [`whole`]).
+//! 4. Once the services have accepted them, they enter the [`inventory`]. Otherwise the old ones are
+//!    restored.
+//! 5. While a revision may still be taken back, its journal is [`kept`].
+//!
+//! Invariants: after a crash at any point and the next start, the files of an installation are all old or all
+//! new. What the agent has not installed itself is [`saved`] before it is replaced. No link is followed
+//! ([`access`]).
+//!
+//! Non-goals: packages, users and services. They belong to the machine.
+
+mod access;
+mod adopt;
+pub(crate) mod cause;
+mod change;
+mod decide;
+mod edits;
+mod former;
+mod inventory;
+mod journal;
+mod kept;
+mod labels;
+mod mounts;
+mod plan;
+pub(crate) mod preview;
+mod saved;
+pub(crate) mod sealed;
+mod secrets;
+mod undone;
+mod wanted;
+mod whole;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash as _, Hasher};
+use std::path::{Path, PathBuf};
+
+use cluster_daemon::os::files::FileError;
+use cluster_documents::Files;
+use cluster_plan::{Change, PlanError, Planner};
+use eccfg_agent_core::Revisions;
+
+use super::fault;
+use access::{AccessError, Ownership, Stamp};
+pub use adopt::{AdoptedFile, DeletedFile, Found, Selection, deleted, find};
+use change::{Changer, Side};
+use decide::Facts;
+pub(crate) use edits::Returned;
+use inventory::{Inventory, above, below};
+use journal::{Journal, JournalError};
+use plan::Plan;
+pub(crate) use plan::Refusal;
+use saved::Saved;
+pub(crate) use undone::{ChangedFiles, Undone, changed_files};
+pub use wanted::{OwnKeys, Target, wanted_files};
+use wanted::{Selected, Wanted, WantedError};
+
+/// In the data directory: the journal of an installation that is checked, and of one that has begun.
+const NEXT: &str = "install.next";
+const BEGUN: &str = "install.journal";
+/// An empty directory on which checks mount what they need.
+const SCRATCH: &str = "scratch";
+
+/// The installed files of this machine. Its calls read and write files.
+#[derive(Debug)]
+pub(crate) struct Installer {
+    data: PathBuf,
+    /// The agent's directories, in which nothing is installed, as they are configured and without links.
+    own: Vec<String>,
+    inventory: Inventory,
+    secrets: secrets::Store,
+    /// False after a failed write of the inventory.
+    is_stored: bool,
+    /// The installation that has begun.
+    begun: Option<Journal>,
+    /// The one that is planned, while its services are checked.
+    next: Option<Journal>,
+    /// A planned update that changes no file, and so needs no journal.
+    unrecorded: Option<Plan>,
+    /// The last agent was killed between planning an installation and beginning it.
+    was_left_unbegun: bool,
+    /// Paths whose edits the next plan may replace.
+    discarded: BTreeSet<String>,
+    /// Those that a plan has seen. They count until the agent's attempt ends.
+    replaceable: BTreeSet<String>,
+    /// What is known about files that were not touched since they were last read.
+    seen: BTreeMap<String, (Option<Stamp>, bool)>,
+}
+
+/// An installation cannot go on now.
+#[derive(Debug, thiserror::Error)]
+pub enum InstallError {
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Access(#[from] AccessError),
+    #[error(transparent)]
+    Template(PlanError),
+    #[error("the values of secrets have to be fetched")]
+    MissingSecrets(Vec<cluster_api::SecretFetch>),
+}
+
+/// Where a check finds the files that are about to be installed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Preview {
+    pub(crate) journal: PathBuf,
+    pub(crate) scratch: PathBuf,
+}
+
+/// What is to be installed.
+pub(crate) struct Request<'a> {
+    pub(crate) parts: &'a [Part<'a>],
+    /// The directories of held services. Their files stay as they are.
+    pub(crate) untouched: &'a [Target],
+    /// Entries whose declarations are reverted. Their files leave, where those of other former entries stay.
+    pub(crate) withdrawn: &'a [Target],
+    pub(crate) limit: Option<Limit<'a>>,
+    /// Only the files that a reboot has removed are installed.
+    pub(crate) only_lost: bool,
+    /// It is only checked, so it needs no value that the node lacks.
+    pub(crate) is_trial: bool,
+    pub(crate) revisions: &'a Revisions,
+    pub(crate) node: &'a str,
+    /// That of the certificate.
+    pub(crate) subcluster: &'a str,
+    pub(crate) undone: &'a Undone,
+    /// The number under which the journal is [`kept`].
+    pub(crate) keep_as: Option<u64>,
+}
+
+/// Directories that get their files from one tree.
+pub(crate) struct Part<'a> {
+    pub(crate) files: &'a dyn Files,
+    pub(crate) targets: &'a [Target],
+}
+
+/// Says that all installed files are those of one tree. Then only what the changed paths touch is planned.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit<'a> {
+    pub(crate) before: &'a dyn Files,
+    pub(crate) changed: &'a BTreeSet<String>,
+}
+
+/// What an update is about to install.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Planned {
+    /// The services whose plans or files change.
+    pub(crate) services: BTreeSet<String>,
+    /// Those of them that a revert leaves without any file.
+    pub(crate) emptied: BTreeSet<String>,
+    /// `None` if no file changes.
+    pub(crate) preview: Option<Preview>,
+}
+
+impl Installer {
+    /// `data` is the agent's data directory, `others` are further directories in which nothing is installed.
+    pub(crate) fn open(data: &Path, others: &[&Path]) -> Result<Installer, InstallError> {
+        let was_left_unbegun = std::fs::remove_file(data.join(NEXT)).is_ok();
+        Ok(Installer {
+            data: data.to_owned(),
+            own: others.iter().chain([&data]).flat_map(|path| [path.display().to_string(), real_path(path)]).collect(),
+            inventory: Inventory::load(data),
+            secrets: secrets::Store::open(data),
+            is_stored: true,
+            begun: Journal::load(&data.join(BEGUN))?,
+            next: None,
+            unrecorded: None,
+            was_left_unbegun,
+            discarded: BTreeSet::new(),
+            replaceable: BTreeSet::new(),
+            seen: BTreeMap::new(),
+        })
+    }
+
+    /// True if nothing is installed.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.inventory.files.is_empty() && self.inventory.absent.is_empty()
+    }
+
+    /// Returns the installed files below a directory.
+    pub(crate) fn files_below(&self, directory: &str) -> Vec<String> {
+        below(&self.inventory.files, directory).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Whether an installed file of these entries has a secret.
+    pub(crate) fn has_secrets(&self, targets: &[Target]) -> bool {
+        let mut paths = targets.iter().flat_map(|target| self.inventory.paths_of(target));
+        paths.any(|path| self.inventory.files.get(path).is_some_and(|file| !file.secrets.is_empty()))
+    }
+
+    pub(crate) fn was_left_unbegun(&self) -> bool {
+        self.was_left_unbegun
+    }
+
+    /// Plans an installation. Nothing changes yet.
+    pub(crate) fn plan(&mut self, request: &Request<'_>) -> Result<Result<Planned, Refusal>, InstallError> {
+        self.abandon();
+        if !request.is_trial {
+            self.replaceable.append(&mut self.discarded);
+        }
+        let lost = request.only_lost.then(|| self.lost());
+        let mut wanted = Wanted::default();
+        for part in request.parts {
+            // A mistake in another directory must not keep lost files away.
+            let mut targets = part.targets.to_vec();
+            if let Some(lost) = &lost {
+                targets.retain(|target| self.inventory.paths_of(target).any(|path| lost.contains(path)));
+            }
+            match self.desire(request, &Part { files: part.files, targets: &targets }) {
+                Ok(more) => wanted.add(more),
+                // The target is not at fault, so it is not rejected.
+                Err(WantedError::Later(error)) => return Err(*error),
+                Err(error) => return Ok(Err(error.into())),
+            }
+        }
+        if let Some(lost) = &lost {
+            wanted.limit_to(lost);
+        } else if let Err(refusal) = wanted.leave_out(request.untouched, &self.inventory) {
+            return Ok(Err(refusal));
+        }
+        let undone = request.undone.with_withdrawn(request.withdrawn, &self.inventory);
+        let targets = request.parts.iter().flat_map(|part| part.targets).chain(request.withdrawn);
+        let targets: Vec<Target> = targets.cloned().collect();
+        self.plan_wanted(wanted, &undone, &targets, request.revisions, request.keep_as)
+    }
+
+    /// Returns the desired files of one part, as far as they can differ from the accepted ones.
+    fn desire(&self, request: &Request<'_>, part: &Part<'_>) -> Result<Wanted, WantedError> {
+        let spec = wanted::spec_of(request.node, request.subcluster, part.targets);
+        let templates = wanted::installed_templates(&self.inventory);
+        let planner = Planner::on_node(part.files, request.node, Some(request.subcluster))?.with_templates(&templates);
+        let selected = match request.limit.filter(|_| self.replaceable.is_empty()) {
+            Some(Limit { before, changed }) => {
+                let change = Change::leading_to(planner, before, changed);
+                match change.diff(&spec).ok().and_then(|diff| Selected::changed(&diff, &self.inventory)) {
+                    Some(selected) => selected,
+                    None => Selected::whole(&change.after().plan(&spec))?,
+                }
+            }
+            None => Selected::whole(&planner.plan(&spec))?,
+        };
+        let mut wanted = Wanted::of(&selected, part.targets)?;
+        self.secrets.reveal(&selected, &mut wanted, request.is_trial)?;
+        Ok(wanted)
+    }
+
+    fn plan_wanted(
+        &mut self,
+        wanted: Wanted,
+        undone: &Undone,
+        targets: &[Target],
+        revisions: &Revisions,
+        kept_as: Option<u64>,
+    ) -> Result<Result<Planned, Refusal>, InstallError> {
+        let (inventory, own, discarded, saved) =
+            (&self.inventory, &self.own, &self.replaceable, &Saved::new(&self.data));
+        let facts = Facts { wanted: &wanted, inventory, targets, own, discarded, undone, revisions, saved };
+        let (mut plan, restored) = match decide::decide(facts) {
+            Ok(decided) => decided,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        plan.inventory.files.extend(wanted.recalled);
+        let changed =
+            plan.changes.iter().map(|change| &change.path).chain(plan.directories.iter().map(|new| &new.path));
+        let touched: BTreeSet<&str> = changed.flat_map(|path| [path.as_str(), access::split(path).0]).collect();
+        if let Some(path) = touched.into_iter().find(|path| access::is_immutable(path)) {
+            return Ok(Err(Refusal::Immutable(path.to_owned())));
+        }
+        let services = plan.services.keys().cloned().collect();
+        let mut planned = Planned { services, emptied: plan.emptied.clone(), preview: None };
+        // A way back also needs the entries of files that the update only forgets.
+        let forgets_files = plan.earlier.files.keys().any(|path| !plan.inventory.files.contains_key(path));
+        if plan.changes.is_empty() && !(kept_as.is_some() && forgets_files) {
+            self.unrecorded = Some(plan);
+            return Ok(Ok(planned));
+        }
+        let journal = Journal::new(Plan { kept_as, ..plan }, wanted.files, restored)?;
+        let preview = Preview { journal: self.data.join(NEXT), scratch: self.scratch()? };
+        journal.store(&preview.journal)?;
+        (self.next, planned.preview) = (Some(journal), Some(preview));
+        Ok(Ok(planned))
+    }
+
+    /// The installation that is planned, or has begun.
+    fn current(&self) -> Option<&Plan> {
+        self.next.as_ref().or(self.begun.as_ref()).map(|journal| &journal.plan).or(self.unrecorded.as_ref())
+    }
+
+    /// The paths that it changes for each service.
+    pub(crate) fn changed_paths(&self) -> BTreeMap<String, BTreeSet<String>> {
+        self.current().map(|plan| plan.services.clone()).unwrap_or_default()
+    }
+
+    /// Hashes the files that it gives one service.
+    pub(crate) fn hash_changes(&self, service: &str, hasher: &mut impl Hasher) {
+        let Some(plan) = self.current() else { return };
+        for path in plan.services.get(service).into_iter().flatten() {
+            let file = plan.inventory.files.get(path);
+            (path, file.map(|file| (&file.state, &file.secrets))).hash(hasher);
+        }
+    }
+
+    /// The services that it leaves without any file.
+    pub(crate) fn emptied(&self) -> BTreeSet<String> {
+        self.current().map(|plan| plan.emptied.clone()).unwrap_or_default()
+    }
+
+    /// An empty directory on which a check that sees no preview can mount something, too.
+    pub(crate) fn scratch(&self) -> Result<PathBuf, FileError> {
+        let scratch = self.data.join(SCRATCH);
+        cluster_daemon::os::files::create_dirs(&scratch, 0o700)?;
+        Ok(scratch)
+    }
+
+    /// Forgets what was planned. After [`begin`](Self::begin) there is nothing to forget.
+    pub(crate) fn abandon(&mut self) {
+        self.unrecorded = None;
+        if self.next.take().is_some() {
+            // One that stays is replaced by the next.
+            let _ = std::fs::remove_file(self.data.join(NEXT));
+        }
+    }
+
+    /// Protects the edits again that the plans so far could replace.
+    pub(crate) fn forget_discarded(&mut self) {
+        self.replaceable.clear();
+    }
+
+    /// Begins the planned installation: from here on it can be brought to an end after a crash. Files that
+    /// others have made are saved.
+    pub(crate) fn begin(&mut self) -> Result<(), InstallError> {
+        let Some(journal) = &self.next else { return Ok(()) };
+        let saved = Saved::new(&self.data);
+        for change in journal.plan.changes.iter().filter(|change| change.is_foreign) {
+            saved.keep(&change.path, &change.path)?;
+        }
+        cluster_daemon::os::files::rename(&self.data.join(NEXT), &self.data.join(BEGUN))?;
+        self.begun = self.next.take();
+        Ok(())
+    }
+
+    /// Installs the files, if an installation has begun. Idempotent.
+    pub(crate) fn install(&self) -> Result<(), AccessError> {
+        self.bring_to(Side::New)
+    }
+
+    /// Restores the files from before the installation. Returns false if none has begun. Idempotent; the
+    /// installation ends with [`forget`](Self::forget).
+    pub(crate) fn restore(&self) -> Result<bool, AccessError> {
+        self.bring_to(Side::Old)?;
+        Ok(self.begun.is_some())
+    }
+
+    fn bring_to(&self, side: Side) -> Result<(), AccessError> {
+        let Some(journal) = &self.begun else { return Ok(()) };
+        let saved = Saved::new(&self.data);
+        Changer::new(journal, Some(&saved), Ownership::Required).bring_to(side)
+    }
+
+    /// What an operator should know about the files that were there before the installation.
+    pub(crate) fn remarks(&self) -> Vec<String> {
+        let Some(plan) = self.current() else { return Vec::new() };
+        let mut remarks = Vec::new();
+        let count = plan.changes.iter().filter(|change| change.is_foreign).count();
+        if count > 0 {
+            let files = if count == 1 { "file" } else { "files" };
+            remarks.push(format!("{count} replaced {files} saved in {}", Saved::new(&self.data).root().display()));
+        }
+        if let Some((path, mode)) = plan.narrowed.first_key_value() {
+            let others = plan.narrowed.len() - 1;
+            let others = if others == 0 { String::new() } else { format!(", and {others} more keep theirs") };
+            remarks.push(format!("{path} keeps the mode {mode:04o}{others}; `mode` in agent.toml sets another one"));
+        }
+        remarks
+    }
+
+    /// Saves files of the working copy whose edits are about to be dropped.
+    pub(crate) fn save(&self, paths: &[String]) -> Result<(), AccessError> {
+        paths.iter().try_for_each(|path| match Saved::new(&self.data).keep(path, path) {
+            // A directory has taken its place, and stays.
+            Err(error) if error.is_obstacle() => Ok(()),
+            kept => kept,
+        })
+    }
+
+    /// Ends an installation whose files are restored.
+    pub(crate) fn forget(&mut self) -> Result<(), InstallError> {
+        self.unrecorded = None;
+        let Some(journal) = &self.begun else { return Ok(()) };
+        sync(journal)?;
+        // An agent that was killed when the update ended may have recorded the new ones already.
+        self.is_stored &= !self.inventory.replace(&journal.plan.inventory, &journal.plan.earlier);
+        self.store()?;
+        cluster_daemon::os::files::remove(&self.data.join(BEGUN))?;
+        self.end();
+        Ok(())
+    }
+
+    /// Ends an installation that the services have accepted, whose record could not be written then.
+    pub(crate) fn complete(&mut self) -> Result<(), InstallError> {
+        self.install()?;
+        self.finish()
+    }
+
+    /// Ends an installation that the services have accepted.
+    pub(crate) fn finish(&mut self) -> Result<(), InstallError> {
+        let Some(plan) = self.begun.as_ref().map(|journal| &journal.plan).or(self.unrecorded.as_ref()) else {
+            return self.store();
+        };
+        let kept_as = plan.kept_as;
+        for root in &plan.whole {
+            whole::finish(root)?;
+        }
+        let is_other = self.inventory.replace(&plan.earlier, &plan.inventory);
+        self.is_stored &= !is_other && plan.changes.is_empty();
+        self.inventory.adopted.retain(|path, _| !plan.services.values().any(|paths| paths.contains(path)));
+        self.inventory.note_abandoned(plan);
+        remove_unused_directories(plan, &mut self.inventory);
+        if let Some(journal) = &self.begun {
+            fault::point("agent.installing");
+            sync(journal)?;
+            self.store()?;
+            fault::point("agent.installing");
+            self.retire_journal(kept_as)?;
+        }
+        self.end();
+        self.store()
+    }
+
+    /// Forgets the installation, and what is known about its files.
+    fn end(&mut self) {
+        let plan = self.begun.take().map(|journal| journal.plan).or(self.unrecorded.take()).unwrap_or_default();
+        for path in plan.services.values().flatten().chain(plan.earlier.files.keys()) {
+            self.seen.remove(path);
+        }
+    }
+
+    /// Writes the inventory, unless it is on disk already.
+    fn store(&mut self) -> Result<(), InstallError> {
+        if !self.is_stored {
+            self.inventory.store(&self.data)?;
+            self.is_stored = true;
+        }
+        Ok(())
+    }
+}
+
+/// The path without links, as far as it exists.
+fn real_path(path: &Path) -> String {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned()).display().to_string()
+}
+
+/// Makes the changed files durable.
+fn sync(journal: &Journal) -> Result<(), AccessError> {
+    journal.plan.changes.iter().try_for_each(|change| access::sync(&change.path))
+}
+
+/// Removes the directories that the agent has made for files which have gone, if they are empty.
+fn remove_unused_directories(plan: &Plan, inventory: &mut Inventory) {
+    let gone = plan.earlier.files.keys().filter(|path| !plan.inventory.files.contains_key(*path));
+    let directories: BTreeSet<&str> = gone.flat_map(|path| above(path)).collect();
+    // The innermost first.
+    for directory in directories.into_iter().rev() {
+        let is_unused =
+            inventory.directories.contains(directory) && below(&inventory.files, directory).next().is_none();
+        if is_unused && access::remove_directory(directory).is_ok_and(|is_removed| is_removed) {
+            inventory.directories.remove(directory);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,402 @@
+//! The node's [`Plan`] in the terms of this machine: owners are numbers here, and files have their hashes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use cluster_api::spec::{Declarations, DeclaredService, NodeSpec};
+use cluster_documents::schema::agent::Install;
+use cluster_documents::{FileKind, Files};
+use cluster_plan::templates::EXTENSION;
+use cluster_plan::{Plan, PlanDiff, PlanError, PlannedFile, Planner, Usage, declare_directory, executable_mode};
+use nix::unistd::{getegid, geteuid};
+
+use super::InstallError;
+use super::access::{FileState, Kind, hash};
+use super::inventory::{AbsentFile, InstalledFile, Inventory, above, below};
+use super::plan::Refusal;
+use super::secrets;
+use eccfg_base::ownership::{self, OwnershipError};
+
+/// A directory of `agent.toml` that files are installed into, with what the machine says about its owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub service: String,
+    pub install: Install,
+    pub own: OwnKeys,
+}
+
+/// Which keys the service's own entry sets, and not its recipe or a default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OwnKeys {
+    pub mode: bool,
+    pub owner: bool,
+}
+
+/// The desired plan, or a part of it.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted {
+    /// By their paths on the machine.
+    pub(crate) files: BTreeMap<String, WantedFile>,
+    pub(crate) absent: BTreeMap<String, AbsentFile>,
+    /// The paths that were planned. At all others the accepted plan holds. `None`: all paths.
+    pub(crate) scope: Option<BTreeSet<String>>,
+    /// Entries that return to the inventory, while their files stay as they are.
+    pub(crate) recalled: BTreeMap<String, InstalledFile>,
+}
+
+impl Wanted {
+    /// Whether a path was planned.
+    pub(super) fn covers(&self, path: &str) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.contains(path))
+    }
+
+    /// Adds the plan of other services. Only a plan of all services has a scope.
+    pub(super) fn add(&mut self, mut other: Self) {
+        self.files.append(&mut other.files);
+        self.absent.append(&mut other.absent);
+        self.scope = other.scope;
+    }
+
+    /// Keeps only the files at these paths.
+    pub(super) fn limit_to(&mut self, paths: &BTreeSet<String>) {
+        self.files.retain(|path, _| paths.contains(path));
+        self.absent.clear();
+        self.scope = Some(self.files.keys().cloned().collect());
+    }
+
+    /// Takes the accepted files of these entries out of the scope. Fails if another service needs their places.
+    pub(super) fn leave_out(&mut self, untouched: &[Target], inventory: &Inventory) -> Result<(), Refusal> {
+        if untouched.is_empty() {
+            return Ok(());
+        }
+        let mut holders: BTreeMap<String, &str> = BTreeMap::new();
+        for target in untouched {
+            holders.extend(inventory.paths_of(target).map(|path| (path.clone(), target.service.as_str())));
+        }
+        for (path, file) in &self.files {
+            let outer = above(path).chain([path.as_str()]).find_map(|other| holders.get(other));
+            if let Some(holder) = outer.or_else(|| below(&holders, path).map(|(_, holder)| holder).next()) {
+                let holder = (*holder).to_owned();
+                return Err(Refusal::Taken { path: path.clone(), service: file.service.clone(), holder });
+            }
+        }
+        self.absent.retain(|path, _| !holders.contains_key(path));
+        let accepted = inventory.files.keys().chain(inventory.absent.keys());
+        let all = accepted.chain(self.files.keys()).chain(self.absent.keys());
+        self.scope = Some(all.filter(|path| !holders.contains_key(*path)).cloned().collect());
+        Ok(())
+    }
+}
+
+/// A file as the layers give it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WantedFile {
+    pub(crate) service: String,
+    /// The entry of `install` that it belongs to.
+    pub(crate) from: String,
+    pub(crate) to: String,
+    /// In the working copy.
+    pub(crate) layer: String,
+    pub(crate) state: FileState,
+    /// Empty for a link.
+    pub(crate) data: Vec<u8>,
+    /// Its source is no copy of it alone: it is a template, or one file for several.
+    pub(crate) is_template: bool,
+    /// The secrets in it, as `NAME@VERSION`.
+    pub(crate) secrets: BTreeSet<String>,
+}
+
+impl WantedFile {
+    pub(crate) fn is_link(&self) -> bool {
+        matches!(self.state.kind, Kind::Link { .. })
+    }
+
+    /// Its entry in the inventory, once it is installed with this state.
+    pub(super) fn installed(&self, state: FileState) -> InstalledFile {
+        InstalledFile {
+            from: self.from.clone(),
+            to: self.to.clone(),
+            layer: self.layer.clone(),
+            secrets: self.secrets.clone(),
+            state,
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum WantedError {
+    /// With the service whose plan it is, unless no service has one.
+    #[error("{1}")]
+    Plan(Option<String>, PlanError),
+    /// No fault of the tree, so it may succeed later.
+    #[error(transparent)]
+    Later(Box<InstallError>),
+    #[error("{service}: the owner of {to}")]
+    Owner { service: String, to: String, source: OwnershipError },
+}
+
+impl From<PlanError> for WantedError {
+    fn from(error: PlanError) -> Self {
+        if error.is_worth_retrying() {
+            Self::Later(Box::new(InstallError::Template(error)))
+        } else {
+            Self::Plan(None, error)
+        }
+    }
+}
+
+impl WantedError {
+    pub(super) fn of(service: &str, error: PlanError) -> Self {
+        match error.into() {
+            Self::Plan(_, error) => Self::Plan(Some(service.to_owned()), error),
+            later => later,
+        }
+    }
+
+    pub(super) fn service(&self) -> Option<&str> {
+        match self {
+            Self::Plan(service, _) => service.as_deref(),
+            Self::Owner { service, .. } => Some(service),
+            Self::Later(_) => None,
+        }
+    }
+}
+
+/// Owner and mode of what is installed for one entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Permissions {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    mode: u32,
+}
+
+impl Permissions {
+    pub(crate) fn of(target: &Target) -> Result<Permissions, WantedError> {
+        let owner = target.install.owner.as_deref().map(ownership::parse_owner).transpose().map_err(|source| {
+            WantedError::Owner { service: target.service.clone(), to: target.install.to.clone(), source }
+        })?;
+        let owner = ownership::ownership(owner, 0);
+        Ok(Permissions {
+            uid: owner.uid.unwrap_or_else(|| geteuid().as_raw()),
+            gid: owner.gid.unwrap_or_else(|| getegid().as_raw()),
+            mode: target.install.mode.0,
+        })
+    }
+
+    /// Those who may read may also enter.
+    pub(crate) fn directory_mode(self) -> u32 {
+        executable_mode(self.mode)
+    }
+}
+
+/// The files that the targets get from a tree, by their paths on the machine. `subcluster` is that of the
+/// node's certificate.
+pub fn wanted_files(
+    files: &dyn Files,
+    node: &str,
+    subcluster: Option<&str>,
+    targets: &[Target],
+) -> Result<BTreeMap<String, WantedFile>, WantedError> {
+    if targets.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let plan =
+        Planner::on_node(files, node, subcluster)?.plan(&spec_of(node, subcluster.unwrap_or("default"), targets));
+    Ok(Wanted::of(&Selected::whole(&plan)?, targets)?.files)
+}
+
+/// Returns a node whose services have exactly these targets.
+pub(super) fn spec_of(node: &str, subcluster: &str, targets: &[Target]) -> NodeSpec {
+    let mut services: Vec<DeclaredService> = Vec::new();
+    for target in targets {
+        let directory = declare_directory(&target.install, target.own.mode);
+        match services.iter_mut().find(|service| service.name == target.service) {
+            Some(service) => service.directories.push(directory),
+            None => {
+                let name = target.service.clone();
+                services.push(DeclaredService { name, directories: vec![directory], ..DeclaredService::default() });
+            }
+        }
+    }
+    NodeSpec::new(node, subcluster, Declarations { services, systems: None })
+}
+
+/// The files of a plan that an update has to look at.
+#[derive(Default)]
+pub(super) struct Selected<'a> {
+    /// By their paths on the machine, each with its service.
+    pub(super) files: BTreeMap<String, (String, Rc<PlannedFile<'a>>)>,
+    /// See [`Wanted::scope`].
+    scope: Option<BTreeSet<String>>,
+}
+
+impl<'a> Selected<'a> {
+    /// Fails if the plan of any service cannot be made.
+    pub(super) fn whole(plan: &Plan<'a>) -> Result<Self, WantedError> {
+        let mut selected = Self::default();
+        for service in &plan.services {
+            service.files.as_ref().map_err(|error| WantedError::of(service.service.name(), error.clone()))?;
+            for file in service.with_usage(Usage::Installed) {
+                selected.add(service.service.name(), file);
+            }
+        }
+        Ok(selected)
+    }
+
+    /// Selects the files that may differ. Returns `None` if only the whole plan can tell what has to happen.
+    pub(super) fn changed(diff: &PlanDiff<'a>, inventory: &Inventory) -> Option<Self> {
+        let mut selected = Self::default();
+        let mut scope = BTreeSet::new();
+        for service in diff.services() {
+            if service.former_error().or(service.error()).is_some() {
+                return None;
+            }
+            for file in service.files().iter().filter(|file| file.file().key.usage == Usage::Installed) {
+                scope.extend(file.sides().filter_map(PlannedFile::path));
+                if let Some(after) = &file.after {
+                    selected.add(service.service().name(), after);
+                }
+            }
+        }
+        stand_alone(&scope, inventory).then_some(Self { scope: Some(scope), ..selected })
+    }
+
+    fn add(&mut self, service: &str, file: &Rc<PlannedFile<'a>>) {
+        let path = file.path().expect("the agent knows where it installs");
+        self.files.insert(path, (service.to_owned(), Rc::clone(file)));
+    }
+}
+
+/// Whether these paths can be planned alone: no other installed file is above or below one of them.
+fn stand_alone(paths: &BTreeSet<String>, inventory: &Inventory) -> bool {
+    paths.iter().all(|path| {
+        let outer = above(path).filter(|directory| inventory.files.contains_key(*directory));
+        let inner = below(&inventory.files, path).map(|(inner, _)| inner.as_str());
+        outer.chain(inner).all(|other| paths.contains(other))
+    })
+}
+
+/// Returns the templates that the installed files were made of.
+pub(super) fn installed_templates(inventory: &Inventory) -> BTreeSet<String> {
+    inventory.files.values().map(|file| &file.layer).filter(|source| source.ends_with(EXTENSION)).cloned().collect()
+}
+
+impl Wanted {
+    /// Renders the selected files. Their secrets are still placeholders.
+    pub(super) fn of(selected: &Selected<'_>, targets: &[Target]) -> Result<Self, WantedError> {
+        let mut wanted = Self { scope: selected.scope.clone(), ..Self::default() };
+        for target in targets {
+            let Install { from, to, .. } = &target.install;
+            let mut files = below(&selected.files, to)
+                .filter(|(_, (service, file))| *service == target.service && is_of(file, &target.install))
+                .peekable();
+            // An owner that does not exist fails a first installation even without files, and no unrelated update.
+            if files.peek().is_none() && selected.scope.is_some() {
+                continue;
+            }
+            let permissions = Permissions::of(target)?;
+            for (path, (_, file)) in files {
+                if file.source.is_absent {
+                    wanted.absent.insert(path.clone(), AbsentFile { from: from.clone(), to: to.clone() });
+                } else {
+                    let file = WantedFile::of(file, target, permissions);
+                    wanted.files.insert(path.clone(), file.map_err(|error| WantedError::of(&target.service, error))?);
+                }
+            }
+        }
+        Ok(wanted)
+    }
+}
+
+/// Whether a file comes from this entry of `install`. Two entries may differ only in `files` and the owner.
+fn is_of(file: &PlannedFile<'_>, install: &Install) -> bool {
+    let is_here = file
+        .destination
+        .as_ref()
+        .is_some_and(|destination| destination.to == install.to && destination.owner == install.owner);
+    is_here && file.key.from == install.from
+}
+
+impl WantedFile {
+    fn of(file: &PlannedFile<'_>, target: &Target, permissions: Permissions) -> Result<Self, PlanError> {
+        let content = file.content()?;
+        let (kind, data) = match (&file.source.kind, file.mode()?) {
+            (FileKind::File { .. }, Some(mode)) => {
+                (Kind::File { sha256: hash(&content.data), mode }, content.data.clone())
+            }
+            _ => (Kind::Link { target: String::from_utf8_lossy(&content.data).into_owned() }, Vec::new()),
+        };
+        Ok(WantedFile {
+            service: target.service.clone(),
+            from: target.install.from.clone(),
+            to: target.install.to.clone(),
+            layer: file.source.path.clone(),
+            state: FileState { uid: permissions.uid, gid: permissions.gid, kind },
+            data,
+            is_template: file.is_template() || file.source.item.is_some(),
+            secrets: content.secrets.iter().map(|secret| secrets::key(&secret.name, &secret.version)).collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use cluster_documents::MemoryFiles;
+    use cluster_documents::schema::values::FileMode;
+
+    use super::*;
+
+    fn target(service: &str, from: &str, to: &str) -> Target {
+        let install = Install {
+            from: from.into(),
+            to: to.into(),
+            files: None,
+            owner: None,
+            mode: FileMode(0o640),
+            whole: false,
+            local: Vec::new(),
+        };
+        Target { service: service.into(), install, own: OwnKeys::default() }
+    }
+
+    #[test]
+    fn templates_are_rendered_and_modes_set() {
+        let files = MemoryFiles::from_texts([
+            ("default/app/a.conf.j2", "{{ node.name }}"),
+            ("default/app/sub/b.conf", "b"),
+            ("n1/app/sub/b.conf", "own"),
+        ]);
+        let wanted = wanted_files(&files, "n1", None, &[target("app", "app", "/etc/app")]).unwrap();
+        let shown: Vec<_> =
+            wanted.iter().map(|(path, file)| (path.as_str(), file.layer.as_str(), file.data.as_slice())).collect();
+        assert_eq!(
+            shown,
+            [
+                ("/etc/app/a.conf", "default/app/a.conf.j2", &b"n1"[..]),
+                ("/etc/app/sub/b.conf", "n1/app/sub/b.conf", b"own"),
+            ]
+        );
+        assert!(matches!(wanted["/etc/app/a.conf"].state.kind, Kind::File { mode: 0o640, .. }));
+        let permissions = Permissions::of(&target("app", "app", "/etc/app")).unwrap();
+        assert_eq!(permissions.directory_mode(), 0o750);
+    }
+
+    #[test]
+    fn services_share_directories_but_no_paths() {
+        let files = MemoryFiles::from_texts([("default/a/x", ""), ("default/b/x", ""), ("default/c/x/y", "")]);
+        let install = |first: (&str, &str), second: (&str, &str)| {
+            let targets = [target("one", first.0, first.1), target("two", second.0, second.1)];
+            wanted_files(&files, "n1", None, &targets).map(|wanted| wanted.len()).map_err(|error| error.to_string())
+        };
+        assert_eq!(install(("a", "/etc"), ("b", "/etc/sub")), Ok(2));
+        assert_eq!(
+            install(("a", "/etc"), ("b", "/etc")).unwrap_err(),
+            "default/b/x: default/a/x of one and default/b/x of two are both /etc/x; hint: rename one of them, or leave one out with `files`"
+        );
+        assert_eq!(
+            install(("a", "/etc"), ("c", "/etc")).unwrap_err(),
+            "default/a/x: it installs the file /etc/x, and default/c/x/y a file below it"
+        );
+    }
+}

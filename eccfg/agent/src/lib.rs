@@ -1,0 +1,343 @@
+//! The node agent: keeps this node's working copy at the node's target, and the services of `agent.toml` in
+//! step with it.
+//!
+//! The agent watches the target and falls back to polling. It survives the loss of every server, because all
+//! that it needs is on disk. Node-local files (`boot.toml`, `agent.toml`) decide what it runs, and whether the
+//! repository may declare services too.
+//!
+//! One loop ([`event_loop`]) handles every event: a new target, a signal, a changed file, a timer. After each,
+//! [`eccfg_agent_core`] decides what is due, and [`update`] does it. That runs the commands of [`services`], and has
+//! [`install`] put their files in place. [`control`] answers the requests of operators.
+
+mod address;
+mod condition;
+mod config;
+mod control;
+mod damage;
+mod drift;
+mod epoch;
+mod event_loop;
+mod facts;
+pub mod fault;
+mod follow;
+mod held;
+pub mod install;
+mod mask;
+mod os;
+pub mod recipe_steps;
+mod renewal;
+mod report;
+mod rescue;
+mod rescued;
+mod servers;
+mod services;
+#[cfg(test)]
+mod simulation;
+mod stop;
+mod update;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use cluster_api::error::Chain;
+use cluster_daemon::client::ApiClient;
+use cluster_daemon::continuity::TargetGuard;
+use cluster_daemon::delegation::{ApiUplink, Delegate};
+use cluster_daemon::http_server::{MetricsError, MetricsOptions, serve_metrics};
+use cluster_daemon::identity::{IdentityError, ReloadingIdentity};
+use cluster_daemon::os::service_manager;
+use cluster_daemon::os::shutdown::Shutdown;
+use cluster_daemon::os::watch_dir::{DirWatch, WatchError};
+use cluster_daemon::relocation;
+use dir_lock::{DirLock, LockError, Owner};
+use repos::worktree::WorktreeError;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use eccfg_base::client::ConfigClient;
+use eccfg_base::local_agent::AgentStatus;
+
+use config::Config;
+use control::revert::{self};
+use control::trial::{self};
+use control::{Commands, metrics};
+use epoch::SeenEpoch;
+use event_loop::Agent;
+use install::Installer;
+use report::Reporter;
+use servers::Cluster;
+use services::activated::ActivatedServices;
+use services::health::{self, Watcher};
+use services::leftover;
+use services::step::TERM_GRACE;
+use services::turns::Turns;
+use stop::Stop;
+use update::driver::{Stored, system_clock};
+use update::stored::LedgerFiles;
+use update::uplink::Uplink;
+
+pub use config::managed_services;
+pub use services::isolate;
+
+/// What the agent is started with. `boot.toml` or a default stands in for what is absent here.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Must be the name in the certificate.
+    pub node: Option<String>,
+    /// In the order to try.
+    pub servers: Vec<String>,
+    /// The working copy's root.
+    pub wc: PathBuf,
+    /// The directory of `boot.toml` and `agent.toml`.
+    pub config: PathBuf,
+    /// The directory of the agent's durable state; by default below `/var/lib/eccluster`.
+    pub data: Option<PathBuf>,
+    /// The directory of the node's key, certificate and CA.
+    pub identity: PathBuf,
+    pub metrics: MetricsOptions,
+}
+
+/// Why the agent cannot start, or had to stop.
+#[derive(Debug, thiserror::Error)]
+pub enum AgentError {
+    #[error(transparent)]
+    Config(#[from] config::ConfigError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// Another agent runs with this data directory.
+    #[error(transparent)]
+    Lock(#[from] LockError),
+    #[error("the certificate in {identity} is of node {certified}, not {configured}", identity = .identity.display())]
+    OtherNode { identity: PathBuf, certified: String, configured: String },
+    #[error("boot.toml says that this node is in subcluster {configured}, its certificate says {certified}")]
+    OtherSubcluster { configured: String, certified: String },
+    #[error("cannot create a client for the servers")]
+    Client(#[source] cluster_api::ClientError),
+    /// The working copy cannot be used, and a retry would not change that.
+    #[error(transparent)]
+    Worktree(#[from] WorktreeError),
+    #[error("cannot read the agent's state")]
+    Record(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Metrics(#[from] MetricsError),
+    /// The data directory, the working copy's parent or the control socket cannot be made.
+    #[error("cannot start")]
+    Start(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// Runs the agent until `shutdown` is triggered. An update that is running then may still end; if it takes
+/// too long, the next start resumes it.
+pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), AgentError> {
+    // Watched before they are read, so that no change is missed in between.
+    let files = watch_files(&options.config);
+    let config = Config::load(&options.config)?;
+    let identity = ReloadingIdentity::load(&options.identity)?;
+    let node = verify_node(&options, &config, &identity)?;
+    let data = options.data.clone().unwrap_or_else(|| PathBuf::from("/var/lib/eccluster/agent").join(&node));
+    cluster_daemon::os::files::create_dirs(&data, 0o700).map_err(|error| AgentError::Start(Box::new(error)))?;
+    let _lock = acquire(&data, &node).await?;
+    leftover::end(&data, &options.wc, TERM_GRACE).await;
+    health::end_leftovers(&data, &options.wc).await;
+    let subcluster = identity.current().peer().subcluster.clone();
+    let mut ledger = LedgerFiles::open(&data, system_clock()).map_err(|error| AgentError::Record(Box::new(error)))?;
+    update::moved::follow(&data, &mut ledger, &subcluster).map_err(|error| AgentError::Record(Box::new(error)))?;
+    let accepted = ledger.record().accepted();
+    let is_new = ledger.record().applied.is_empty();
+    let running = config.services.0.iter().filter(|_| !is_new).map(|service| service.name.clone());
+    let activated = ActivatedServices::open(&data, running);
+    let installer = Installer::open(&data, &[&options.config, &options.identity, &options.wc])
+        .map_err(|error| AgentError::Record(Box::new(error)))?;
+    let installer = Arc::new(Mutex::new(installer));
+    let client = ApiClient::as_node(config.servers(&options.servers, &options.config)?, Arc::clone(&identity))
+        .map_err(AgentError::Client)?;
+    // The second file is for `eccfg` on this machine.
+    let client = client
+        .learning_servers([&data, &options.identity].map(|dir| dir.join(cluster_daemon::client::SERVERS_FILE)).into());
+
+    let stop = shutdown.token();
+    config.template_limits().apply();
+    let (poll, polls) = watch::channel(config.boot.poll.get());
+    let retries = Arc::new(Notify::new());
+    let seen = SeenEpoch::open(&data, &identity.current().peer().cluster_id);
+    let (sender, mut delegated) = mpsc::channel(DELEGATED_QUEUE);
+    let requests = follow::Requests { retry: Arc::clone(&retries), commands: sender };
+    let (reporter, reporting) = Reporter::new(client.clone(), node.clone(), &data);
+    let guard = TargetGuard::open(client.clone(), &node, PROGRAM, &data);
+    let gatekeeper = held::Gatekeeper::new(guard, reporter.clone(), subcluster.clone());
+    let (targets, outage, following) =
+        follow::follow(client.clone(), &node, seen, gatekeeper, polls, requests, stop.clone());
+    reporter.declare(&update::managed::declarations(&config.services, config.boot.managed));
+    let environment = health::Environment {
+        node: node.clone(),
+        wc: options.wc.clone(),
+        data: data.clone(),
+        reporter: reporter.clone(),
+        turns: Turns::default(),
+        stop: Stop::new(&shutdown),
+    };
+    let mut watcher = Watcher::new(environment);
+    // A managed node knows its services once it has opened the working copy.
+    if !config.boot.managed {
+        watcher.watch(&config.services);
+    }
+    shutdown.spawn(following);
+    shutdown.spawn(reporting);
+    shutdown.spawn(cluster_daemon::program_trust::follow(PROGRAM.into(), Arc::clone(&identity), stop.clone()));
+    if let Some(report) = &ledger.record().report {
+        // The last run may have ended before a server received it.
+        reporter.send(report.clone(), accepted.partial());
+    }
+    shutdown.spawn(renewal::run(Arc::clone(&identity), client.clone(), targets.clone(), stop.clone()));
+    shutdown.spawn(renewal::share_ca(Arc::clone(&identity), options.wc.clone(), stop.clone()));
+    relocation::stop_on_move(Arc::clone(&identity), subcluster.clone(), None, &shutdown);
+
+    let status = AgentStatus {
+        node: node.clone(),
+        report: reporter.shown(ledger.record().report.as_ref()),
+        ..AgentStatus::default()
+    };
+    let status = Arc::new(Mutex::new(status));
+    let updates = Arc::new(Notify::new());
+    let socket = cluster_daemon::control::Server::bind(&cluster_daemon::control::ServerOptions::new(PROGRAM, &node))
+        .map_err(|error| AgentError::Start(Box::new(error)))?;
+    let metrics = metrics::Metrics::new(&node, Arc::clone(&status), outage.clone());
+    let order = cluster_daemon::os::node_orders::Order::metrics(&options.config, &node, PROGRAM);
+    shutdown.spawn(serve_metrics(options.metrics.bind().await?, order, move || metrics.render(), stop.clone()));
+    let facts = Arc::new(facts::Gatherer {
+        node: node.clone(),
+        wc: options.wc.clone(),
+        config: options.config.clone(),
+        outdated: Mutex::default(),
+    });
+    tokio::spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&facts).watch()));
+    let commands = Commands {
+        facts: Arc::clone(&facts),
+        status: Arc::clone(&status),
+        outage,
+        outbox: reporter.subscribe(),
+        updates: Arc::clone(&updates),
+        retries: Arc::clone(&retries),
+        shutdown: shutdown.clone(),
+        wc: options.wc.clone(),
+        subcluster: subcluster.clone(),
+    };
+    let (commands, reverts) = revert::add_commands(commands.router(), Arc::clone(&installer));
+    let (commands, trials) = trial::add_command(commands);
+    let (expected, expectations) = watch::channel(None);
+    let commands = control::maintenance::add_commands(commands, &data, expectations.clone(), watcher.prober());
+    let drifts = Arc::default();
+    tokio::spawn(stop.clone().run_until_cancelled_owned(drift::observe(expectations, Arc::clone(&drifts))));
+    let delegate = Delegate::new(PROGRAM, commands.clone(), ApiUplink::new(client.clone(), &node), stop.clone());
+    shutdown.spawn(async move {
+        while let Some(command) = delegated.recv().await {
+            delegate.receive(&command);
+        }
+    });
+    let conditions = condition::report(client.clone(), node.clone(), data.clone(), options.wc.clone(), drifts);
+    tokio::spawn(stop.clone().run_until_cancelled_owned(conditions));
+    shutdown.spawn(socket.serve(commands, stop));
+    let restored = CancellationToken::new();
+    // Untracked, because a stop does not wait for it.
+    tokio::spawn(limit_start(targets.clone(), restored.clone()));
+    let uplink = Uplink::new(client.clone(), Some(Arc::clone(&identity)), &data);
+    let ((deadline, deadlines), (is_cut_off, cut_off)) = (watch::channel(None), watch::channel(false));
+    shutdown.spawn(servers::listen(uplink.clone(), targets.clone(), deadlines, is_cut_off));
+    let client = ConfigClient::new(client, identity.current().ca_pem().to_owned());
+    let agent = Agent {
+        rescue: rescue::Rescue::open(&data, &node, Arc::clone(&installer)),
+        node,
+        subcluster,
+        config,
+        identity,
+        cluster: Cluster { client, stop: shutdown.token(), cut_off },
+        deadline,
+        failing: Vec::new(),
+        verified: Instant::now(),
+        targets,
+        retries,
+        poll,
+        reporter,
+        watcher,
+        facts,
+        expected,
+        reloads: shutdown.reloads(),
+        updates,
+        reverts,
+        trials,
+        files,
+        stop: shutdown.token(),
+        status,
+        has_attempted: false,
+        restored,
+        options,
+    };
+    agent.run(Stored { data, ledger, activated, installer, uplink }, Stop::new(&shutdown)).await
+}
+
+/// Locks the data directory. The lock of an agent that was killed a moment ago may still be held by a command
+/// that it was starting: a child process has its parent's descriptors until exec. So a single failed attempt
+/// does not prove that another agent runs.
+async fn acquire(data: &std::path::Path, node: &str) -> Result<DirLock, LockError> {
+    const ATTEMPTS: u32 = 20;
+    const PAUSE: Duration = Duration::from_millis(100);
+    for _ in 1..ATTEMPTS {
+        match DirLock::acquire(data, &Owner::current(PROGRAM, node)) {
+            Err(LockError::Held { .. }) => tokio::time::sleep(PAUSE).await,
+            other => return other,
+        }
+    }
+    DirLock::acquire(data, &Owner::current(PROGRAM, node))
+}
+
+/// Watches the node-local files. Where that is not possible, they are read again at SIGHUP only.
+fn watch_files(dir: &std::path::Path) -> Option<DirWatch> {
+    let warn = |error: &WatchError| {
+        tracing::warn!(
+            error = %Chain(error),
+            "boot.toml and agent.toml are not watched; SIGHUP makes the agent read them"
+        );
+    };
+    // inotify reports changes of the directory itself, not of a symbolic link to it.
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    DirWatch::files(&dir, config::FILES).inspect_err(warn).ok()
+}
+
+/// `systemctl start` returns when the node has the files of its target, so that the next command of a script finds
+/// them. It does not wait longer than this for a server, …
+const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// … nor longer than this for the first update. systemd gives up after 90 s.
+const FIRST_UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Reports the agent as started, however far it got by then. Only the files that a reboot has removed come first.
+async fn limit_start(targets: follow::Targets, restored: CancellationToken) {
+    tokio::time::sleep(SERVER_TIMEOUT).await;
+    if targets.borrow().is_some() {
+        tokio::time::sleep(FIRST_UPDATE_TIMEOUT).await;
+    }
+    restored.cancelled().await;
+    service_manager::notify_ready();
+}
+
+/// The name of the control socket, and of this program in reports.
+const PROGRAM: &str = "agent";
+/// Commands from servers that wait to be started, which takes no time. Then the stream is not read.
+const DELEGATED_QUEUE: usize = 256;
+
+/// The node's name, which is the certificate's. Options and files that name another node or subcluster are
+/// refused.
+fn verify_node(options: &Options, config: &Config, identity: &ReloadingIdentity) -> Result<String, AgentError> {
+    let identity = identity.current();
+    let certified = identity.node().to_owned();
+    let configured = options.node.clone().or(config.boot.node.clone()).unwrap_or_else(|| certified.clone());
+    if configured != certified {
+        return Err(AgentError::OtherNode { identity: options.identity.clone(), certified, configured });
+    }
+    let subcluster = &identity.peer().subcluster;
+    match &config.boot.subcluster {
+        Some(configured) if configured != subcluster => {
+            Err(AgentError::OtherSubcluster { configured: configured.clone(), certified: subcluster.clone() })
+        }
+        _ => Ok(certified),
+    }
+}

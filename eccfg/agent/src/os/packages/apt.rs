@@ -1,0 +1,141 @@
+//! apt and dpkg.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::run::{Ran, query};
+use super::{Database, Effects, Manager, Mode};
+use crate::recipe_steps::run_program;
+
+const INSTALL: &str = "apt-get install --quiet --yes -oAPT::Cmd::Pattern-Only=true \
+    -oAPT::Get::AutomaticRemove=false -oAcquire::Retries=3 -oDPkg::Lock::Timeout=10 -oDpkg::Use-Pty=0 \
+    -oDpkg::Options::=--force-confdef -oDpkg::Options::=--force-confold";
+const CONFIGURE: &str = "dpkg --configure --pending --force-confdef --force-confold";
+/// It has files while dpkg runs, and after dpkg was interrupted.
+const JOURNAL: &str = "/var/lib/dpkg/updates";
+
+pub(super) struct Apt;
+
+impl Manager for Apt {
+    fn database(&self) -> Database {
+        let format = "--showformat=${db:Status-Status} ${db:Status-Eflag} ${Package} ${Version} ${Provides}\n";
+        read_database(&query(&["dpkg-query", "--show", format]))
+    }
+
+    fn is_version(&self, installed: &str, named: &str) -> bool {
+        installed == named
+    }
+
+    fn is_lower(&self, version: &str, than: &str) -> bool {
+        run_program(&["dpkg", "--compare-versions", version, "lt", than]).is_ok()
+    }
+
+    fn files_of(&self, package: &str) -> Vec<String> {
+        query(&["dpkg-query", "--listfiles", "--", package]).lines().map(str::to_owned).collect()
+    }
+
+    fn held(&self) -> BTreeSet<String> {
+        query(&["apt-mark", "showhold"]).lines().map(str::to_owned).collect()
+    }
+
+    fn holding(&self, is_held: bool) -> &'static str {
+        if is_held { "apt-mark hold" } else { "apt-mark unhold" }
+    }
+
+    fn refreshing(&self) -> String {
+        "apt-get update --quiet -oAcquire::Retries=3".to_owned()
+    }
+
+    fn repairing(&self, database: &Database) -> Vec<String> {
+        let was_interrupted = Path::new(JOURNAL).read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        let mut lines = Vec::new();
+        if was_interrupted || !database.unfinished.is_empty() {
+            lines.push(CONFIGURE.to_owned());
+        }
+        if !database.torn.is_empty() {
+            lines.push(self.refreshing());
+        }
+        // Unpacked packages may lack what they depend on.
+        if !database.unfinished.is_empty() {
+            let torn = Vec::from_iter(database.torn.iter().map(String::as_str)).join(" ");
+            lines.push(format!("{INSTALL} --no-remove --fix-broken --reinstall -- {torn}"));
+        }
+        lines
+    }
+
+    fn installing(&self, packages: &[String], mode: Mode) -> String {
+        let option = match mode {
+            Mode::Simulate => "--simulate",
+            Mode::Install => "--no-remove",
+            Mode::Replace => "",
+        };
+        // Only a named version can be a lower one.
+        format!("{INSTALL} --allow-downgrades {option} -- {}", packages.join(" "))
+    }
+
+    fn read_simulation(&self, ran: &Ran) -> Option<Effects> {
+        let mut effects = Effects::default();
+        for line in ran.output.lines() {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["Remv" | "Purg", name, ..] => effects.removed.extend([name.to_owned()]),
+                // The installed version stands in brackets, the new one in parentheses.
+                ["Inst", name, old, new, ..] if old.starts_with('[') => {
+                    let is_other = old.trim_matches(['[', ']']) != new.trim_start_matches('(');
+                    effects.changed.extend(is_other.then(|| name.to_owned()));
+                }
+                _ => {}
+            }
+        }
+        ran.is_success().then_some(effects)
+    }
+
+    fn is_busy(&self, line: &str) -> bool {
+        let marks = ["E: Could not get lock", "locked by another process", "is another process using it?"];
+        marks.iter().any(|mark| line.contains(mark))
+    }
+
+    fn is_unreachable(&self, line: &str) -> bool {
+        let marks = ["Failed to fetch", "Unable to fetch", "not have a Release file", "no longer has a Release file"];
+        (line.starts_with("E: ") || line.starts_with("W: ")) && marks.iter().any(|mark| line.contains(mark))
+    }
+
+    fn reason<'o>(&self, output: &'o str) -> Option<&'o str> {
+        // apt only says that dpkg has failed. dpkg says why, in the line after the package.
+        let of_dpkg = output.lines().skip_while(|line| !line.starts_with("dpkg: error processing")).nth(1);
+        of_dpkg.or_else(|| output.lines().find_map(|line| line.strip_prefix("E: ")))
+    }
+}
+
+fn read_database(text: &str) -> Database {
+    let mut database = Database::default();
+    for line in text.lines() {
+        let [status, flag, name, version, provides] = line.splitn(5, ' ').collect::<Vec<_>>()[..] else { continue };
+        if status == "half-installed" || flag == "reinstreq" {
+            database.torn.insert(name.to_owned());
+            database.unfinished.insert(name.to_owned());
+        } else if status == "installed" || status.starts_with("triggers") {
+            database.versions.insert(name.to_owned(), version.to_owned());
+            let provided = provides.split(',').filter_map(|entry| entry.split_whitespace().next());
+            database.provided.extend(provided.map(str::to_owned));
+        } else if matches!(status, "unpacked" | "half-configured") {
+            database.unfinished.insert(name.to_owned());
+        }
+    }
+    database
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_finished_packages_count_as_installed() {
+        let text =
+            "installed ok a 1:2-1 mta, www (= 2)\nhalf-installed reinstreq b  \nunpacked ok c 1 \nconfig-files ok d 1 ";
+        let database = read_database(text);
+        let has = ["a", "a=1:2-1", "a=2-1", "www", "www=2", "b", "c", "d"].map(|entry| database.has(entry, &Apt));
+        assert_eq!(has, [true, true, false, true, false, false, false, false]);
+        assert_eq!(Vec::from_iter(database.unfinished), ["b", "c"]);
+        assert_eq!(Vec::from_iter(database.torn), ["b"]);
+    }
+}

@@ -1,0 +1,113 @@
+//! The units in `/etc/systemd/system`.
+//!
+//! Invariant: only the update's list of changed files decides which units are touched. systemd's own
+//! `NeedDaemonReload` cannot: since release 255 it is true for all units after any `enable --no-reload`.
+
+mod change;
+mod check;
+mod decide;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub(super) use check::check;
+
+use super::error::{Result, fail_on};
+use super::machine::program::{run, systemctl};
+use super::step::{Kind, Step};
+use crate::services::systemd::Unit;
+use change::{Change, DIRECTORY};
+
+const PROPERTIES: &str = "--property=Id,Names,Type,RemainAfterExit,LoadState,ActiveState,SubState,FragmentPath,\
+    DropInPaths,EnvironmentFiles,Accept,Triggers,WantedBy,RequiredBy,RefuseManualStart,RefuseManualStop,Result,\
+    ExecMainStatus,RuntimeMaxUSec,InactiveExitTimestampMonotonic,ActiveExitTimestampMonotonic,\
+    ExecMainExitTimestampMonotonic,StateChangeTimestampMonotonic";
+const PATTERNS: [&str; 5] = ["*.service", "*.socket", "*.timer", "*.path", "*.target"];
+
+pub(super) fn reload(step: &Step) -> Result {
+    let paths = changed_paths(step);
+    step.note("changed").write(&paths);
+    let changes: Vec<Change<'_>> = paths.iter().map(|path| Change::of(path)).collect();
+    // A rollback has to start again what this reload stops.
+    let note = step.note("stopped");
+    let mut owed: BTreeSet<String> = note.read().unwrap_or_default();
+    run(&["systemctl", "daemon-reload"])?;
+    let units = show(names_in(&changes).into_iter().chain(owed.iter().map(String::as_str)))?;
+    let actions = decide::actions(&changes, &units, &owed);
+    owed.extend(actions.stop.iter().cloned());
+    note.write(&owed);
+
+    systemctl(&["stop"], &actions.stop)?;
+    // systemd refuses a start after five others within ten seconds.
+    let _ =
+        systemctl(&["reset-failed"], &[&actions.stop[..], &actions.restart_sockets[..], &actions.restart[..]].concat());
+    for (verb, units) in [
+        (&["restart"][..], &actions.restart_sockets),
+        (&["restart"][..], &actions.restart),
+        (&["start", "--no-block"][..], &actions.begin),
+    ] {
+        systemctl(verb, units)?;
+        owed.retain(|unit| !units.contains(unit));
+        note.write(&owed);
+    }
+    Ok(())
+}
+
+pub(super) fn probe(step: &Step) -> Result {
+    let paths = if step.kind == Kind::Verify { changed_paths(step) } else { Vec::new() };
+    let changes: Vec<Change<'_>> = paths.iter().map(|path| Change::of(path)).collect();
+    let counts = |unit: &&Unit| {
+        let since = Duration::from_micros(unit.get("StateChangeTimestampMonotonic").parse().unwrap_or_default());
+        match step.kind {
+            Kind::Verify => decide::is_concerned(&changes, unit) && Some(since) >= step.reloaded,
+            _ => has_own_files(unit),
+        }
+    };
+    // Reading all units would keep systemd busy.
+    let listed =
+        run(&["systemctl", "list-units", "--plain", "--full", "--no-legend", "--state=failed,activating"])?.stdout;
+    let units = properties(listed.lines().filter_map(|line| line.split_whitespace().next()).collect())?;
+    let has_failed =
+        |unit: &&Unit| unit.get("ActiveState") == "failed" || unit.get("SubState").starts_with("auto-restart");
+    let failed = units.iter().filter(has_failed).filter(counts).map(|unit| unit.get("Id"));
+    fail_on(failed.map(|id| format!("{id} has failed; `journalctl -u {id}` may say why")))
+}
+
+/// A full disk can cost a rollback its list. That has the same files as the last reload's.
+fn changed_paths(step: &Step) -> Vec<PathBuf> {
+    match &step.changed {
+        Some(changed) => changed.iter().cloned().collect(),
+        None => step.note("changed").read().unwrap_or_default(),
+    }
+}
+
+fn has_own_files(unit: &Unit) -> bool {
+    let is_own = |path: &str| matches!(Change::of(Path::new(path)), Change::DropIn(name) if name.contains('.'));
+    Path::new(unit.get("FragmentPath")).starts_with(DIRECTORY) || unit.get("DropInPaths").split(' ').any(is_own)
+}
+
+fn names_in<'a>(changes: &[Change<'a>]) -> Vec<&'a str> {
+    let name = |change: &Change<'a>| match *change {
+        Change::Unit(name) | Change::Link(name) if !name.contains("@.") => Some(name),
+        _ => None,
+    };
+    changes.iter().filter_map(name).collect()
+}
+
+/// These units, and those that run or have failed.
+fn show<'a>(named: impl Iterator<Item = &'a str>) -> Result<Vec<Unit>> {
+    let mut names: Vec<&str> = named.collect();
+    names.extend(PATTERNS);
+    properties(names)
+}
+
+fn properties(names: Vec<&str>) -> Result<Vec<Unit>> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let shown = run(&[vec!["systemctl", "show", PROPERTIES, "--"], names].concat())?.stdout;
+    let by_id: BTreeMap<String, Unit> =
+        shown.split("\n\n").map(Unit::parse).map(|unit| (unit.get("Id").to_owned(), unit)).collect();
+    Ok(by_id.into_values().collect())
+}

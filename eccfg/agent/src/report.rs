@@ -1,0 +1,237 @@
+//! Reports the node's progress to the cluster.
+//!
+//! Reports are delivered in the background: a slow or lost server does not delay an update. Only the newest
+//! report matters, because it says how far the node is. So the queue holds one, and a report that could not
+//! be delivered is retried until a newer one replaces it.
+//!
+//! A report names the oldest cluster version that the programs on this machine know: daemons that read the
+//! working copy do not report by themselves.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster_api::backoff::Backoff;
+use cluster_api::report::{Partial, Report};
+use cluster_api::spec::Declarations;
+use cluster_api::sync::locked;
+use cluster_api::version;
+use cluster_api::version::Feature;
+use cluster_api::{ClientError, FailureCause, NodeReport, ReportState};
+use cluster_daemon::client::{ApiClient, Call, escape};
+use cluster_daemon::continuity::Withheld;
+use cluster_daemon::control::{self, ControlError};
+use tokio::sync::watch;
+
+use super::services::states::{States, StatesFile};
+use eccfg_base::client::random_key;
+
+/// The daemons that read the working copy.
+const DAEMONS: [&str; 3] = ["duravip", "logd", "cidr"];
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often old daemons are asked again: an upgrade restarts them after the agent.
+const OLD_DAEMON_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Takes reports for delivery.
+#[derive(Clone, Debug)]
+pub(crate) struct Reporter {
+    outbox: watch::Sender<Outbox>,
+    file: Arc<Mutex<StatesFile>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outbox {
+    newest: Option<NodeReport>,
+    /// What the node runs, if that is a part of a target.
+    partial: Option<Partial>,
+    /// The node's services. Only the servers get them.
+    declarations: Declarations,
+    pub(crate) states: States,
+    /// The node follows no target, because the servers went back in time.
+    pub(crate) is_held: bool,
+}
+
+impl Outbox {
+    /// The report that the servers should have.
+    pub(crate) fn report(&self) -> Option<Report> {
+        let mut recorded = self.newest.clone()?;
+        let was_healthy = recorded.state == ReportState::Healthy;
+        self.states.amend(&mut recorded);
+        let mut report = Report::from_old_form(recorded);
+        report.partial.clone_from(&self.partial);
+        if was_healthy && report.progress.state == ReportState::Failed {
+            report.partial = Some(Partial { revisions: report.progress.repos.clone(), ..Partial::default() });
+        }
+        if let Some(partial) = &mut report.partial {
+            self.states.add_unverified(partial);
+        }
+        if self.is_held {
+            report.progress.state = ReportState::Refused;
+            report.progress.detail = Withheld::WentBack.to_string();
+            report.failure = Some(FailureCause::ServersWentBack.into());
+        }
+        report.services.clone_from(&self.states.services);
+        for (name, probation) in &self.states.probations {
+            report.probations.insert(name.clone(), probation.reported.clone());
+        }
+        if !self.declarations.is_empty() {
+            report.declarations.clone_from(&self.declarations);
+        }
+        Some(report)
+    }
+}
+
+impl Reporter {
+    /// Returns a reporter, and the task that delivers its reports. The task ends when the last reporter is
+    /// dropped, not at shutdown: the report of an update that is running then is still delivered.
+    pub(crate) fn new(client: ApiClient, node: String, data: &Path) -> (Reporter, impl Future<Output = ()> + use<>) {
+        let (reporter, outbox) = Reporter::without_delivery(data);
+        (reporter, deliver(client, node, outbox))
+    }
+
+    pub(crate) fn without_delivery(data: &Path) -> (Reporter, watch::Receiver<Outbox>) {
+        let file = StatesFile::open(data);
+        let (outbox, receiver) = watch::channel(Outbox { states: file.stored.clone(), ..Outbox::default() });
+        (Reporter { outbox, file: Arc::new(Mutex::new(file)) }, receiver)
+    }
+
+    /// Queues a report; it replaces one that was not delivered yet.
+    pub(crate) fn send(&self, report: NodeReport, partial: Option<Partial>) {
+        self.outbox.send_modify(|outbox| {
+            outbox.newest = Some(report);
+            outbox.partial = partial;
+        });
+    }
+
+    /// Says in all reports whether the node waits for a new epoch. Returns true if that has changed.
+    pub(crate) fn set_held(&self, is_held: bool) -> bool {
+        self.outbox.send_if_modified(|outbox| std::mem::replace(&mut outbox.is_held, is_held) != is_held)
+    }
+
+    /// For readers, which must not keep the delivery from ending.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Outbox> {
+        self.outbox.subscribe()
+    }
+
+    pub(crate) fn states(&self) -> States {
+        self.outbox.borrow().states.clone()
+    }
+
+    /// Changes the states of services. The newest report is sent again if that changes it. Blocks if something begins
+    /// or ends to be wrong.
+    pub(crate) fn change_states(&self, change: impl FnOnce(&mut States)) {
+        let mut file = locked(&self.file);
+        let mut states = self.states();
+        change(&mut states);
+        file.store(states.clone());
+        self.outbox.send_if_modified(|outbox| {
+            let before = outbox.report();
+            outbox.states = states;
+            outbox.report() != before
+        });
+    }
+
+    /// A recorded report as it holds now, for the control socket.
+    pub(crate) fn shown(&self, recorded: Option<&NodeReport>) -> Option<NodeReport> {
+        let mut report = recorded?.clone();
+        self.states().amend(&mut report);
+        report.steps.retain(|step| !step.is_fact());
+        Some(report)
+    }
+
+    /// Sends these services with every report. If they have changed, the newest one is sent again.
+    pub(crate) fn declare(&self, declarations: &Declarations) {
+        self.outbox.send_if_modified(|outbox| {
+            std::mem::replace(&mut outbox.declarations, declarations.clone()) != outbox.declarations
+        });
+    }
+}
+
+async fn deliver(client: ApiClient, node: String, mut reports: watch::Receiver<Outbox>) {
+    let path = format!("/api/v1/nodes/{}", escape(&node));
+    let mut backoff = Backoff::default();
+    let mut daemons = DaemonVersions::default();
+    // The newest report, and the cluster version with which a server has accepted it.
+    let (mut newest, mut delivered): (Option<Report>, Option<u32>) = (None, None);
+    loop {
+        let mut wait = Duration::MAX;
+        if let Some(report) = &newest {
+            let known = daemons.oldest().await;
+            let posted = if delivered == Some(known) { Ok(()) } else { post(&client, &path, report, known).await };
+            match posted {
+                Ok(()) => {
+                    backoff.reset();
+                    delivered = Some(known);
+                    if known < version::known() {
+                        wait = OLD_DAEMON_INTERVAL;
+                    }
+                }
+                Err(error) if error.is_temporary_for_node() => {
+                    tracing::debug!(%error, "the report is sent again");
+                    delivered = None;
+                    wait = backoff.next_delay();
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the server rejects this node's report");
+                    newest = None;
+                }
+            }
+        }
+        tokio::select! {
+            changed = reports.changed() => match changed {
+                Ok(()) => (newest, delivered) = (reports.borrow_and_update().report(), None),
+                Err(_) => break,
+            },
+            () = tokio::time::sleep(wait) => {}
+        }
+    }
+    // One last attempt; the next start sends the recorded report again.
+    if let Some(report) = newest.filter(|_| delivered.is_none()) {
+        let _ = post(&client, &path, &report, daemons.oldest().await).await;
+    }
+}
+
+/// The cluster version that each running daemon on this machine knows.
+#[derive(Default)]
+struct DaemonVersions(BTreeMap<&'static str, u32>);
+
+impl DaemonVersions {
+    /// Asks the daemons, and returns the oldest version on this machine.
+    async fn oldest(&mut self) -> u32 {
+        for daemon in DAEMONS {
+            match tokio::time::timeout(DAEMON_TIMEOUT, control::call(daemon, "version", ())).await {
+                Ok(Ok(answer)) => {
+                    // The first release does not say it.
+                    let its = answer["cluster_version"].as_u64().and_then(|its| u32::try_from(its).ok());
+                    self.0.insert(daemon, its.unwrap_or(version::FIRST));
+                }
+                Ok(Err(ControlError::NotRunning { .. })) => {
+                    self.0.remove(daemon);
+                }
+                // A busy daemon keeps its last known version: the cluster version cannot be lowered again.
+                _ => {}
+            }
+        }
+        self.0.values().copied().fold(version::known(), u32::min)
+    }
+}
+
+/// Sends a report of a machine whose programs know this cluster version. `node` is the path of the node's routes.
+async fn post(client: &ApiClient, node: &str, report: &Report, known: u32) -> Result<(), ClientError> {
+    let mut report = report.clone();
+    report.progress.version = version::text_of(known);
+    if known >= Feature::TypedReports.version() {
+        match send(client, &format!("{node}/agent-report"), &report).await {
+            // A released server has no such route, and a newer one refuses it until the cluster has its version.
+            Err(error) if matches!(error.status(), Some(404 | 405 | 409)) => {}
+            sent => return sent,
+        }
+    }
+    send(client, &format!("{node}/report"), &report.to_old_form()).await
+}
+
+async fn send(client: &ApiClient, path: &str, report: &(impl serde::Serialize + Sync)) -> Result<(), ClientError> {
+    // Reports are idempotent, so another server may be tried after a lost answer.
+    client.send(Call::post(path).json(report)?.idempotency_key(&random_key())).await.map(drop)
+}

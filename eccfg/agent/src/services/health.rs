@@ -1,0 +1,306 @@
+//! Watches the services between changes. A probe reads the state of a service's units, and runs its `health`.
+//!
+//! Each service has a task of its own, so one that hangs delays no other. Invariant: only a change of state is
+//! published, with the reason of that moment, so a quiet fleet writes nothing to the cluster's log.
+//!
+//! Non-goals: repairs. No file changes, and nothing is restarted.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use cluster_api::maintenance::FailingServices;
+use cluster_api::sync::{blocking, locked};
+use cluster_api::{ServiceHealth, ServiceState, StepReport};
+use cluster_documents::schema::agent::Watch;
+use tokio::task::JoinSet;
+
+use super::probation::Probation;
+use super::step::{Step, StepKind, TERM_GRACE, why_failed};
+use super::systemd::{self, UnitCommand};
+use super::turns::Turns;
+use super::{Service, Services, leftover};
+use crate::report::Reporter;
+use crate::stop::Stop;
+
+/// In the data directory: a directory for each service, where its running `health` is [recorded](leftover).
+const RUNNING: &str = "probes";
+/// The longest pause after a result that contradicts the service's state, and during a probation.
+const RECHECK: Duration = Duration::from_secs(5);
+/// By how much a pause may be shorter or longer, so that the nodes of a fleet do not probe in step.
+const JITTER: f64 = 0.1;
+const REASON_CHARS: usize = 300;
+
+/// Ends the probes that the last agent has left running.
+pub(crate) async fn end_leftovers(data: &Path, wc: &Path) {
+    for entry in data.join(RUNNING).read_dir().into_iter().flatten().flatten() {
+        leftover::end(&entry.path(), wc, TERM_GRACE).await;
+    }
+}
+
+/// What the probes of all services share.
+#[derive(Clone)]
+pub(crate) struct Environment {
+    pub(crate) node: String,
+    pub(crate) wc: PathBuf,
+    pub(crate) data: PathBuf,
+    pub(crate) reporter: Reporter,
+    pub(crate) turns: Turns,
+    pub(crate) stop: Stop,
+}
+
+/// The tasks that watch. Dropping it ends them, and their commands.
+pub(crate) struct Watcher {
+    environment: Environment,
+    probes: Arc<Mutex<BTreeMap<String, Probe>>>,
+    tasks: JoinSet<()>,
+}
+
+/// Probes the watched services on request.
+#[derive(Clone)]
+pub(crate) struct Prober {
+    environment: Environment,
+    probes: Arc<Mutex<BTreeMap<String, Probe>>>,
+}
+
+impl Prober {
+    /// Probes each service once. That changes no state.
+    pub(crate) async fn failing(&self) -> FailingServices {
+        let probes = locked(&self.probes).clone();
+        let mut running = JoinSet::new();
+        for (name, probe) in probes {
+            let environment = self.environment.clone();
+            running.spawn(async move {
+                let by_update = environment.stop.child();
+                let _turn = environment.turns.of(&name).for_probe(&by_update).await;
+                let found = probe.run(&name, &environment, &by_update).await;
+                (found.state == ServiceHealth::Failing).then(|| (name, found.reason.unwrap_or_default()))
+            });
+        }
+        running.join_all().await.into_iter().flatten().collect()
+    }
+}
+
+impl Watcher {
+    pub(crate) fn new(environment: Environment) -> Watcher {
+        Watcher { environment, probes: Arc::default(), tasks: JoinSet::new() }
+    }
+
+    pub(crate) fn prober(&self) -> Prober {
+        Prober { environment: self.environment.clone(), probes: Arc::clone(&self.probes) }
+    }
+
+    pub(crate) fn turns(&self) -> Turns {
+        self.environment.turns.clone()
+    }
+
+    /// Watches these services from now on, and forgets all others.
+    pub(crate) fn watch(&mut self, services: &Services) {
+        let probe = |service: &Service| Some((service.name.clone(), Probe::of(service).filter(|_| !service.is_idle)?));
+        let probes: BTreeMap<String, Probe> = services.0.iter().filter_map(probe).collect();
+        let has_changed = probes != *locked(&self.probes);
+        if has_changed {
+            self.tasks = JoinSet::new();
+        }
+        self.environment.reporter.change_states(|states| {
+            let mut former = std::mem::take(&mut states.services);
+            for Service { name, watch, is_idle, .. } in &services.0 {
+                let known = former.remove(name).unwrap_or_else(|| unknown("it was not probed yet"));
+                let state = match watch {
+                    _ if probes.contains_key(name) => known,
+                    _ if *is_idle => unknown("the layers have no file for it"),
+                    Some(_) => unknown("it has neither `health` nor a unit"),
+                    None if known.state == ServiceHealth::Unknown && !known.skipped.is_empty() => known,
+                    None => unknown("it has `watch = false`"),
+                };
+                states.services.insert(name.clone(), state);
+            }
+            states.unverified.retain(|name, _| states.services.contains_key(name));
+        });
+        for (name, probe) in probes.iter().filter(|_| has_changed) {
+            self.tasks.spawn(probe.clone().repeat(name.clone(), self.environment.clone()));
+        }
+        *locked(&self.probes) = probes;
+    }
+
+    /// Has the services probed that an update has put on probation. A service without probes has no probation.
+    pub(crate) fn start_probations(&self) {
+        let probes = locked(&self.probes).clone();
+        let mut started = Vec::new();
+        self.environment.reporter.change_states(|states| {
+            states.probations.retain(|name, _| probes.contains_key(name));
+            for (name, probation) in states.probations.iter_mut().filter(|(_, probation)| probation.since.is_none()) {
+                probation.since = Some(Instant::now());
+                started.push(name.clone());
+            }
+        });
+        for name in started {
+            self.environment.turns.of(&name).reloaded.notify_one();
+        }
+    }
+}
+
+fn unknown(why: &str) -> ServiceState {
+    ServiceState { reason: Some(why.to_owned()), ..ServiceState::default() }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Probe {
+    watch: Watch,
+    units: Option<UnitCommand>,
+}
+
+impl Probe {
+    /// `None` if there is nothing to measure.
+    fn of(service: &Service) -> Option<Probe> {
+        let (watch, units) = (
+            service.watch.clone()?,
+            UnitCommand::for_watching(&service.reload).or_else(|| UnitCommand::of_units(&service.units)),
+        );
+        (watch.health.is_some() || units.is_some()).then_some(Probe { watch, units })
+    }
+
+    async fn repeat(self, service: String, environment: Environment) {
+        let Environment { reporter, turns, stop, .. } = &environment;
+        let (turn, mut streak) = (turns.of(&service), Streak::default());
+        let mut unanswered = Duration::ZERO;
+        while !stop.is_requested() {
+            let by_update = stop.child();
+            let guard = turn.for_probe(&by_update).await;
+            let begun = Instant::now();
+            let mut found = self.run(&service, &environment, &by_update).await;
+            // Probes that updates end share one timeout, or a stream of commits would hide a service that hangs.
+            unanswered += begun.elapsed();
+            let is_result = !by_update.is_requested() || unanswered >= self.watch.timeout.get();
+            if is_result {
+                unanswered = Duration::ZERO;
+            }
+            if by_update.is_requested() && found.state == ServiceHealth::Failing && !found.unit_down {
+                found.reason = Some(format!("health gave no answer within {}", self.watch.timeout));
+            }
+            let known = reporter.states().services.remove(&service).unwrap_or_default();
+            // A shutdown says nothing about the service.
+            let counts = is_result && !stop.is_requested();
+            if counts && streak.decides(&known, &found, &self.watch) && !systemd::is_stopping().await {
+                match found.state {
+                    ServiceHealth::Failing => tracing::warn!(service, "the service is {found}"),
+                    _ => tracing::info!(service, "the service is {found}"),
+                }
+                let (reporter, service, found) = (reporter.clone(), service.clone(), found.clone());
+                drop(blocking(move || reporter.change_states(|states| states.set(&service, found))).await);
+            }
+            if counts && reporter.states().probations.contains_key(&service) {
+                let (reporter, service) = (reporter.clone(), service.clone());
+                let review = move || reporter.change_states(|states| states.review_probation(&service, &found, begun));
+                drop(blocking(review).await);
+            }
+            drop(guard);
+            let is_on_probation = reporter.states().probations.get(&service).is_some_and(Probation::is_undecided);
+            let interval = self.watch.interval.get();
+            let pause = if streak.count > 0 || is_on_probation { interval.min(RECHECK) } else { interval };
+            drop(tokio::time::timeout(with_jitter(pause), turn.reloaded.notified()).await);
+        }
+    }
+
+    async fn run(&self, service: &str, environment: &Environment, stop: &Stop) -> ServiceState {
+        let of_units = match &self.units {
+            Some(units) => units.condition().await,
+            None => None,
+        };
+        let runs = of_units.as_ref().is_none_or(|found| found.state == ServiceHealth::Healthy);
+        let Some(argv) = self.watch.health.as_ref().filter(|_| runs) else {
+            return of_units.unwrap_or_else(|| unknown("it has no `health`, and systemd does not say whether it runs"));
+        };
+        let data = environment.data.join(RUNNING).join(service);
+        let step = Step {
+            service: service.to_owned(),
+            kind: StepKind::Health,
+            argv: argv.iter().map(OsString::from).collect(),
+            arg0: None,
+            env: StepKind::Health.variables(&environment.node, service, &environment.wc),
+            // An update may exchange the working copy at any time.
+            cwd: PathBuf::from("/"),
+            timeout: self.watch.timeout.get(),
+            data: std::fs::create_dir_all(&data).is_ok().then_some(data),
+        };
+        let report = step.run(stop).await;
+        ServiceState {
+            state: if report.ok { ServiceHealth::Healthy } else { ServiceHealth::Failing },
+            reason: reason(&report),
+            ..of_units.unwrap_or_default()
+        }
+    }
+}
+
+/// Monitoring plugins give their verdict in the first line, and most other programs in the last.
+fn reason(report: &StepReport) -> Option<String> {
+    let why = why_failed(report)?;
+    let reason = match report.output.trim().lines().next().filter(|first| !why.contains(first.trim())) {
+        Some(first) => format!("health failed: {first:.150} … {why}"),
+        None => format!("health failed: {why}"),
+    };
+    Some(reason.chars().take(REASON_CHARS).collect())
+}
+
+fn with_jitter(pause: Duration) -> Duration {
+    let random = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
+    pause.mul_f64(1.0 + JITTER * (2.0 * random - 1.0))
+}
+
+/// Results in a row that contradict the state of a service.
+#[derive(Debug, Default)]
+struct Streak {
+    is_good: bool,
+    count: u32,
+}
+
+impl Streak {
+    /// Counts a result. True if it becomes the state.
+    fn decides(&mut self, known: &ServiceState, found: &ServiceState, watch: &Watch) -> bool {
+        use ServiceHealth::{Failing, Healthy, Unknown};
+        if (known.state, known.unit_down) == (found.state, found.unit_down) {
+            self.count = 0;
+            // The output of a failing command may differ each time.
+            return found.state != Failing && (&known.reason, &known.unit) != (&found.reason, &found.unit);
+        }
+        let is_good = found.state == Healthy;
+        *self = Streak { is_good, count: if self.is_good == is_good { self.count + 1 } else { 1 } };
+        let needed = match (known.state, found.state) {
+            (Unknown, Healthy) => 1,
+            (_, Healthy) => watch.rise,
+            _ => watch.fall,
+        };
+        self.count %= needed;
+        self.count == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_results_in_a_row_change_the_state() {
+        let watch = Watch { health: None, interval: Default::default(), timeout: Default::default(), rise: 2, fall: 3 };
+        // `+` passes, `-` fails, `u` has a unit that is down. A dot is a result that is not published.
+        for (results, published) in
+            [("++--+--+", "+......."), ("+-----+-++", "+..-.....+"), ("--+", "..+"), ("+u-u-+-u---", "+..u......-")]
+        {
+            let (mut known, mut streak, mut seen) = (ServiceState::default(), Streak::default(), String::new());
+            for (index, result) in results.chars().enumerate() {
+                let found = ServiceState {
+                    state: if result == '+' { ServiceHealth::Healthy } else { ServiceHealth::Failing },
+                    reason: (result != '+').then(|| index.to_string()),
+                    unit_down: result == 'u',
+                    ..ServiceState::default()
+                };
+                let decides = streak.decides(&known, &found, &watch);
+                seen.push(if decides { result } else { '.' });
+                known = if decides { found } else { known };
+            }
+            assert_eq!(seen, published, "{results}");
+        }
+    }
+}

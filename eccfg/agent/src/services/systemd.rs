@@ -1,0 +1,501 @@
+//! systemd's view of the services that a `reload` names.
+//!
+//! `systemctl reload` fails for a unit that does not run, and `systemctl restart` starts one that an operator
+//! has stopped. An update shall do neither: a unit that was stopped, disabled or masked stays so, and one that
+//! has failed is started, because the update may be its repair. So the state of the units is read first, and
+//! the command is adapted to it. The same holds for the [reload of a recipe](recipe_steps) that names units.
+//!
+//! Every other command runs as it is written: one that does not begin with `systemctl`, one with options that
+//! this module does not know, and all of them where systemd does not answer.
+
+mod wrappers;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use cluster_api::{ServiceHealth, ServiceState};
+
+use crate::{os, recipe_steps};
+
+/// systemd answers from memory, in some milliseconds. During a boot or a `daemon-reload` it can take many seconds.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// An answer after this time is slow.
+const PROMPT: Duration = Duration::from_secs(3);
+/// The verbs that make a running unit load its configuration.
+const VERBS: &[&str] = &["reload", "restart", "try-restart", "reload-or-restart", "try-reload-or-restart"];
+/// Options without a value. One that is unknown here may have its value in the next argument.
+const FLAGS: &[&str] = &["--user", "--system", "--quiet", "-q", "--no-block", "--no-pager", "--no-ask-password"];
+
+/// What to run instead of a `reload` for the present state of its units.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Plan {
+    /// Clears the failures of the units that are started: after too many of them systemd refuses a start.
+    /// Or lets a recipe build the files of units that stay stopped. Its own failure does not matter.
+    pub(crate) prepare: Option<Vec<String>>,
+    /// In order.
+    pub(crate) commands: Vec<Vec<String>>,
+    /// Which units are left alone and why, for people.
+    pub(crate) left_alone: Vec<String>,
+    /// The units that the commands name, if they are known.
+    pub(crate) acted_on: Option<UnitCommand>,
+}
+
+/// What the agent knows about a service's past.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Past {
+    /// The agent has never activated the service on this node.
+    pub(crate) is_new: bool,
+    /// The present update has reloaded the service before, so it ran, and what it is now is the update's
+    /// doing.
+    pub(crate) was_reloaded: bool,
+}
+
+/// Adapts `reload` to the state of its units.
+pub(crate) async fn plan(reload: &[String], past: Past) -> Plan {
+    let as_written = || Plan { commands: vec![reload.to_vec()], ..Plan::default() };
+    let Some(command) = UnitCommand::parse(reload) else { return as_written() };
+    let Some(units) = command.show().await else { return as_written() };
+    command.adapt(&units, past)
+}
+
+/// True while the machine shuts down, which stops services before, after or with the agent.
+pub(crate) async fn is_stopping() -> bool {
+    let argv = ["systemctl", "is-system-running"].map(str::to_owned);
+    os::has_systemd() && output(&argv).await.is_some_and(|state| state.trim() == "stopping")
+}
+
+/// Whether systemd is the service manager, and does not answer promptly.
+pub(crate) async fn is_slow() -> bool {
+    let argv = ["systemctl", "show", "--property=Version"].map(str::to_owned);
+    os::has_systemd() && tokio::time::timeout(PROMPT, output(&argv)).await.is_err()
+}
+
+/// The output of a command that answers; its status is ignored, because `is-system-running` fails for most
+/// states. `None` if there is no output.
+async fn output(argv: &[String]) -> Option<String> {
+    let (program, arguments) = argv.split_first()?;
+    let mut command = tokio::process::Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(TIMEOUT, command.output()).await.ok()?.ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+/// `systemctl [OPTION]… VERB UNIT…`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UnitCommand {
+    /// `systemctl`, perhaps after `sudo`, with the options.
+    program: Vec<String>,
+    /// `eccfg recipe-step RECIPE`, if that reloads and starts the units in the place of `systemctl`.
+    recipe: Option<Vec<String>>,
+    verb: String,
+    pub(crate) units: Vec<String>,
+}
+
+impl UnitCommand {
+    fn parse(argv: &[String]) -> Option<UnitCommand> {
+        if recipe_steps::is_step(argv) && argv.len() > 4 {
+            let (program, recipe) = (vec!["systemctl".to_owned()], Some(argv[..3].to_vec()));
+            return Some(UnitCommand { program, recipe, verb: argv[3].clone(), units: argv[4..].to_vec() });
+        }
+        let is = |argument: &String, name: &str| Path::new(argument).file_name().is_some_and(|file| file == name);
+        let systemctl = argv.iter().position(|argument| is(argument, "systemctl"))?;
+        let before = &argv[..systemctl];
+        if let Some((first, options)) = before.split_first()
+            && (!is(first, "sudo") || options.iter().any(|option| option != "-n"))
+        {
+            return None;
+        }
+        let (options, words): (Vec<&String>, Vec<&String>) =
+            argv[systemctl + 1..].iter().partition(|argument| argument.starts_with('-'));
+        let is_known = |option: &&String| FLAGS.contains(&option.as_str()) || option.contains('=');
+        let (verb, units) = words.split_first()?;
+        let is_pattern = |unit: &&String| unit.contains(['*', '?', '[']);
+        if !options.iter().all(is_known)
+            || !VERBS.contains(&verb.as_str())
+            || units.is_empty()
+            || units.iter().any(is_pattern)
+        {
+            return None;
+        }
+        let program = argv[..=systemctl].iter().chain(options).cloned().collect();
+        Some(UnitCommand {
+            program,
+            recipe: None,
+            verb: (*verb).clone(),
+            units: units.iter().map(|unit| (*unit).clone()).collect(),
+        })
+    }
+
+    /// The units of a `reload`, to read their state again and again.
+    pub(crate) fn for_watching(reload: &[String]) -> Option<UnitCommand> {
+        let mut command = Self::parse(reload)?;
+        // Every user may read the state, and sudo would log each call.
+        let systemctl = command.program.iter().position(|word| Path::new(word).ends_with("systemctl"))?;
+        command.program.drain(..systemctl);
+        Some(command)
+    }
+
+    /// `None` without any.
+    pub(crate) fn of_units(units: &[String]) -> Option<UnitCommand> {
+        Self::parse(&[["systemctl", "reload"].map(str::to_owned).as_slice(), units].concat())
+    }
+
+    /// The state of the unit that is doing worst. `None` if systemd does not answer, or no unit has to run.
+    pub(crate) async fn condition(&self) -> Option<ServiceState> {
+        let mut units = self.show().await?;
+        for unit in units.iter_mut().filter(|unit| unit.get("ActiveState") != "active") {
+            if !self.is_any_active(unit.get("TriggeredBy")).await {
+                unit.0.remove("TriggeredBy");
+            }
+        }
+        let states = self.units.iter().zip(&units).filter_map(|(name, unit)| unit.condition(name));
+        states.min_by_key(|found| (!found.unit_down, found.state == ServiceHealth::Healthy))
+    }
+
+    /// Whether one of these sockets or timers can start its service.
+    async fn is_any_active(&self, names: &str) -> bool {
+        let triggers = UnitCommand { units: names.split_whitespace().map(str::to_owned).collect(), ..self.clone() };
+        !names.is_empty() && triggers.show().await.iter().flatten().any(|unit| unit.get("ActiveState") == "active")
+    }
+
+    /// The present state of each unit. `None` where systemd does not answer.
+    pub(crate) async fn show(&self) -> Option<Vec<Unit>> {
+        let mut units = self.show_own().await?;
+        for unit in &mut units {
+            self.unwrap_unit(unit).await;
+        }
+        Some(units)
+    }
+
+    /// Names a member of one of these units that has failed. The start of a [wrapper](wrappers) succeeds all the same.
+    pub(crate) async fn failed_member(&self) -> Option<String> {
+        let has_failed = |unit: &Unit| unit.has_failed() || unit.get("SubState").starts_with("auto-restart");
+        let units = self.show().await?;
+        let failed = units.iter().find(|unit| !unit.get(wrappers::MEMBER).is_empty() && has_failed(unit))?;
+        Some(failed.get(wrappers::MEMBER).to_owned())
+    }
+
+    async fn show_own(&self) -> Option<Vec<Unit>> {
+        let mut show = self.with_verb("show", &self.units);
+        show.push(format!("--property={}", PROPERTIES.join(",")));
+        let units: Vec<Unit> = output(&show).await?.split("\n\n").map(Unit::parse).collect();
+        (units.len() == self.units.len()).then_some(units)
+    }
+
+    fn with_verb(&self, verb: &str, units: &[String]) -> Vec<String> {
+        self.program.iter().cloned().chain([verb.to_owned()]).chain(units.iter().cloned()).collect()
+    }
+
+    /// The command that makes these units load their files.
+    fn loading(&self, verb: &str, units: &[String]) -> Vec<String> {
+        let program = self.recipe.as_ref().unwrap_or(&self.program).clone();
+        UnitCommand { program, ..self.clone() }.with_verb(verb, units)
+    }
+
+    fn adapt(&self, units: &[Unit], past: Past) -> Plan {
+        let mut plan = Plan::default();
+        let (mut as_written, mut started) = (Vec::new(), Vec::new());
+        for (name, unit) in self.units.iter().zip(units) {
+            match unit.action(past) {
+                Action::AsWritten => as_written.push(name.clone()),
+                Action::Start => started.push(name.clone()),
+                Action::LeaveAlone(state) => {
+                    // A socket or timer of the unit is not the agent's business either.
+                    let future = match unit.get("TriggeredBy") {
+                        trigger if !trigger.is_empty() && state == ChosenState::Stopped => {
+                            format!(", and {trigger} may start it")
+                        }
+                        _ => " and stays so".to_owned(),
+                    };
+                    plan.left_alone.push(format!("{name} is {}{future}", state.name()));
+                }
+            }
+        }
+        if !started.is_empty() {
+            plan.prepare = Some(self.with_verb("reset-failed", &started));
+            // Unlike `start` it does not wait for the delay of an automatic restart.
+            plan.commands.push(self.loading("restart", &started));
+        }
+        if !as_written.is_empty() {
+            plan.commands.push(self.loading(&self.verb, &as_written));
+        }
+        if plan.commands.is_empty() && self.recipe.is_some() {
+            plan.prepare = Some(self.loading("build", &self.units));
+        }
+        let units = [started, as_written].concat();
+        plan.acted_on = (!units.is_empty()).then(|| UnitCommand { units, ..self.clone() });
+        plan
+    }
+}
+
+/// What is read of each unit.
+const PROPERTIES: &[&str] = &[
+    "LoadState",
+    "ActiveState",
+    "SubState",
+    "UnitFileState",
+    "UnitFilePreset",
+    "Type",
+    "RemainAfterExit",
+    "Result",
+    "ExecMainStatus",
+    "ExecMainExitTimestampMonotonic",
+    "InactiveExitTimestampMonotonic",
+    "ActiveExitTimestampMonotonic",
+    "RuntimeMaxUSec",
+    "Job",
+    "InvocationID",
+    "MainPID",
+    "TriggeredBy",
+    "Id",
+    "ExecStart",
+    "Wants",
+    "Requires",
+    "BindsTo",
+    "ConsistsOf",
+    "Conflicts",
+    "ConflictedBy",
+    "ConditionResult",
+    "ConditionTimestampMonotonic",
+];
+
+/// The properties of a unit.
+pub(crate) struct Unit(BTreeMap<String, String>);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Action {
+    /// The command fits, or fails with a reason that concerns the configuration.
+    AsWritten,
+    Start,
+    LeaveAlone(ChosenState),
+}
+
+/// Why a unit does not run, where an operator has chosen that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChosenState {
+    Stopped,
+    Disabled,
+    Masked,
+}
+
+impl ChosenState {
+    fn name(self) -> &'static str {
+        match self {
+            ChosenState::Stopped => "stopped",
+            ChosenState::Disabled => "disabled",
+            ChosenState::Masked => "masked",
+        }
+    }
+}
+
+impl Unit {
+    pub(crate) fn parse(text: &str) -> Unit {
+        let mut properties: BTreeMap<String, String> = BTreeMap::new();
+        for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
+            let value = match properties.get(name) {
+                // This list has a line for each item.
+                Some(earlier) if name == "EnvironmentFiles" => format!("{earlier} {value}"),
+                _ => value.to_owned(),
+            };
+            properties.insert(name.to_owned(), value);
+        }
+        Unit(properties)
+    }
+
+    pub(crate) fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    fn action(&self, past: Past) -> Action {
+        if self.get("LoadState") == "masked" {
+            return Action::LeaveAlone(ChosenState::Masked);
+        }
+        // A oneshot unit is inactive between its runs, unless it remains, as nftables does. One that is not found
+        // is a mistake in agent.toml.
+        if self.get("LoadState") != "loaded" || self.is_oneshot() {
+            return Action::AsWritten;
+        }
+        if self.0.contains_key(wrappers::HAS_RUNNING) {
+            return Action::AsWritten;
+        }
+        // At boot the agent may be faster than the service, whose start is queued.
+        if self.get("ActiveState") == "inactive" && !matches!(self.get("Job"), "" | "0") {
+            return Action::AsWritten;
+        }
+        let has_failed = match self.get("ActiveState") {
+            // systemd starts it again and again.
+            "activating" if self.get("SubState").starts_with("auto-restart") => return Action::Start,
+            "failed" => self.has_failed(),
+            "inactive" | "deactivating" => false,
+            _ => return Action::AsWritten,
+        };
+        // The unit file may have been masked after systemd read it.
+        if self.get("UnitFileState").starts_with("masked") {
+            return Action::LeaveAlone(ChosenState::Masked);
+        }
+        let is_disabled = self.is_disabled_on_purpose();
+        if past.was_reloaded || (!is_disabled && (has_failed || past.is_new)) {
+            Action::Start
+        } else {
+            Action::LeaveAlone(if is_disabled { ChosenState::Disabled } else { ChosenState::Stopped })
+        }
+    }
+
+    /// `None` for a oneshot unit during or between its runs.
+    fn condition(&self, name: &str) -> Option<ServiceState> {
+        let is_down = self.get("ActiveState") != "active";
+        let name = self.0.get(wrappers::MEMBER).filter(|_| is_down).map_or(name, String::as_str);
+        let found = |state, what: Option<&str>| ServiceState {
+            state,
+            reason: what.map(|what| format!("the unit {name} {what}")),
+            unit: Some(name.to_owned()),
+            unit_down: state == ServiceHealth::Failing,
+            skipped: Vec::new(),
+        };
+        let what = match (self.get("ActiveState"), self.get("LoadState")) {
+            ("active" | "reloading" | "refreshing", _) => return Some(found(ServiceHealth::Healthy, None)),
+            ("", _) => return None,
+            (_, "not-found") => "does not exist",
+            (_, "masked") => "is masked",
+            _ if self.has_failed() => "has failed",
+            _ if self.get("SubState").starts_with("auto-restart") => "restarts again and again",
+            _ if self.is_oneshot() => return None,
+            ("activating", _) => "has not finished its start",
+            _ if !self.get("TriggeredBy").is_empty() => {
+                let what = format!("does not run, and {} may start it", self.get("TriggeredBy"));
+                return Some(found(ServiceHealth::Unknown, Some(&what)));
+            }
+            _ if self.get("UnitFileState") == "disabled" => "is disabled and does not run",
+            _ => "is stopped",
+        };
+        Some(found(ServiceHealth::Failing, Some(what)))
+    }
+
+    fn is_oneshot(&self) -> bool {
+        self.get("Type") == "oneshot" && self.get("RemainAfterExit") != "yes"
+    }
+
+    /// True if it has ended with an error, and not because it was stopped.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.get("ActiveState") == "failed" && !self.ended_by_stop()
+    }
+
+    /// True while a service starts, stops or waits for its next start.
+    pub(crate) fn is_changing(&self) -> bool {
+        matches!(self.get("ActiveState"), "activating" | "deactivating") && !self.is_oneshot()
+    }
+
+    /// Some distributions install every service disabled, which their preset says.
+    fn is_disabled_on_purpose(&self) -> bool {
+        self.get("UnitFileState") == "disabled" && self.get("UnitFilePreset") != "disabled"
+    }
+
+    /// True if a unit that counts as failed was stopped: it did not end in time and was killed, its `ExecStop`
+    /// has failed, or it ended with an error, as daemons in Java do with 128 + SIGTERM.
+    ///
+    /// systemd does not record who ended a unit, but in which order. A unit that fails by itself loses its main
+    /// process and then leaves the state `active`; one that is stopped leaves that state first.
+    fn ended_by_stop(&self) -> bool {
+        let time = |name| self.get(name).parse::<u64>().unwrap_or_default();
+        let left_active = time("ActiveExitTimestampMonotonic");
+        // Otherwise its last start has failed.
+        let has_run = left_active > time("InactiveExitTimestampMonotonic");
+        // systemd ends a running unit by itself, too.
+        let by_systemd = match self.get("Result") {
+            "watchdog" | "oom-kill" => true,
+            "timeout" => !matches!(self.get("RuntimeMaxUSec"), "" | "infinity"),
+            _ => false,
+        };
+        // Without an error the process had done its work, as that of a oneshot unit that remains.
+        let process_failed = self.get("ExecMainStatus") != "0" && time("ExecMainExitTimestampMonotonic") <= left_active;
+        has_run && !by_systemd && !process_failed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn argv(line: &str) -> Vec<String> {
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn only_plain_systemctl_commands_are_adapted() {
+        let parse =
+            |line: &str| UnitCommand::parse(&argv(line)).map(|command| command.with_verb("show", &command.units));
+        assert_eq!(parse("systemctl reload nginx"), Some(argv("systemctl show nginx")));
+        assert_eq!(
+            parse("sudo -n /bin/systemctl restart --user a b.service"),
+            Some(argv("sudo -n /bin/systemctl --user show a b.service"))
+        );
+        for line in [
+            "nginx -s reload",
+            "systemctl daemon-reload",
+            "systemctl start nginx",
+            "systemctl -H web2 reload nginx",
+            "systemctl reload php*-fpm",
+            "sh -c systemctl reload nginx",
+        ] {
+            assert_eq!(parse(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn only_a_running_unit_is_healthy() {
+        for (properties, expected) in [
+            ("active UnitFileState=disabled", "healthy"),
+            ("inactive", "failing: the unit a is stopped"),
+            ("failed", "failing: the unit a has failed"),
+            ("inactive LoadState=masked", "failing: the unit a is masked"),
+            ("inactive LoadState=not-found", "failing: the unit a does not exist"),
+            ("activating SubState=auto-restart", "failing: the unit a restarts again and again"),
+            ("inactive Type=oneshot RemainAfterExit=yes", "failing: the unit a is stopped"),
+            ("inactive Type=oneshot", ""),
+            ("inactive TriggeredBy=a.socket", "unknown: the unit a does not run, and a.socket may start it"),
+        ] {
+            let unit = Unit::parse(&format!("ActiveState={}", properties.replace(' ', "\n")));
+            assert_eq!(unit.condition("a").map(|found| found.to_string()).unwrap_or_default(), expected);
+        }
+    }
+
+    #[test]
+    fn past_and_state_decide_about_a_start() {
+        let unit = |active: &str, more: &str| Unit::parse(&format!("LoadState=loaded\nActiveState={active}\n{more}"));
+        // It was started at 5.
+        let ended = |result: &str, status: u32, process_ended: u32, left_active: u32| {
+            let times = format!("InactiveExitTimestampMonotonic=5\nActiveExitTimestampMonotonic={left_active}");
+            let process = format!("ExecMainStatus={status}\nExecMainExitTimestampMonotonic={process_ended}");
+            unit("failed", &format!("Result={result}\nRuntimeMaxUSec=infinity\n{times}\n{process}"))
+        };
+        let known = Past::default();
+        let new = Past { is_new: true, ..known };
+        let reloaded = Past { was_reloaded: true, ..known };
+        let disabled = "UnitFileState=disabled\nUnitFilePreset=enabled";
+        for (unit, past, action) in [
+            (unit("active", disabled), known, Action::AsWritten),
+            (unit("inactive", ""), known, Action::LeaveAlone(ChosenState::Stopped)),
+            (unit("inactive", ""), new, Action::Start),
+            (unit("inactive", disabled), new, Action::LeaveAlone(ChosenState::Disabled)),
+            (unit("inactive", "UnitFileState=disabled\nUnitFilePreset=disabled"), new, Action::Start),
+            (unit("inactive", "Type=oneshot"), known, Action::AsWritten),
+            (unit("inactive", "Type=oneshot\nRemainAfterExit=yes"), known, Action::LeaveAlone(ChosenState::Stopped)),
+            (unit("inactive", "Job=123"), known, Action::AsWritten),
+            (unit("failed", ""), known, Action::Start),
+            (unit("failed", disabled), known, Action::LeaveAlone(ChosenState::Disabled)),
+            (unit("failed", disabled), reloaded, Action::Start),
+            (ended("timeout", 9, 30, 20), known, Action::LeaveAlone(ChosenState::Stopped)),
+            (ended("signal", 9, 10, 20), known, Action::Start),
+            (ended("exit-code", 0, 10, 20), known, Action::LeaveAlone(ChosenState::Stopped)),
+            (ended("watchdog", 6, 30, 20), known, Action::Start),
+            (ended("exit-code", 1, 7, 4), known, Action::Start),
+            (unit("activating", "SubState=auto-restart"), known, Action::Start),
+            (Unit::parse("LoadState=masked\nActiveState=failed"), reloaded, Action::LeaveAlone(ChosenState::Masked)),
+            (Unit::parse("LoadState=not-found\nActiveState=inactive"), known, Action::AsWritten),
+        ] {
+            assert_eq!(unit.action(past), action, "{:?} {past:?}", unit.0);
+        }
+    }
+}

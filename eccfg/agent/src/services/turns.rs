@@ -1,0 +1,54 @@
+//! Keeps a service's `health` apart from its other commands.
+//!
+//! Invariants: two commands of one service never run at once, and a `health` that hangs does not hold an update up.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cluster_api::sync::locked;
+use tokio::sync::{Notify, OwnedMutexGuard};
+
+use crate::stop::Stop;
+
+/// How long an update waits for a running probe before it ends the probe.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Turns(Arc<Mutex<BTreeMap<String, Arc<Turn>>>>);
+
+/// The right to run commands of one service.
+#[derive(Debug, Default)]
+pub(crate) struct Turn {
+    lock: Arc<tokio::sync::Mutex<()>>,
+    /// Ends the newest probe.
+    probe: Mutex<Option<Stop>>,
+    /// Notified when the service was reloaded, so that its last probe is outdated.
+    pub(crate) reloaded: Notify,
+}
+
+impl Turns {
+    pub(crate) fn of(&self, service: &str) -> Arc<Turn> {
+        Arc::clone(locked(&self.0).entry(service.to_owned()).or_default())
+    }
+}
+
+impl Turn {
+    pub(crate) async fn for_update(&self) -> OwnedMutexGuard<()> {
+        let mut lock = std::pin::pin!(Arc::clone(&self.lock).lock_owned());
+        loop {
+            match tokio::time::timeout(GRACE, &mut lock).await {
+                Ok(guard) => return guard,
+                Err(_) => locked(&self.probe).iter().for_each(Stop::end),
+            }
+        }
+    }
+
+    /// An update may end `stop`.
+    pub(crate) async fn for_probe(&self, stop: &Stop) -> OwnedMutexGuard<()> {
+        let guard = Arc::clone(&self.lock).lock_owned().await;
+        *locked(&self.probe) = Some(stop.clone());
+        guard
+    }
+}

@@ -1,0 +1,315 @@
+//! A machine with a real agent and three services: `a`, `b`, and `c`, which comes after `b`.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use cluster_api::changes::{ChangesRequest, NodeChanges};
+use cluster_api::report::Report;
+use cluster_api::{ClientError, Revert, SecretBytes, SecretFetch, ServiceHealth, ServiceState, Target};
+use cluster_daemon::client::{ApiClient, Credentials};
+use cluster_daemon::identity::Ca;
+use cluster_documents::local::parse_local;
+use cluster_documents::schema::agent::Agent;
+use eccfg_agent_core::{Followed, Now, Record, WayBack};
+use ecconfigd_replica::in_process::Leader;
+use repos::PackLimits;
+use repos::protocol::client::{FetchRequest, fetch_request, read_fetch_response};
+use repos::protocol::{AdvertisedRefs, Version, upload_pack};
+use repos::worktree::{CreateOptions, Targets, WorkingCopy};
+use tokio::sync::watch;
+
+use super::Promise;
+use crate::install::{Installer, OwnKeys};
+use crate::report::{Outbox, Reporter};
+use crate::rescue::Rescue;
+use crate::services::Services;
+use crate::services::activated::ActivatedServices;
+use crate::stop::Stop;
+use crate::update::driver::{Driver, Servers, Stored};
+use crate::update::effects::Effects;
+use crate::update::managed::Settings;
+use crate::update::stored::LedgerFiles;
+use crate::update::uplink::Uplink;
+use eccfg_base::update::{self, UpdateError};
+
+pub(super) const SERVICES: [&str; 3] = ["a", "b", "c"];
+/// The file that every machine has before its first installation, with its text and mode.
+pub(super) const OWN_FILE: (&str, &str, u32) = ("a/x", "of the machine", 0o600);
+/// A file with this word fails `verify`.
+pub(super) const BAD: &str = "BAD";
+const RECORD: &str = "data/state.json";
+const RECORD_WHILE_FULL: &str = "state.json";
+
+/// Texts by their paths, such as `a/x`.
+pub(super) type Files = BTreeMap<String, String>;
+
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) dir: PathBuf,
+    pub(super) is_managed: bool,
+    pub(super) driver: Driver,
+    pub(super) rescue: Rescue,
+    outbox: watch::Receiver<Outbox>,
+    pub(super) is_connected: bool,
+    /// The last target that has reached it.
+    pub(super) newest: Option<Followed>,
+}
+
+/// Stands in for the address of the servers, which a node that went back has to reach.
+pub(super) fn client(listener: &TcpListener) -> ApiClient {
+    let server = listener.local_addr().unwrap().to_string().parse().unwrap();
+    ApiClient::new(vec![server], Ca::create("test").unwrap().certificate_pem(), Credentials::None).unwrap()
+}
+
+impl Node {
+    pub(super) fn new(
+        name: &str,
+        dir: PathBuf,
+        is_managed: bool,
+        client: &ApiClient,
+        now: Now,
+        broken: Option<Promise>,
+    ) -> Node {
+        for directory in ["data", "etc/a"] {
+            std::fs::create_dir_all(dir.join(directory)).unwrap();
+        }
+        let (path, text, mode) = OWN_FILE;
+        std::fs::write(dir.join("etc").join(path), text).unwrap();
+        std::fs::set_permissions(dir.join("etc").join(path), std::fs::Permissions::from_mode(mode)).unwrap();
+        let mounts = update::mounts(["default", "global"], "https://unused");
+        WorkingCopy::create(&dir.join("wc"), CreateOptions { mounts, ownership: Default::default() }).unwrap();
+        let (driver, outbox) = start(name, &dir, is_managed, client, now, broken);
+        let rescue = Rescue::open(&dir.join("data"), name, Arc::clone(&driver.effects.installer));
+        Node { name: name.to_owned(), dir, is_managed, driver, rescue, outbox, is_connected: true, newest: None }
+    }
+
+    /// Starts the agent anew, as after a crash.
+    pub(super) fn restart(&mut self, client: &ApiClient, now: Now, broken: Option<Promise>) {
+        (self.driver, self.outbox) = start(&self.name, &self.dir, self.is_managed, client, now, broken);
+        self.rescue = Rescue::open(&self.dir.join("data"), &self.name, Arc::clone(&self.driver.effects.installer));
+        self.newest = None;
+    }
+
+    /// Whether it has all of the last target that has reached it, and can take nothing back.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let record = self.record();
+        let has_target = self.newest.as_ref().is_some_and(|newest| newest.target.repos == record.applied);
+        let is_whole = record.partial.is_none() && record.pending.is_none() && record.rejected.is_none();
+        has_target && is_whole && self.way_back().entries().is_empty() && self.way_back().went_back().is_empty()
+    }
+
+    /// Lets each write of the agent's record fail, as on a full disk: no file can replace a directory.
+    pub(super) fn fill_disk(&self) {
+        std::fs::rename(self.dir.join(RECORD), self.dir.join(RECORD_WHILE_FULL)).unwrap();
+        std::fs::create_dir(self.dir.join(RECORD)).unwrap();
+    }
+
+    pub(super) fn free_disk(&self) {
+        std::fs::remove_dir(self.dir.join(RECORD)).unwrap();
+        std::fs::rename(self.dir.join(RECORD_WHILE_FULL), self.dir.join(RECORD)).unwrap();
+    }
+
+    /// The newest report, if it was not taken yet.
+    pub(super) fn take_report(&mut self) -> Option<Report> {
+        let is_new = self.outbox.has_changed().unwrap();
+        self.outbox.borrow_and_update().report().filter(|_| is_new)
+    }
+
+    /// The report that the servers have, or are going to get.
+    pub(super) fn report(&self) -> Option<Report> {
+        self.outbox.borrow().report()
+    }
+
+    /// Lets the probes of all services find this.
+    pub(super) fn set_health(&self, state: ServiceHealth) {
+        set_health(&self.driver.effects.commands.reporter, state);
+    }
+
+    pub(super) fn record(&self) -> &Record {
+        self.driver.ledger().record()
+    }
+
+    pub(super) fn way_back(&self) -> &WayBack {
+        self.driver.ledger().way_back()
+    }
+
+    /// Takes the list of what a service has loaded since the last call, a line for each reload.
+    pub(super) fn take_loads(&self, service: &str) -> Vec<String> {
+        let path = self.dir.join(format!("{service}.loads"));
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        let _ = std::fs::remove_file(path);
+        text.lines().map(str::to_owned).collect()
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join("etc").join(name)
+    }
+
+    /// What is on the disk.
+    pub(super) fn files(&self) -> Files {
+        read_all(&self.dir.join("etc"))
+    }
+
+    pub(super) fn saved(&self) -> Files {
+        read_all(&self.dir.join("data/saved"))
+    }
+
+    /// The versions of the secret that have a file in this directory of the agent's data.
+    pub(super) fn versions_in(&self, directory: &str) -> Vec<String> {
+        let files = read_all(&self.dir.join("data").join(directory));
+        files.keys().filter_map(|name| name.strip_prefix("pw@")).map(str::to_owned).collect()
+    }
+
+    /// What the services have loaded.
+    pub(super) fn loaded(&self) -> Files {
+        let text: String =
+            SERVICES.map(|name| std::fs::read_to_string(self.dir.join(name)).unwrap_or_default()).concat();
+        text.lines().filter_map(|line| line.split_once(':')).map(|(path, text)| (path.into(), text.into())).collect()
+    }
+}
+
+fn start(
+    name: &str,
+    dir: &Path,
+    is_managed: bool,
+    client: &ApiClient,
+    now: Now,
+    broken: Option<Promise>,
+) -> (Driver, watch::Receiver<Outbox>) {
+    let data = dir.join("data");
+    let stored = Stored {
+        ledger: LedgerFiles::open(&data, now).unwrap(),
+        activated: ActivatedServices::open(&data, []),
+        installer: Arc::new(Mutex::new(Installer::open(&data, &[]).unwrap())),
+        uplink: Uplink::new(client.clone(), None, &data),
+        data,
+    };
+    let (reporter, outbox) = Reporter::without_delivery(&stored.data);
+    if let Some(report) = &stored.ledger.record().report {
+        reporter.send(report.clone(), stored.ledger.record().accepted().partial());
+    }
+    set_health(&reporter, ServiceHealth::Healthy);
+    let wc = WorkingCopy::open(&dir.join("wc")).unwrap();
+    let (effects, files) = Effects::new(wc, name, "default", stored, reporter.clone(), Stop::never());
+    let mut driver = Driver::new(files, effects);
+    let mut text = String::new();
+    for service in SERVICES.iter().filter(|_| !is_managed) {
+        text.push_str(&format!("[[service]]\nname = \"{service}\"\n{}", keys_of(service, dir)));
+    }
+    let document: Agent = parse_local("agent.toml", text.as_bytes()).unwrap();
+    let own = OwnKeys { mode: broken == Some(Promise::Mode), owner: false };
+    let local = Services::from_document(&document, |_, _| own).unwrap();
+    driver.configure(Settings { is_managed, local, ..Settings::default() }, false);
+    if broken == Some(Promise::Witness) {
+        reporter.declare(&Default::default());
+    }
+    (driver, outbox)
+}
+
+fn set_health(reporter: &Reporter, state: ServiceHealth) {
+    let services = SERVICES.map(|name| (name.to_owned(), ServiceState { state, ..ServiceState::default() }));
+    reporter.change_states(|states| states.services = services.into());
+}
+
+/// Returns the `services.toml` of a managed machine in this directory.
+pub(super) fn services_toml(dir: &Path) -> String {
+    SERVICES.map(|service| format!("[service.{service}]\n{}", keys_of(service, dir))).concat()
+}
+
+fn keys_of(name: &str, dir: &Path) -> String {
+    let dir = dir.display();
+    let after = if name == "c" { "after = [\"b\"]\n" } else { "" };
+    format!(
+        "install = [{{ from = \"{name}\", to = \"{dir}/etc/{name}\" }}]\n\
+         reload = [\"sh\", \"-c\", \"cd {dir}/etc; grep -rs . {name} > ../{name}; echo $(sort ../{name}) >> ../{name}.loads\"]\n\
+         verify = [\"sh\", \"-c\", \"test ! -e {dir}/dead && ! grep -q {BAD} {dir}/{name}\"]\n\
+         settle = \"0s\"\ndebounce = \"0s\"\n{after}"
+    )
+}
+
+/// Returns the value of a version of the only secret.
+pub(super) fn value_of(version: &str) -> String {
+    format!("password-{version}")
+}
+
+fn read_all(root: &Path) -> Files {
+    let (mut files, mut rest) = (Files::new(), vec![root.to_owned()]);
+    while let Some(directory) = rest.pop() {
+        for path in directory.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                rest.push(path);
+            } else {
+                let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
+                files.insert(name, std::fs::read_to_string(&path).unwrap());
+            }
+        }
+    }
+    files
+}
+
+/// The way from a node to the leader.
+pub(super) struct Connection<'a> {
+    /// `None` while it is lost.
+    pub(super) leader: Option<&'a Leader>,
+    pub(super) broken: Option<Promise>,
+    /// What a server that is behind passes off as the current target.
+    pub(super) stale: Option<Target>,
+}
+
+impl Servers for Connection<'_> {
+    async fn fetch(&self, wc: &WorkingCopy, targets: &Targets) -> Result<bool, UpdateError> {
+        for (repo, target) in targets {
+            let store = wc.objects(repo)?;
+            if store.reader()?.contains(target.commit) {
+                continue;
+            }
+            let Some(leader) = self.leader else { return Ok(false) };
+            let view = leader.view();
+            let known = &view.repos[&repo.parse().unwrap()];
+            let haves: Vec<_> = wc.base(repo)?.map(|base| base.commit).into_iter().collect();
+            let request =
+                fetch_request(&FetchRequest { wants: &[target.commit], haves: &haves, ..FetchRequest::default() });
+            let (refs, mut answer) = (AdvertisedRefs { refs: &known.refs, head: &known.record.head_ref }, Vec::new());
+            upload_pack::serve(&known.store, refs, Version::V2, &mut &*request, &mut answer, &Default::default())
+                .unwrap();
+            read_fetch_response(&mut &*answer, &store, &PackLimits::unlimited(), &mut |_| {}).unwrap();
+        }
+        Ok(true)
+    }
+
+    async fn reverts(&self, repo: &str, after: u64, upto: u64) -> Result<Vec<Revert>, UpdateError> {
+        let lost = || UpdateError::Answer { repo: repo.to_owned(), reason: "the connection is lost".into() };
+        let mut reverts = self.leader.ok_or_else(lost)?.reverts(&repo.parse().unwrap(), (after, upto)).unwrap();
+        match self.broken {
+            Some(Promise::Revert) => reverts.clear(),
+            // Each revert seems to reach over all commits that the node lacks, and to before its first files.
+            Some(Promise::History) => {
+                let commit_at = |revision| self.leader?.revision(&repo.parse().unwrap(), revision).unwrap();
+                for (revert, first) in reverts.iter_mut().zip(commit_at(after)) {
+                    revert.replaced = first.commit.to_string();
+                    revert.after = 0;
+                }
+            }
+            _ => {}
+        }
+        Ok(reverts)
+    }
+
+    async fn current_target(&self, node: &str) -> Result<Option<Target>, UpdateError> {
+        let current = self.leader.and_then(|leader| leader.target(&node.parse().unwrap())).map(|timed| timed.target);
+        Ok(self.stale.clone().or(current))
+    }
+
+    async fn changes(&self, node: &str, request: &ChangesRequest) -> Option<NodeChanges> {
+        let mut changes = self.leader?.changes(&node.parse().unwrap(), request).unwrap();
+        changes.partial &= self.broken != Some(Promise::Alone);
+        Some(changes)
+    }
+
+    async fn secret(&self, _: &str, request: &SecretFetch) -> Option<Result<SecretBytes, ClientError>> {
+        self.leader.map(|_| Ok(SecretBytes(value_of(&request.version).into_bytes())))
+    }
+}

@@ -1,0 +1,11 @@
+//! What the command line and the node agent both use: the client of the servers, and the working copy.
+//!
+//! Non-goals: output for people, and anything that only one of the two needs.
+
+pub mod client;
+pub mod local_agent;
+pub mod metadata;
+pub mod ownership;
+pub mod selinux;
+pub mod trees;
+pub mod update;
